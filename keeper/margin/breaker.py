@@ -9,8 +9,8 @@ overlap, the strictest level applies. Only a curse stops traders from reducing t
 
 The cascade multiplier is the further price fall that liquidations cause, per unit of fall
 (stress.py). `hold_s` and `negative_gate_blocks` are durations that governance sets.
-`bad_debt_begin` and `outflow_begin` are the amounts below which bad debt and a balance's outflow
-are ignored. `insurance_ppm` is the limit on bad debt, as a share of the insurance fund.
+`bad_debt_begin` and `outflow_begin` are the bad debt and the vault's balance below which the
+rules ignore them. `insurance_ppm` is the limit on bad debt, as a share of the insurance fund.
 
     rule       trips when                                      resets when
     oracle     a price is ≤ 0, stale, far from its 5-minute    readings are normal for hold_s

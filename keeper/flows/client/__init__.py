@@ -16,6 +16,8 @@ feed_prices.py, feed_checks.py   prices, and closes while feeds disagree
 protection.py, price_exits.py   the step that protects an account
 liquidation_watch.py, position_watch.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal
+withdrawal_parts.py, withdrawal_payment.py   a withdrawal in parts, and the wait for each
+vault_exit.py   the withdrawal without keepers
 cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
 transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
@@ -38,8 +40,10 @@ from keeper.flows.client.standby_orders import LockedOrder
 from keeper.flows.client.standby_quote import StandbyQuote
 from keeper.flows.client.transfers.choice import RouteOption
 from keeper.flows.client.vault import Withdrawal
+from keeper.flows.client.vault_exit import AccountExit, VaultExit
 
 __all__ = [
+    "AccountExit",
     "Client",
     "Credit",
     "HistoryEntry",
@@ -59,5 +63,6 @@ __all__ = [
     "TradeQuote",
     "TraderIntent",
     "UnfinalEvent",
+    "VaultExit",
     "Withdrawal",
 ]

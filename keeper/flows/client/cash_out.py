@@ -4,19 +4,24 @@ Keepers collect a loss once it is final, which is just before they read a reques
 close. A request for the whole balance would then exceed it, and never be paid.
 """
 
+from keeper.common.amounts import DOLLAR_TOKENS
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ceil_div, ppm_ceil
+from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from keeper.flows.client import vault
 from keeper.flows.client.account import MarginInputs, read_account
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import unseen_loss
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.clearing.balances import CARRIED_LOSS
 
 RESERVE_PPM = 1_000
 """The share of the balance that stays after a recent trade, for its last borrowing fee."""
+DOLLAR_MOVE_PPM, TOKEN_MOVE_PPM = 10_000, 150_000
+"""The fall in price until keepers collect a loss that the kept tokens allow for: of a dollar
+token, and of any other token. After a larger fall, the request is repeated or paid later."""
 MAX_REQUESTS = 3
 """The request is renewed if keepers collect a loss that was already final, which takes seconds."""
 
@@ -37,24 +42,34 @@ def withdraw_all(
     """
 
     def request() -> vault.Withdrawal:
-        balance = vault.whole_balance(connection, chain, token)
-        kept = min(balance, kept_for_losses(connection, chain, token, balance))
-        if kept:
-            note = (
-                f"{vault.amount_text(kept, token)} stays for losses and fees that are not settled"
-            )
-            remedy = "repeat the command for the rest once the last trade is final"
-            if kept == balance:
-                raise RefusedError(note, remedy=remedy)
-            connection.progress(f"{note}; {remedy}")
-        return vault.request_withdrawal(connection, chain, token, balance - kept, to, check=check)
+        amount, note = withdrawable(connection, chain, token)
+        if note:
+            connection.progress(note)
+        return vault.request_withdrawal(connection, chain, token, amount, to, check=check)
 
     for _ in range(MAX_REQUESTS - 1 if wait else 0):
         try:
-            return vault.wait_for_payment(connection, request())
+            return wait_for_payment(connection, request())
         except vault.BalanceTooLowError as error:
             connection.progress(f"{error.what}; requesting the new balance")
-    return vault.wait_for_payment(connection, request()) if wait else request()
+    return wait_for_payment(connection, request()) if wait else request()
+
+
+def withdrawable(connection: Connection, chain: ChainSpec, token: Token) -> tuple[int, str]:
+    """Return the amount that "all" means in one vault, and a note if some of the balance stays.
+
+    Raises:
+        RefusedError: there is no balance, or unsettled losses need all of it.
+    """
+    balance = vault.whole_balance(connection, chain, token)
+    kept = min(balance, kept_for_losses(connection, chain, token, balance))
+    if not kept:
+        return balance, ""
+    note = f"{vault.amount_text(kept, token)} stays for losses and fees that are not settled"
+    remedy = "repeat the command for the rest once the last trade is final"
+    if kept == balance:
+        raise RefusedError(note, remedy=remedy)
+    return balance - kept, f"{note}; {remedy}"
 
 
 def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, balance: int) -> int:
@@ -74,11 +89,15 @@ def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, bala
 
 
 def _tokens_for(inputs: MarginInputs, chain: ChainSpec, token: Token, owed_uusd: int) -> int:
-    """Return the amount that secures a debt after its haircut and a move of 1 %."""
+    """Return the amount that secures a debt after its haircut and a fall of its price."""
     try:
         rate = inputs.engine.live.marks.rate(
             Leg(chain.id, chain.vault, token.asset, LegKind.COLLATERAL, 1)
         )
     except Unpriced:  # keepers collect no token that has no price
         return 0
-    return ceil_div(101 * owed_uusd * PPM * rate.divisor, 100 * (rate.weight or PPM) * rate.price)
+    is_dollar = symbol_text(token.asset) in DOLLAR_TOKENS
+    kept_ppm = PPM - (DOLLAR_MOVE_PPM if is_dollar else TOKEN_MOVE_PPM)
+    return ceil_div(
+        owed_uusd * PPM * PPM * rate.divisor, kept_ppm * (rate.weight or PPM) * rate.price
+    )

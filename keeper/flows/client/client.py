@@ -43,6 +43,8 @@ from keeper.flows.client.steps import DeliveryStep, read_step
 from keeper.flows.client.transfers.choice import KEEPERS, trust_class
 from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
 from keeper.flows.client.transfers.routing import RoutePreference
+from keeper.flows.client.vault_exit import AccountExit, Exits
+from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.settings import keys
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -247,7 +249,10 @@ class Client:
     def withdraw(
         self, amount: Amount, token: str = USDC, *, chain: Chain, to: str = "", wait: bool = True
     ) -> vault.Withdrawal:
-        """Withdraw tokens from one chain's vault, or "all" of them, to the owner by default."""
+        """Withdraw tokens from one chain's vault, or "all" of them, to the owner by default.
+
+        This is one request. `plan_withdrawal` splits an amount above the circuit breaker's limit.
+        """
         spec = self.connection.chain(chain)
         asset = self.connection.token(spec, token)
         receiver = arguments.address(to or self.address)
@@ -259,12 +264,33 @@ class Client:
         request = vault.request_withdrawal(
             self.connection, spec, asset, units, receiver, check=self._check
         )
-        return vault.wait_for_payment(self.connection, request) if wait else request
+        return wait_for_payment(self.connection, request) if wait else request
 
     def cancel_withdrawal(self, token: str = USDC, *, chain: Chain) -> str:
         """Cancel a withdrawal that has not been paid, and return the transaction's hash."""
         spec = self.connection.chain(chain)
         return vault.cancel_withdrawal(self.connection, spec, self.connection.token(spec, token))
+
+    def exit(self, *, chain: Chain | None = None, to: str = "", wait: bool = False) -> AccountExit:
+        """Withdraw everything without keepers, by default on every chain and to the owner.
+
+        The first call gives back unused credit and starts the exit, and a call after the vault's
+        delay pays it. With `wait`, one call does both.
+        """
+        receiver, exits = arguments.address(to or self.address), self._exits(chain)
+        return exits.follow(receiver) if wait else exits.advance(receiver)
+
+    def exit_status(self, *, chain: Chain | None = None) -> AccountExit:
+        """Return the state of the exit from each vault. Nothing is sent."""
+        return self._exits(chain).read()
+
+    def cancel_exit(self, *, chain: Chain | None = None) -> AccountExit:
+        """End the exit unpaid, so that the account can get credit again."""
+        return self._exits(chain).cancel()
+
+    def _exits(self, chain: Chain | None) -> Exits:
+        chains = self.connection.chains if chain is None else [self.connection.chain(chain)]
+        return Exits(self.connection, self.state_dir, chains)
 
     def _venue(self, chain: Chain | None) -> ChainSpec:
         if chain is not None:
@@ -327,6 +353,7 @@ class Client:
     ) -> TraderIntent:
         """Plan to withdraw an amount to a chain, wherever the collateral is deposited.
 
+        "all" is the balance of that chain's vault. A large amount is requested in parts.
         `within`, `fee`, `via` and `trust` apply to each transfer of the plan, as for a delivery.
         """
         return self.planner(via, trust).withdraw(

@@ -5,8 +5,8 @@ funds.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
-from functools import cached_property
+from dataclasses import dataclass
+from functools import cached_property, partial
 
 from eth_utils.address import to_checksum_address
 
@@ -17,7 +17,6 @@ from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
 from keeper.flows.client import account_steps, perps, protection, settler, vault
-from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, Condition, IntentStore, TraderIntent
@@ -40,6 +39,7 @@ from keeper.flows.client.transfers import bridging
 from keeper.flows.client.transfers.lanes import NamedBridge
 from keeper.flows.client.transfers.payment import StepPayment
 from keeper.flows.client.waits import waits_on
+from keeper.flows.client.withdrawal_parts import PartRequests, progress_text
 
 
 @dataclass
@@ -124,6 +124,8 @@ class IntentExecution:
             step.progress.reason = error.reason
         done = sum(other.state == "done" for other in self.intent.steps)
         detail = f"{error}; {done} of {len(self._steps)} steps were done"
+        if isinstance(step, WithdrawalStep) and (paid := progress_text(self.connection, step)):
+            detail += f", and {paid}"
         self._save("failed", detail, self.intent.condition or "refused")
 
     def _conclude(self) -> None:
@@ -138,9 +140,10 @@ class IntentExecution:
         elif step is steps[-1] and (awaited := _awaited(step)):
             self._save("waiting", awaited)
         else:
-            self._save(
-                "interrupted", f"continue with `keeper trade intent resume {self.intent.id}`"
-            )
+            detail = f"continue with `keeper trade intent resume {self.intent.id}`"
+            if isinstance(step, WithdrawalStep) and (paid := progress_text(self.connection, step)):
+                detail = f"{paid}; {detail}"
+            self._save("interrupted", detail)
 
     def _run_step(self, step: Step, *, wait: bool) -> None:
         match step:
@@ -153,7 +156,9 @@ class IntentExecution:
             case BridgedDepositStep():
                 bridging.deposit(self._payment(step))
             case WithdrawalStep():
-                self._withdraw(step)
+                save = partial(self._save, "running")
+                PartRequests(self.connection, step, save, check=self.check).run(wait=wait)
+                return
             case TradeStep():
                 self._trade(step)
             case DepositStep() | PoolStep():
@@ -209,26 +214,6 @@ class IntentExecution:
             self._sent(step)
         if isinstance(step, PoolStep):  # the account shows a deposit at once
             account_steps.wait_until_final(self.connection, step)
-
-    def _withdraw(self, step: WithdrawalStep) -> None:
-        connection, terms, progress = self.connection, step.terms, step.progress
-        chain = connection.chain(step.record.chain)
-        token = connection.token(chain, terms.token)
-        amount = int(terms.amount)
-        if progress.request is None:
-            to = bytes.fromhex(terms.to[2:])
-            data = vault.withdrawal_data(connection, token, amount, to)
-            calls = [ContractCall(address, data) for address in vaults(connection, chain)]
-            if receipt := self._earlier_attempt(step, calls, topic("Vault", "WithdrawRequested")):
-                progress.request = vault.withdrawal_of(chain, token, amount, to, receipt)
-            else:
-                progress.request = vault.request_withdrawal(
-                    connection, chain, token, amount, to, check=self.check
-                )
-            self._sent(step)
-        vault.wait_for_payment(connection, progress.request)
-        progress.request = replace(progress.request, state="paid")
-        progress.outcome = f"the vault on chain {chain.id} paid {vault.amount_text(amount, token)}"
 
     def _trade(self, step: TradeStep) -> None:
         connection, terms, progress = self.connection, step.terms, step.progress

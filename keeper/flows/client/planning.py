@@ -24,6 +24,7 @@ from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, closing, perps, rates, settler, vault
+from keeper.flows.client.cash_out import withdrawable
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_checks import close_warning
@@ -49,6 +50,7 @@ from keeper.flows.client.transfers.choice import BEST, KEEPERS, RouteOption
 from keeper.flows.client.transfers.lanes import TransferPricer
 from keeper.flows.client.transfers.routing import PricedRoute, RoutePreference, TransferRouter
 from keeper.flows.client.waits import deadline_warning, waits_on
+from keeper.flows.client.withdrawal_parts import plan_withdrawal
 from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import ChainSpec, Token
 
@@ -134,7 +136,9 @@ class Planner:
                 self.fees_uusd += typed.terms.fee_uusd
             elif step.chain:
                 chain = self.connection.chain(step.chain)
-                gas += settler.gas_cost(self.connection, chain, step.action, self.prices)
+                parts = typed.terms.schedule if isinstance(typed.terms, WithdrawalTerms) else None
+                cost = settler.gas_cost(self.connection, chain, step.action, self.prices)
+                gas += cost * (len(parts) if parts else 1)
                 if not self.connection.gas_balance(chain.id):
                     raise RefusedError(
                         "the wallet has no native token to pay for gas",
@@ -275,11 +279,18 @@ class Planner:
     def withdraw(
         self, amount: str, name: str, destination: ChainSpec, to: bytes, within_s: int, fee: str
     ) -> TraderIntent:
-        """Plan a withdrawal: from the destination's vault first, then from the others."""
+        """Plan a withdrawal: from the destination's vault first, then from the others.
+
+        The amount "all" is that of the destination's vault.
+        """
         connection = self.connection
         output_token = connection.token(destination, name)
         name = symbol_text(output_token.asset)
-        units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
+        if is_all := amount.strip().lower() == "all":
+            units, note = withdrawable(connection, destination, output_token)
+            self.notes += filter(None, [note])
+        else:
+            units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
         router = self._router(destination, output_token, to, within_s, fee)
         funds = {
             chain.id: vault.largest_balance(connection, chain, token)[0]
@@ -288,7 +299,12 @@ class Planner:
             and (token := find_token(chain, name))
         }
         local = min(units, funds.pop(destination.id))
-        parts = [self._add_withdrawal(destination, name, local, to)] if local else []
+        parts = [self._add_withdrawal(destination, name, local, to, is_all)] if local else []
+        self.notes += [
+            f"the {name} on chain {chain} stays in the account"
+            for chain, balance in funds.items()
+            if balance and is_all
+        ]
         transfers, causes = router.collect(units - local, funds)
         for route, part in transfers:
             origin = connection.chain(route.origin)
@@ -303,26 +319,30 @@ class Planner:
                 remedy="withdraw at most this amount",
             )
         self.notes += causes
+        lowered = []
         for venue in vault.credits_to_lower(connection, parts, check=self.check):
             self.notes.append(f"unused credit on chain {venue} is given back first")
-            self.steps[0].expected_s = max(
-                waits_on(connection, chain).close_to_cash_s for chain in (venue, parts[0][0].id)
-            )
+            lowered += [venue, parts[0][0].id]
+        if lowered:
+            first_s = max(waits_on(connection, chain).close_to_cash_s for chain in lowered)
+            self.steps[0].expected_s += first_s - waits_on(connection, parts[0][0].id).decision_s
         amount_text = vault.amount_text(units, output_token)
         return self._finish(
             "withdraw", f"withdraw {amount_text} to {_name(to)} on chain {destination.id}"
         )
 
     def _add_withdrawal(
-        self, chain: ChainSpec, name: str, amount: int, receiver: bytes
+        self, chain: ChainSpec, name: str, amount: int, receiver: bytes, is_all: bool = False
     ) -> tuple[ChainSpec, Token, int]:
         token = self.connection.token(chain, name)
         text = (
             f"withdraw {vault.amount_text(amount, token)} from the vault on chain {chain.id}"
             f" to {'your wallet' if receiver == self.connection.owner else _name(receiver)}"
         )
-        terms = WithdrawalTerms(token=name, amount=Units(amount), to=hex_of(receiver))
-        self.steps.append(planned_step("withdraw", chain.id, text, terms))
+        plan = plan_withdrawal(self.connection, chain, token, amount, receiver, text, is_all=is_all)
+        self.steps.append(plan.step)
+        self.warn(plan.caution)
+        self.notes += plan.notes
         return chain, token, amount
 
     def hold(self, name: str, size: str, slippage_ppm: int) -> TraderIntent:

@@ -68,18 +68,46 @@ class PoolProgress(CallProgress, kw_only=True):
     transaction: str | None = None
 
 
+class ScheduledPart(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of a withdrawal, with the times from the plan until its request and its payment."""
+
+    amount: Units
+    request_in_s: int
+    paid_in_s: int
+
+
+class ReceivedPart(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of a withdrawal, with the chain's time of its payment."""
+
+    amount: Units
+    paid_at: int
+
+
 class WithdrawalTerms(Terms, frozen=True, kw_only=True):
-    """A withdrawal from one vault to the address `to`."""
+    """A withdrawal from one vault to the address `to`.
+
+    It has a `schedule` if the vault's limits split or delay it. With `all`, it shrinks to the
+    balance that unsettled losses leave.
+    """
 
     token: str
     amount: Units
     to: str
+    schedule: list[ScheduledPart] | None = None
+    all: bool | None = None
 
 
 class WithdrawalProgress(CallProgress, kw_only=True):
-    """The fields of `request` are stored beside the others."""
+    """The fields of the newest `request` are stored beside the others.
+
+    `part` is the amount of a request that may have been sent, and `next_at` is the chain's time at
+    which the next one is due.
+    """
 
     request: Withdrawal | None = None
+    parts: list[ReceivedPart] | None = None
+    part: Units | None = None
+    next_at: int | None = None
 
 
 class TradeTerms(Terms, frozen=True, kw_only=True):

@@ -5,13 +5,13 @@ accounts, and `connection.index` is the number of the one in use.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import partial
 
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.web3_contracts import call_data
-from keeper.common.abi import word
-from keeper.common.amounts import dollars, format_units
+from keeper.common.amounts import dollars
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
@@ -20,11 +20,18 @@ from keeper.flows.client.connection import Connection, ContractCall, MinedTransa
 from keeper.flows.client.credit import lower_credit, without_unused
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.waits import waits_on
+from keeper.flows.vault_limits import amount_text as amount_text
+from keeper.flows.vault_limits import delay_text, read_limits, too_large_text
+from keeper.margin.withdrawal_limits import VaultLimits, largest_payment
 from keeper.settings.network import ChainSpec, Token
 
 
 class BalanceTooLowError(RefusedError):
     """The vault holds less than a withdrawal asks for."""
+
+
+class AboveLimitError(RefusedError):
+    """A request is larger than any payment that the circuit breaker allows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +47,6 @@ class Withdrawal:
     block: int
     nonce: int
     state: str = "requested"
-
-
-def amount_text(amount: int, token: Token) -> str:
-    """Return an amount with its token's symbol."""
-    return f"{format_units(amount, token.decimals)} {symbol_text(token.asset)}"
 
 
 def check_wallet(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> None:
@@ -140,13 +142,42 @@ def credits_to_lower(
     return {place[0]: limit for place, limit in lowered.items()}
 
 
+def limits_of(connection: Connection, chain: ChainSpec, vault: bytes, token: Token) -> VaultLimits:
+    """Read the limits on a vault's payments of a token."""
+    read = partial(
+        read_limits,
+        spec=connection.spec,
+        chain=chain.with_vault(vault),
+        token=token,
+        waits=waits_on(connection, chain.id),
+    )
+    return connection.run(chain.id, read)
+
+
+def above_limit(
+    connection: Connection, chain: ChainSpec, token: Token, amount: int, largest: int, to: bytes
+) -> AboveLimitError:
+    """Return the error for a request above the largest payment."""
+    tokens = amount_text(amount, token).replace(",", "")
+    command = f"keeper trade intent withdraw {tokens} --chain {chain.id}"
+    if connection.index:
+        command += f" --index {connection.index}"
+    if to != connection.owner:
+        command += f" --to {to_checksum_address(to)}"
+    return AboveLimitError(
+        too_large_text(amount, largest, token),
+        where=f"chain {chain.id}",
+        remedy=f"`{command}` withdraws all of it in parts",
+    )
+
+
 def request_withdrawal(
     connection: Connection, chain: ChainSpec, token: Token, amount: int, to: bytes, *, check: bool
 ) -> Withdrawal:
     """Give back credit that would block a withdrawal, and request the withdrawal.
 
     Raises:
-        RefusedError: the vault holds less, or positions need the collateral.
+        RefusedError: the vault holds less or can never pay it, or positions need the collateral.
     """
     balance, vault = largest_balance(connection, chain, token)
     if balance < amount:
@@ -157,6 +188,12 @@ def request_withdrawal(
             remedy="withdraw less, or use collateral of other chains with"
             " `keeper trade intent withdraw`",
         )
+    limits = limits_of(connection, chain, vault, token)
+    largest = largest_payment(limits, limits.waits.decision_s)
+    if largest is not None and amount > largest:
+        raise above_limit(connection, chain, token, amount, largest, to)
+    if delay := delay_text(limits, amount, limits.waits.decision_s):
+        connection.progress(f"warning: {delay}")
     for venue, limit in credits_to_lower(connection, [(chain, token, amount)], check=check).items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
         lower_credit(connection, connection.chain(venue), limit)
@@ -182,75 +219,30 @@ def withdrawal_of(
     )  # fmt: skip
 
 
-def cancel_withdrawal(connection: Connection, chain: ChainSpec, token: Token) -> str:
-    """Cancel the pending withdrawal of a token, and return the transaction's hash."""
+def _cancellation(connection: Connection, vault: bytes, token: Token) -> ContractCall:
     data = call_data("Vault", "cancel_withdraw", connection.index, token.address)
-    call = ContractCall(largest_balance(connection, chain, token)[1], data)
-    return connection.send(chain.id, [call], "cancel the withdrawal").transaction
+    return ContractCall(vault, data)
 
 
-def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdrawal:
-    """Wait until the vault has paid a withdrawal, including any time in the vault's queue.
+def has_open_request(connection: Connection, chain: ChainSpec, vault: bytes, token: Token) -> bool:
+    """Return whether a request is open. A vault shows that only by accepting its cancellation."""
+    try:
+        connection.call(chain.id, vault, _cancellation(connection, vault, token).data)
+    except RefusedError:
+        return False
+    return True
 
-    Raises:
-        RefusedError: the request was cancelled or replaced, or the balance fell below it.
+
+def cancel_withdrawal(
+    connection: Connection, chain: ChainSpec, token: Token, vault: bytes = b""
+) -> str:
+    """Cancel the pending withdrawal of a token, and return the transaction's hash.
+
+    By default, the vault is the newest one with an open request.
     """
-    chain, vault = connection.chain(withdrawal.chain), bytes.fromhex(withdrawal.vault[2:])
-    token, location = connection.token(chain, withdrawal.token), f"chain {chain.id}"
-    topics = (topic("Vault", "WithdrawRequested"), connection.account, word(token.address))
-    requests = connection.watch(chain.id, vault, topics, withdrawal.block)
-    low_polls = 0
-
-    def released() -> bytes | None:
-        nonlocal low_polls
-        balance = connection.read(
-            chain.id, vault, "Vault", "balance_of", connection.account, token.address
-        )[0]
-        for log in requests():  # an amount of 0 ends a request: paid if `to` is set, else cancelled
-            amount, to, nonce = (unsigned(log.data, at) for at in range(3))
-            if nonce == withdrawal.nonce and not amount and to:
-                return log.transaction
-            if nonce > withdrawal.nonce or (nonce == withdrawal.nonce and not amount):
-                raise RefusedError("the withdrawal was cancelled or replaced", where=location)
-        low_polls = low_polls + 1 if balance < withdrawal.amount else 0
-        if low_polls > 3:  # the logs of an endpoint can lag behind its state
-            cancel_withdrawal(connection, chain, token)
-            raise BalanceTooLowError(
-                f"the balance fell to {amount_text(balance, token)}, so the request was cancelled",
-                where=location,
-                remedy="fees or losses were settled meanwhile; withdraw at most this amount",
-            )
-        return None
-
-    release = connection.wait(
-        "the keepers to release the withdrawal",
-        released,
-        "the request stays open until keepers can approve it;"
-        " `keeper trade account withdraw --cancel`"
-        " cancels it",
-        expected_s=waits_on(connection, chain.id).decision_s,
-    )
-    receipt = connection.receipt(chain.id, hex_of(release))
-    for log in receipt.logs:
-        if log.topics[:1] == (topic("Vault", "Queued"),) and log.topics[2] == connection.account:
-            _wait_for_queue(connection, chain.id, vault, log.topics[1], receipt.block)
-    return replace(withdrawal, state="paid")
-
-
-def _wait_for_queue(
-    connection: Connection, chain: ChainId, vault: bytes, leaf: bytes, block: int
-) -> None:
-    delay = connection.read(chain, vault, "Vault", "delays")[0]
-    finished = connection.watch(chain, vault, (topic("Vault", "Finished"), leaf), block)
-    stopped = connection.watch(chain, vault, (topic("Vault", "Stopped"), leaf), block)
-    outcome = connection.wait(
-        f"the vault's queue, which delays amounts above its hourly limit by {delay} s",
-        lambda: "paid" if finished() else "stopped" if stopped() else None,
-        "keepers pay the queued withdrawal without further action",
-        extra_s=delay,
-    )
-    if outcome == "stopped":
-        raise RefusedError(
-            "the queued withdrawal was stopped, and the tokens are back in the account",
-            where=f"chain {chain}",
-        )
+    if not vault:
+        first, *successors = vaults(connection, chain)
+        is_open = partial(has_open_request, connection, chain, token=token)
+        vault = next(filter(is_open, reversed(successors)), first)
+    call = _cancellation(connection, vault, token)
+    return connection.send(chain.id, [call], "cancel the withdrawal").transaction

@@ -278,8 +278,8 @@ def breaker_limits(
             arguments.tokens_worth(token, micro_usd)
             for micro_usd in (limits.lane_capacity, limits.lane_rate, limits.outflow_begin)
         )
-        # The outflow breaker trips if less than the retained share remains within the window. An
-        # outflow below `begin` never trips it.
+        # The outflow breaker trips if less than the retained share remains within the window. A
+        # window that begins with a holding below `begin` has no limit.
         window = (limits.outflow_window_s, limits.outflow_retained_ppm)
         calls += [
             transaction("Breaker", breaker, "set_lane", scope, False, capacity, rate),

@@ -18,8 +18,8 @@ class BreakerParameters:
             positions can only shrink; if older than the second, it backs no initial margin.
         lane_capacity, lane_rate: token bucket per lane and direction, µUSD and µUSD per second.
         outflow_window_s, outflow_retained_ppm, outflow_begin: the net outflow breaker of an asset
-            and venue trips if less than this share remains after the window. It applies only above
-            the amount `outflow_begin`.
+            and venue trips if less than this share remains after the window. It applies only if
+            the window begins with a balance of at least `outflow_begin`.
         negative_gate_blocks: seconds (blocks in the first release) for which withdrawals stop after
             a debt that the insurance fund cannot pay.
         cascade_ppm, cascade_probe_ppm: the breaker trips if liquidations would cause more than

@@ -29,6 +29,7 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.common.trader import Api, KeyFile, Network, Rpc, named_network, open_client
 from keeper.cli.trade.account import trade
+from keeper.cli.trade.account.exit import exit_
 from keeper.cli.trade.account.state_text import print_history, print_state
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
@@ -48,6 +49,7 @@ app = typer.Typer(no_args_is_help=True, help="Deposit, trade and withdraw with a
 
 for command in (trade.deposit, trade.credit, trade.order, trade.fill, trade.withdraw):
     app.command()(command)
+app.command("exit")(exit_)
 
 Name = Annotated[str, typer.Argument(help="Account id (32 bytes) or owner address (20), in hex.")]
 

@@ -194,7 +194,10 @@ def withdraw(
     check: Check = True,
     as_json: JsonFlag = False,
 ) -> None:
-    """Withdraw tokens from one chain's vault. `keeper trade intent withdraw` uses all chains."""
+    """Withdraw tokens from one chain's vault. `keeper trade intent withdraw` uses all chains.
+
+    This is one request. That command also splits an amount above the circuit breaker's limit.
+    """
     if bool(amount) == bool(cancel):
         raise ConfigError("give either an amount or --cancel TOKEN")
     client = open_client(

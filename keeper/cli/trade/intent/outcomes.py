@@ -170,7 +170,11 @@ def withdraw(
     wait: Wait = True,
     as_json: JsonFlag = False,
 ) -> None:
-    """Withdraw from your margin account to any chain, wherever the collateral is deposited."""
+    """Withdraw from your margin account to any chain, wherever the collateral is deposited.
+
+    The amount `all` is the balance of that chain's vault. A large amount is requested in parts,
+    and the plan shows their schedule. With --no-wait, each `resume` then does what is due.
+    """
     plan = client.plan_withdrawal(
         amount, token, chain=chain, to=to, within=within, fee=fee, via=via, trust=trust
     )

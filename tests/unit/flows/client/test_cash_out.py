@@ -11,6 +11,6 @@ def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
     monkeypatch.setattr(cash_out, "read_account", lambda _: Mock(legs=(), traded=()))
     monkeypatch.setattr(vault, "whole_balance", Mock(side_effect=[1_000, 900]))
     monkeypatch.setattr(vault, "request_withdrawal", requests)
-    monkeypatch.setattr(vault, "wait_for_payment", payments)
+    monkeypatch.setattr(cash_out, "wait_for_payment", payments)
     assert cash_out.withdraw_all(Mock(), None, None, b"", check=True, wait=True) == "paid"
     assert [call.args[3] for call in requests.call_args_list] == [1_000, 900]

@@ -1,0 +1,249 @@
+"""Withdrawals in parts and exits, on real contracts whose first window has ended."""
+
+import json
+import time
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.contracts import encode_call
+from keeper.flows.client import Client, RefusedError, StillPendingError
+from keeper.flows.client.connection import ContractCall
+from tests.support.anvil import anvil_binary
+from tests.support.trader_chains import (
+    HUB,
+    KEY,
+    USD,
+    VENUE,
+    ApprovingKeeper,
+    reverting,
+    running_chains,
+)
+
+__all__ = ["anvil_binary"]
+pytestmark = pytest.mark.anvil
+PAYEE = "0x" + "22" * 20
+HOUR_S, EXIT_S = 3_600, 120
+
+
+@pytest.fixture(scope="module")
+def folder(anvil_binary, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("net")
+    with running_chains(anvil_binary, folder, (HUB, VENUE)):
+        yield folder
+
+
+class Net(SimpleNamespace):
+    def command(self, line):
+        options = "--network", str(self.folder), "--key", str(self.folder / "key")
+        return CliRunner().invoke(app, ["trade", *line.split(), *options])
+
+    def skip(self, seconds):
+        for chain in (HUB, VENUE):
+            self.client.connection.request(chain, "evm_increaseTime", seconds)
+            self.client.connection.request(chain, "evm_mine")
+
+    def deposit(self, dollars, client=None):
+        client = client or self.client
+        token = client.connection.chain(HUB).tokens[0].address
+        mint = encode_call("DevToken", "mint", client.connection.owner, dollars * USD)
+        self.keeper.link.send(HUB, [ContractCall(token, mint)], "")
+        client.deposit(dollars, chain=HUB)
+
+    def cash(self, address=PAYEE, chain=HUB):
+        link = self.client.connection
+        token = link.chain(chain).tokens[0].address
+        return link.read_word(chain, token, "balanceOf(address)", bytes.fromhex(address[2:]))
+
+    def nonce(self):
+        return self.client.web3(HUB).eth.get_transaction_count(self.client.address)
+
+    def other_trader(self):
+        """Return another account of the same owner, and a keeper for it."""
+        client = Client(self.folder, KEY, index=1)
+        return client, ApprovingKeeper(self.folder, client.connection.account)
+
+
+@pytest.fixture
+def net(folder, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    lines = []
+    client = Client(folder, KEY, progress=lines.append)
+    keeper = ApprovingKeeper(folder, client.connection.account)
+    net = Net(client=client, keeper=keeper, folder=folder, lines=lines)
+
+    def pause(_):
+        """Let the keeper work, and skip the waits for a window and for an exit."""
+        if "room in" in lines[-1] or "next request" in lines[-1] or "exit" in lines[-1]:
+            net.skip(HOUR_S // 4 if "exit" not in lines[-1] else EXIT_S // 2)
+        keeper.work()
+
+    clock = SimpleNamespace(sleep=pause, monotonic=time.monotonic)
+    monkeypatch.setattr("keeper.flows.client.connection.time", clock)
+    with reverting(client):
+        yield net
+
+
+def test_a_request_that_can_never_be_paid_is_refused_with_the_largest_that_can(net):
+    net.deposit(400_000)
+    net.skip(HOUR_S)
+    sent = net.nonce()
+    error = str(net.command(f"account withdraw all --chain {HUB} --to {PAYEE}").exception)
+    assert "at most 120,000 USDC" in error
+    assert f"`keeper trade intent withdraw 400000 USDC --chain {HUB} --to {PAYEE}`" in error
+    with pytest.raises(RefusedError, match="can never be paid"):
+        net.client.withdraw("120000.000001", chain=HUB)
+    assert net.nonce() == sent
+    assert net.client.withdraw(120_000, chain=HUB, to=PAYEE).state == "paid"
+    assert net.cash() == 120_000 * USD
+
+
+def test_an_intent_shows_its_schedule_and_pays_all_of_it(net):
+    net.deposit(150_000)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal("all", chain=HUB, to=PAYEE)
+    amounts = [str(dollars * USD) for dollars in (40_500, 29_565, 79_935)]
+    assert [part["amount"] for part in plan.steps[0].terms["schedule"]] == amounts
+    assert "part 3 of 3: 79,935 USDC, paid after about 2 hours" in str(plan)
+    done = net.client.execute(plan)
+    assert done.detail == f"the vault on chain {HUB} paid 150,000 USDC in 3 parts"
+    assert [part["amount"] for part in done.steps[0].result["parts"]] == amounts
+    assert net.cash() == 150_000 * USD
+
+
+def test_parts_are_resumed_and_leave_room_for_another_trader(net):
+    other, others_keeper = net.other_trader()
+    net.deposit(195_000)
+    net.deposit(5_000, other)
+    net.skip(HOUR_S)
+    line = f"intent withdraw 100000 --chain {HUB} --to {PAYEE} --yes --no-wait --json"
+    intent = json.loads(net.command(line).stdout)
+    assert "0 USDC of 100,000 USDC is paid, and 54,000 USDC is requested" in intent["detail"]
+    net.keeper.work()
+    sent = net.nonce()
+    resumed = net.client.execute(intent["id"], wait=False)
+    assert (resumed.state, net.nonce()) == ("interrupted", sent)
+    assert "54,000 USDC of 100,000 USDC is paid, and the next request is due" in resumed.detail
+
+    assert "schedule" not in other.plan_withdrawal(5_000, chain=HUB).steps[0].terms
+    other.withdraw(5_000, chain=HUB, to=PAYEE, wait=False)
+    others_keeper.work()
+    assert net.cash() == 59_000 * USD
+
+    assert net.client.execute(intent["id"]).state == "completed"
+    assert net.cash() == 105_000 * USD
+
+
+def test_a_request_whose_answer_was_lost_is_not_repeated(net, monkeypatch):
+    net.deposit(150_000)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal(50_000, chain=HUB, to=PAYEE)
+
+    def crash(*_):
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+        patch.setattr("keeper.flows.client.vault.withdrawal_of", crash)
+        net.client.execute(plan)
+    net.keeper.work()
+    assert net.cash() == 40_500 * USD
+    assert net.client.execute(plan.id).state == "completed"
+    assert net.cash() == 50_000 * USD
+
+
+def test_a_part_that_another_lender_has_made_unpayable_is_sized_again(net):
+    other, others_keeper = net.other_trader()
+    net.deposit(200_000)
+    net.deposit(200_000, other)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal(120_000, chain=HUB, to=PAYEE)
+    net.client.execute(plan, wait=False)  # it requests 108,000
+    other.withdraw(120_000, chain=HUB, wait=False)
+    others_keeper.work()
+    with pytest.raises(RefusedError, match="too much outflow"):
+        net.keeper.work()
+    done = net.client.execute(plan.id)
+    assert [int(part["amount"]) // USD for part in done.steps[0].result["parts"]] == [
+        75_600,
+        44_400,
+    ]
+    assert net.cash() == 120_000 * USD
+
+
+def test_a_move_to_another_chain_takes_its_tokens_out_in_parts(net):
+    net.deposit(150_000)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal(50_000, chain=VENUE, fee=100)
+    assert [step.action for step in plan.steps] == ["withdraw", "order"]
+    assert len(plan.steps[0].terms["schedule"]) == 2
+    assert net.client.execute(plan, wait=False).state == "waiting"
+
+
+def test_a_timeout_names_the_way_to_the_reason(net):
+    net.client.deposit(100, chain=HUB)
+    net.client.connection.timeout_s = 0
+    with pytest.raises(StillPendingError, match="account show"):
+        net.client.withdraw(100, chain=HUB)
+
+
+def test_an_exit_pays_every_chain_without_keepers_and_can_be_repeated(net):
+    net.deposit(400_000)
+    net.client.deposit(30, chain=VENUE)
+    net.client.credit(50)
+    assert json.loads(net.command("account exit --dry --json").stdout)["state"] == "not started"
+    assert "400,000 USDC is waiting" in net.command("account exit").stdout
+    assert not net.client.show().venues[0].credit_uusd
+    sent = net.nonce()
+    assert (net.client.exit().state, net.nonce()) == ("waiting", sent)
+    net.skip(EXIT_S)
+    result = json.loads(net.command(f"account exit --to {PAYEE} --json").stdout)
+    assert [(it["state"], it["paid"][0]["amount"]) for it in result["vaults"]] == [
+        ("paid", 400_000 * USD),
+        ("paid", 30 * USD),
+    ]
+    assert (net.cash(), net.cash(chain=VENUE)) == (400_000 * USD, 30 * USD)
+    assert not net.client.contract(HUB, "Vault").functions.exit_at(net.client.account).call()
+    assert net.client.exit().state == "empty"
+
+
+def test_an_expired_exit_and_a_later_deposit_get_a_new_exit(net):
+    net.client.deposit(100, chain=HUB)
+    net.client.exit()
+    net.skip(2 * EXIT_S + 5)
+    assert "has expired" in net.client.exit_status().vaults[0].reason
+    assert net.client.exit().state == "waiting"
+    net.client.deposit(7, chain=HUB)
+    (result,) = net.client.exit(to=PAYEE, wait=True).vaults
+    assert (result.state, [it.amount for it in result.paid]) == ("paid", [100 * USD, 7 * USD])
+
+
+def test_a_position_blocks_the_exit_of_its_own_chain_until_it_is_closed(net):
+    net.keeper.fund_pools()
+    net.client.deposit(1_000, chain=HUB)
+    net.client.deposit(500, chain=VENUE)
+    net.client.order("ETH-USD", "0.1")
+    assert "close the position on chain 31502" in " ".join(net.client.exit().notes)
+    net.skip(EXIT_S)
+    result = net.command(f"account exit --to {PAYEE}")
+    assert (result.exit_code, net.cash(), net.cash(chain=VENUE)) == (1, 1_000 * USD, 0)
+    assert "500 USDC is blocked; close the position" in result.stdout
+    net.client.order("ETH-USD", "0.1", close=True)
+    assert net.client.exit(to=PAYEE).state == "paid"
+    assert net.cash(chain=VENUE) == 500 * USD
+
+
+def test_an_exit_that_keepers_have_ended_is_reported_before_it_starts_again(net):
+    net.client.deposit(100, chain=HUB)
+    net.client.exit()
+    net.client.withdraw(1, chain=HUB)
+    assert [net.client.exit().state for _ in range(2)] == ["challenged", "waiting"]
+    assert net.client.cancel_exit().state == "not started"
+
+
+def test_an_unreachable_chain_does_not_stop_the_exit_on_another(net):
+    net.client.deposit(100, chain=HUB)
+    result = Client(net.folder, KEY, rpc={VENUE: ()}).exit()
+    assert [(it.chain, it.state) for it in result.vaults] == [(HUB, "waiting"), (VENUE, "unknown")]
