@@ -22,9 +22,8 @@ from keeper.bridges.origin import Origin, ReadyDelivery, SignedMessage
 from keeper.bridges.origins import FRAME_SIZES
 from keeper.bridges.port import BridgeCall, Crossing, Stage
 from keeper.chain.port import BlockRef, Chain, Header, Level
-from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import chain_name
+from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin
 from keeper.common.schedule import Schedule
@@ -41,6 +40,9 @@ DELIVERY_TIMEOUT_S = 60.0
 """The limit on one poll's deliveries to one chain, so that a halted chain does not delay the rest.
 Nothing is mined or expires on a halted chain, so the transaction stays pending after the timeout.
 """
+EXPECTED_S = 900.0
+"""The expected time of a final message. A keeper may learn of its arrival only at the next final
+block, which can take 6.4 minutes."""
 CHECK_DEPTH = 16
 """An origin's checks run at most this far below the head, where every node has the state. At the
 head itself, a reorg or a lagging log index would often make the relayer read all logs again."""
@@ -67,9 +69,28 @@ class OriginRelayer:
         self.origin, self.chain, self.next_block = origin, origin.watch.chain, origin.watch.start
         self.sent_at: dict[bytes, int] = {}
         self.problems: dict[ChainId, str] = {}
+        self._failures: dict[bytes, str] = {}
+        """Undelivered message → why its last delivery failed."""
         self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
         self._send_transaction, self._broadcasts = send_transaction, Schedule()
         self._turns = RoundRobin[bytes](origin.watch.keepers, turn_s, MAX_DOUBLINGS)
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the undelivered messages, and the reads that fail or have no first result."""
+        for chain, problem in ({self.chain: "it has not run yet"} | self.problems).items():
+            if problem:
+                yield pending_read("read of a bridge", chain, problem)
+        ready = {delivery.id for delivery in self.origin.ready()}
+        for _, transfer in self.origin.undelivered():
+            cause = self._failures.get(transfer.id, "")
+            yield PendingWork(
+                name="bridge message",
+                chain=transfer.crossing.destination,
+                id=transfer.id,
+                expected_s=EXPECTED_S,
+                cause=cause if transfer.id in ready else "it has too few signatures",
+                about=transfer.id,
+            )
 
     async def follow(self) -> None:
         """Sign newly final messages, and broadcast the frames of undelivered ones."""
@@ -157,6 +178,7 @@ class OriginRelayer:
             done = await self._send_transaction(send)
             log.info("bridge", message=ready.id.hex(), chain=send.chain, delivered=done)
         except RemoteFault as fault:  # one chain that is down must not stop the others
+            self._failures[ready.id] = str(fault)
             log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
         finally:  # also after a timeout
             self._turns.record_attempt(ready.id, trio.current_time())
@@ -171,6 +193,10 @@ class OriginRelayer:
         self.sent_at = {
             message_id: at for message_id, at in self.sent_at.items() if message_id in message_ids
         }
+        self._failures = {key: text for key, text in self._failures.items() if key in message_ids}
+        destinations = {transfer.crossing.destination for _, transfer in waiting}
+        for chain in self.problems.keys() - destinations - {self.chain}:
+            del self.problems[chain]  # nothing is read there any more
         heads = await self._heads(transfer.crossing.destination for _, transfer in waiting)
         for bridge, transfer in waiting:
             (read,) = bridge.arrival_reads(transfer)
@@ -213,8 +239,8 @@ class BridgeRelayer:
         origins: the signing state for each source chain.
         chains: the clients of all source and destination chains.
         broadcast: hands a frame to all other keepers; never blocks.
-        send_transaction: returns whether the transaction was mined and did not revert. It is safe
-            to cancel.
+        send_transaction: returns whether the transaction was mined and did not revert, or raises
+            `RemoteFault` with the cause of its failure. It is safe to cancel.
         on_delivery: receives the bridge kind, the asset and chains, and the latency in ms.
         turn_s: how long a keeper waits for the previous one in turn.
         poll_s: the interval between reads of the final heads.
@@ -248,16 +274,10 @@ class BridgeRelayer:
         reasons = [origin.receive(frame) for origin in served]
         return None if not reasons or None in reasons else reasons[0]
 
-    def conditions(self) -> Iterator[Condition]:
-        """Yield for each chain whether the bridges' contracts there can be read."""
-        step = Remedy("Check the endpoints:", "keeper doctor")
-        for chain in sorted({at for one in self.origins for at in (one.chain, *one.problems)}):
-            results = [one.problems[chain] for one in self.origins if chain in one.problems]
-            if problem := next(filter(None, results), ""):
-                cause = f"{chain_name(chain)}: bridge messages are not relayed: {problem}"
-                yield bad("bridge_unread", str(chain), cause, step)
-            else:
-                yield (ok if results else unknown)("bridge_unread", str(chain))
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the pending work of every origin."""
+        for one in self.origins:
+            yield from one.pending()
 
     async def run(self) -> None:
         """Serve every origin until cancelled; return at once if there is none."""

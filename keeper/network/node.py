@@ -44,6 +44,7 @@ from keeper.network.status.margins import MarginsRoute
 from keeper.network.status.network_checks import NetworkConditions
 from keeper.network.status.network_status import NetworkStatus
 from keeper.network.status.owner_keys import OwnerKeyStore
+from keeper.network.status.pending_work import pending_work
 from keeper.network.status.reachability import ReachabilityMonitor
 from keeper.network.status.standby import StandbyReport
 from keeper.network.sync.owners import OwnerCopier
@@ -53,6 +54,7 @@ from keeper.node.api.status import StatusRoutes
 from keeper.node.base import BaseNode
 from keeper.node.dashboard.overview import Overview
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
+from keeper.node.monitoring.overdue import OverdueWork
 from keeper.node.startup import wait_for_endpoints
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -259,6 +261,10 @@ class Node(BaseNode):
                 self.watchers, lambda: work.state if (work := self.epochs.work) else None
             ),
             self._backlog,
+            OverdueWork(
+                lambda: pending_work(self.epochs.work),
+                lambda chain: bool(self._network_status.last_error(chain)),
+            ),
             CoverReport(lambda: self.epochs.snapshots, self.metrics),
             self._standby_report,
             self.gas,

@@ -640,39 +640,15 @@
      }
     },
     {
-     "alert": "KeeperVaultUnchecked",
-     "expr": "keeper_trouble{kind=\"vault_unchecked\"} > 0",
+     "alert": "KeeperOverdueWork",
+     "expr": "keeper_trouble{kind=\"overdue_work\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A vault is not checked.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`. If the alert names a token, warn governance. The keeper's dashboard shows the cause."
-     }
-    },
-    {
-     "alert": "KeeperLane",
-     "expr": "keeper_trouble{kind=\"lane\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "Routing cannot use a lane.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper route lanes` and `keeper doctor`. The keeper's dashboard shows the cause."
-     }
-    },
-    {
-     "alert": "KeeperBridgeUnread",
-     "expr": "keeper_trouble{kind=\"bridge_unread\"} > 0",
-     "for": "0s",
-     "labels": {
-      "severity": "warning"
-     },
-     "annotations": {
-      "summary": "A bridge cannot be read.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, and add a second provider. The keeper's dashboard shows the cause."
+      "summary": "Work is overdue.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Remove that cause if it is your keeper's. Otherwise tell the owner or the governor. The keeper's dashboard shows the cause."
      }
     },
     {

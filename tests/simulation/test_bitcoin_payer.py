@@ -150,6 +150,25 @@ async def test_one_payment_of_two_coins_is_signed_once(members: Members, autojum
         nursery.cancel_scope.cancel()
 
 
+async def test_an_unsigned_payment_is_pending_with_its_cause(members, autojump_clock):
+    def causes():
+        return {work.name: work.cause for work in members.payers[0].pending()}
+
+    members.silent |= {1, 2, 3}
+    async with trio.open_nursery() as nursery:
+        for payer in members.payers:
+            nursery.start_soon(payer.run)
+        members.final()
+        await trio.sleep(60)
+        assert causes()["broadcast of a payment"] == "too few members have signed it"
+        members.silent.clear()
+        members.final()
+        await trio.sleep(120)
+        assert list(causes()) == ["payment"]
+        assert "lacks confirmations" in causes()["payment"]
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
     members: Members,
 ) -> None:

@@ -82,6 +82,9 @@ class Monitored:
             faults = await self.monitor.check(self.net.snapshot, tables)
         return faults
 
+    def unchecked(self) -> str:
+        return "; ".join(work.cause for work in self.monitor.pending())
+
     def condition(self, kind: str):
         return next(one for one in self.monitor.conditions() if one.kind == kind)
 
@@ -172,6 +175,7 @@ async def test_a_balance_is_compared_with_its_own_block_once_that_is_agreed():
     assert work.condition("conservation").state is State.OK
     work.clock.elapsed_s += 600
     assert work.condition("conservation").state is State.UNKNOWN
+    assert "no view" in work.unchecked()
 
 
 @pytest.mark.parametrize(("stolen", "result"), [(0, State.UNKNOWN), (1, State.BAD)])
@@ -181,11 +185,11 @@ async def test_an_unreadable_vault_is_reported_and_never_passes(stolen, result):
     work.tokens.down = True
     await work.check()
     assert work.condition("conservation").state is result
-    assert "refused" in work.condition("vault_unchecked").cause
+    assert "refused" in work.unchecked()
     work.tokens.down = False
     work.tokens.stolen = 0
     await work.check()
-    assert {one.state for one in work.monitor.conditions()} == {State.OK}
+    assert (work.condition("conservation").state, work.unchecked()) == (State.OK, "")
 
 
 async def test_a_token_that_reverts_is_named_and_the_others_are_checked():
@@ -193,14 +197,14 @@ async def test_a_token_that_reverts_is_named_and_the_others_are_checked():
     (other,) = {token.address for token in net.setting.network.chain(A).tokens} - {net.token(A)}
     work = Monitored(net, stolen=1, reverting=other)
     assert len(await work.check()) == 1
-    assert "balanceOf fails for" in work.condition("vault_unchecked").cause
+    assert "balanceOf fails for" in work.unchecked()
 
 
 async def test_readings_of_orphaned_blocks_prove_nothing_and_end_in_an_alert():
     work = Monitored(env(), stolen=1, orphaned=True)
     assert await work.check(pause_s=MAX_AGE_S / 2) == ()
     assert work.condition("conservation").state is State.UNKNOWN
-    assert "for 60 minutes" in work.condition("vault_unchecked").cause
+    assert "for 60 minutes" in work.unchecked()
 
 
 def tables_of(net: ClearingEnv):

@@ -28,7 +28,6 @@ from keeper.chain.port import Chain, Level
 from keeper.chain.simulated import Reverted
 from keeper.cli.route.app import app
 from keeper.common.abi import calldata
-from keeper.common.condition import State
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -596,19 +595,18 @@ async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_pat
     async def refuse(*_):
         raise RemoteFault("endpoint", Reason.RPC_ERROR, "calls are disabled")
 
-    def states():
-        return {one.state for one in node.router.conditions()}
+    def causes():
+        return {work.chain: work.cause for work in node.router.pending()}
 
     env, clock = short(0), Clock()
     async with node_process(env, tmp_path, clock) as node:
-        assert states() == {State.UNKNOWN}
+        assert set(causes().values()) == {"it has not run yet"}
         with monkeypatch.context() as patch:
             patch.setattr(env.chains[AWAY], "calls", refuse)
             await node.round(clock)
-        (failed,) = (one for one in node.router.conditions() if one.state is State.BAD)
-        assert (failed.subject, "calls are disabled" in failed.cause) == (str(AWAY), True)
+        assert (list(causes()), "calls are disabled" in causes()[AWAY]) == ([AWAY], True)
         await node.round(clock)
-        assert states() == {State.OK}
+        assert not causes()
         env.fault = True
         await node.round(clock)
-        assert states() == {State.BAD}
+        assert len(causes()) == 2

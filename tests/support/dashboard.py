@@ -127,7 +127,6 @@ class DashboardFixture:
             for m in members[1:]
         ]
         self.work = Mock(spec=MemberWork, due_calls=Mock(head_logs={}), routing=None)
-        self.work.bridge_relayers = SimpleNamespace(conditions=tuple)
         conservation = SimpleNamespace(conditions=lambda: [ok("conservation")])
         self.work.risk, self.work.hedger = (
             SimpleNamespace(tick=None, report=None, conservation=conservation),

@@ -10,6 +10,7 @@ from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import BlockRef, Simulation
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork
 from keeper.common.units import BlockNumber, ChainId
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import DueCallSender
@@ -27,7 +28,12 @@ class StubChain:
     branch: bytes = b""
     """Stands for the hash of every block."""
     mines: bool = True
-    result: int = 0
+    result: int | None = 0
+    revert: str = ""
+    refusal: str = ""
+    """Why the executor sends nothing."""
+    pending: list[PendingWork] = field(default_factory=list)
+    """The member's pending work at the end of its last run."""
     sent: list[tuple[float, TransactionRequest]] = field(default_factory=list)
     id = ChainId(0)
 
@@ -55,7 +61,10 @@ class StubChain:
 
     async def calls(self, calls: Any, at: BlockRef) -> list[Simulation]:
         answers = (self.answer(call.data) for call in calls)
-        return [Simulation(one is not None, (one or 0).to_bytes(32)) for one in answers]
+        return [
+            Simulation(one is not None, (one or 0).to_bytes(32), reason=self.revert * (one is None))
+            for one in answers
+        ]
 
     def address(self, *_: object) -> None: ...
 
@@ -63,6 +72,8 @@ class StubChain:
 
     async def submit_together(self, requests: Any, **_: object) -> list[TaskOutcome]:
         self.sent += [(trio.current_time(), request) for request in requests]
+        if self.refusal:
+            return [TaskOutcome(one.key, Status.REFUSED, detail=self.refusal) for one in requests]
         if not self.mines:
             await trio.sleep_forever()
         return [TaskOutcome(request.key, Status.SUCCEEDED) for request in requests]
@@ -91,4 +102,5 @@ async def run_member(
         sender.on_final(snapshot)
     with trio.move_on_after(seconds):
         await sender.run()
+    chain.pending = list(sender.pending())
     return [request for _, request in chain.sent[began:]]

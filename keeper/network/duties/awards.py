@@ -41,7 +41,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
 from keeper.network.duties.authorization import Authorizations, submission_id
-from keeper.network.duties.relayer import ALREADY_DONE, TASK_DONE
+from keeper.network.duties.decision_work import DECISION_USED, TASK_DONE
 from keeper.network.duties.used_leaves import UsedLeaves
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
@@ -83,7 +83,7 @@ def _retry_until(award: OpenAward, rank: int, revert: str) -> int:
     """Return until when a simulation that reverted is repeated, or 0 if it is not."""
     if rank:
         return award.last if revert.endswith(("too early", "not your turn")) else 0
-    return window_end(award, rank) if revert.endswith(ALREADY_DONE) else award.last
+    return window_end(award, rank) if revert.endswith((DECISION_USED, TASK_DONE)) else award.last
 
 
 @dataclass(slots=True)

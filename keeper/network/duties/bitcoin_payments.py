@@ -24,6 +24,7 @@ from keeper.chain.bitcoin.ledger import COINS_TOPIC, decode_coins
 from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
 from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
+from keeper.common.pending_work import PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId, Instant
 from keeper.settings.network import NetworkSpec
@@ -45,6 +46,9 @@ MAX_QUEUED_FRAMES = 512
 """Queued frames: a few payments' worth with 31 members. A lost frame is requested again."""
 RECHECK_S = 30.0
 """The interval for checking a broadcast payment, which a daemon may have dropped."""
+SIGNING_S, MINING_BLOCKS = 600.0, 18
+"""The expected time until a daemon has a payment, and the blocks that it may then take beyond its
+confirmations. They include the first increase of its fee."""
 
 
 Seat = tuple[Committee, KeyShare]
@@ -72,6 +76,7 @@ class _UnconfirmedPayment:
         chain, payment: identify it.
         spends: its transactions by id; each depends on the previous one.
         signed: the transactions that are fully signed.
+        failure: why this member's last attempt has left it outside the daemons.
     """
 
     chain: ChainId
@@ -79,6 +84,7 @@ class _UnconfirmedPayment:
     spends: Mapping[bytes, Spend]
     next_check: float = 0.0
     signed: dict[bytes, bytes] = field(default_factory=dict)
+    failure: str = ""
 
 
 class BitcoinPayer:
@@ -118,6 +124,8 @@ class BitcoinPayer:
         self._open: dict[bytes, _UnconfirmedPayment] = {}
         self._refused: dict[BitcoinPayment, float] = {}
         """Payments that the lock refused, with the time of the next attempt."""
+        self._unsigned: dict[BitcoinPayment, ChainId] = {}
+        """The payments of the newest view that the lock has refused."""
         self._sender, self._receiver = trio.open_memory_channel[tuple[bytes, bytes] | None](
             MAX_QUEUED_FRAMES
         )
@@ -145,6 +153,12 @@ class BitcoinPayer:
                     open_payment.payment.leaf: open_payment
                     for open_payment in self._lock_inputs(chain, new, unspent)
                 }
+        self._unsigned = {
+            payment: chain
+            for chain, payments in by_chain.items()
+            for payment in payments
+            if payment.leaf not in still_open
+        }
         gone = self._open.keys() - still_open.keys()
         self._open = still_open
         if gone and self._chains.keys() <= tables.keys():
@@ -159,6 +173,21 @@ class BitcoinPayer:
             own = [txid for txid, spend in transactions.items() if self._group_of(spend) is group]
             group.turns.set_ready(own, _now())
         self._wake()
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the payments that lack their confirmations."""
+        for one in self._open.values():
+            network = self._chains[one.chain].network
+            rate = max((one.payment.rate, *one.payment.bumped_rates)) / 1_000
+            waits = f"it lacks confirmations, and has offered at least {rate:g} per virtual byte"
+            blocks = network.credit_from + MINING_BLOCKS
+            work = _payment_work(one.chain, one.payment)
+            yield work._replace(expected_s=blocks * network.spacing_s, cause=one.failure or waits)
+            if one.failure:
+                yield work._replace(name="broadcast of a payment", cause=one.failure)
+        for payment, chain in self._unsigned.items():
+            cause = "this member's lock forbids signing for its coins"
+            yield _payment_work(chain, payment)._replace(name="signature of a payment", cause=cause)
 
     def _unspent(self, tables: Mapping[ChainId, Table]) -> frozenset[bytes]:
         """Return the unspent outputs of all chains. The lock releases every other output."""
@@ -293,8 +322,12 @@ class BitcoinPayer:
                     if not await chain.is_in_mempool(txid) and not await self._broadcast_or_sign(
                         open_payment, txid
                     ):
+                        is_signed = txid in open_payment.signed
+                        open_payment.failure = "" if is_signed else "too few members have signed it"
                         return
+            open_payment.failure = ""
         except RemoteFault as fault:
+            open_payment.failure = str(fault)
             log.warning("payment_not_taken", chain=open_payment.chain, error=str(fault))
         open_payment.next_check = now + RECHECK_S
 
@@ -318,6 +351,10 @@ class BitcoinPayer:
             return False
         turn = turn_of(group.signer.me, group.committee.size, _leader_seed(open_payment.payment))
         return _now() >= group.turns.due_at(txid, turn)
+
+
+def _payment_work(chain: ChainId, payment: BitcoinPayment) -> PendingWork:
+    return PendingWork("payment", chain, payment.leaf, SIGNING_S, about=payment.account)
 
 
 def _leader_seed(payment: BitcoinPayment) -> int:

@@ -18,9 +18,9 @@ from keeper.bridges.port import BridgeCall
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.statistics import LaneTraffic
-from keeper.common.condition import Condition
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.components import NodeComponents
@@ -42,7 +42,11 @@ class DeliverySender:
         self._chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
 
     async def __call__(self, send: BridgeCall) -> bool:
-        """Return whether the transaction was mined and did not revert."""
+        """Return whether the transaction was mined and did not revert.
+
+        Raises:
+            RemoteFault: the chain cannot be read, or the delivery reverts in its simulation.
+        """
         head = await self._chains[send.chain].head()
         deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
         outcome = await self._executor.submit(
@@ -55,6 +59,8 @@ class DeliverySender:
             ),
             wait_for_finality=False,
         )
+        if outcome.reason is Reason.REVERTED:
+            raise RemoteFault(f"chain {send.chain}", Reason.REVERTED, outcome.detail)
         return outcome.succeeded
 
 
@@ -97,9 +103,9 @@ class BridgeRelayers:
             return Ignore(reason)
         return ACCEPT if reason is None else verdict_of(reason)
 
-    def conditions(self) -> Iterator[Condition]:
-        """Yield the relayer's conditions."""
-        return self._relayer.conditions()
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the relayer's pending work."""
+        return self._relayer.pending()
 
     async def run(self) -> None:
         """Serve until cancelled, or return at once if there is nothing to serve."""

@@ -4,7 +4,7 @@ Light clients and third-party contracts then always find a recent one.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import structlog
 import trio
@@ -12,6 +12,7 @@ import trio
 from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -72,6 +73,13 @@ class HeaderPoster:
         ages = headers.ages() if headers else {}
         self._due = {chain: clock() - age + self._interval_s for chain, age in ages.items()}
         self._view, self._sealed = 0, trio.Event()
+        self._failures: dict[ChainId, str] = {}
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the headers whose last attempt has failed."""
+        expected_s = 2 * HEADER_RETRY_S + SEND_S
+        for chain, cause in self._failures.items():
+            yield PendingWork("header", chain, id=None, expected_s=expected_s, cause=cause)
 
     def on_seal(self, view: int) -> None:
         """Record a sealed view whose header this member may post."""
@@ -112,7 +120,9 @@ class HeaderPoster:
             outcome = await self._executor.submit(request, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("header_not_posted", chain=chain, error=str(fault))
+            self._failures[chain] = str(fault)
             return
+        self._failures.pop(chain, None)
         if (
             outcome.transaction or outcome.status not in FAILED_STATUSES
         ):  # never pay for repeated reverts
@@ -120,5 +130,7 @@ class HeaderPoster:
         if outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF:
             cause = outcome.detail or outcome.reason or outcome.status
             log.warning("header_not_posted", chain=chain, error=str(cause))
+            if not outcome.transaction:  # otherwise no attempt follows for hours
+                self._failures[chain] = str(cause)
         if outcome.succeeded and self._headers is not None:
             self._headers.posted(chain)

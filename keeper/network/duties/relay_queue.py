@@ -8,11 +8,12 @@ Each chain has one lane for each `LaneKind`, and no lane waits for another.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
 from keeper.common.due_queue import DueQueue
+from keeper.common.pending_work import SEND_S
 from keeper.common.round_robin import TURN_S
 from keeper.network.duties.batches import MAX_CALLS
 from keeper.snapshot.decisions import Decision
@@ -57,6 +58,8 @@ class PendingDecision:
         attempts: how often this keeper has tried, or has found it executed.
         is_charged: whether it has counted against the standby allowance.
         refusal: the cause of the last attempt's failure.
+        work_id: identifies its work. A decision that replaces an expired one keeps the id.
+        is_done: whether it was executed at the last attempt, or is no longer needed.
     """
 
     decision: Decision
@@ -70,6 +73,8 @@ class PendingDecision:
     attempts: int = 0
     is_charged: bool = False
     refusal: str = ""
+    work_id: Hashable = None
+    is_done: bool = False
 
     def lacks_blocks(self, head: int | None, now: float) -> bool:
         """Return whether the members before this one have had too few blocks for their turns."""
@@ -101,6 +106,11 @@ class RelayLane:
         """Return when this member's first turn begins. Turns never get shorter."""
         item.turn_s = max(item.turn_s, self.turn_s)
         return item.since + item.turn * item.turn_s + item.delay_s
+
+    def expected_s(self, item: PendingDecision) -> float:
+        """Return the time in which every member tries a decision and this one learns the result."""
+        turn_s = max(item.turn_s, self.turn_s, MAX_MINING_S)
+        return SEND_S + 2 * (item.delay_s + self.members * turn_s)
 
     def record_attempt(self, item: PendingDecision, now: float) -> None:
         """Set the time of the next attempt, which follows the turns of all other members."""

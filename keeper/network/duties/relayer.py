@@ -21,7 +21,7 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import structlog
@@ -31,6 +31,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import TURN_S, turn_of
 from keeper.common.units import ChainId
@@ -44,6 +45,13 @@ from keeper.network.duties.authorization import (
     time_s,
 )
 from keeper.network.duties.batches import BATCHED_KINDS, ChainBatches, SentBatch
+from keeper.network.duties.decision_work import (
+    DECISION_USED,
+    EXPIRED,
+    NEEDLESS,
+    decision_work,
+    work_id,
+)
 from keeper.network.duties.headers import HeaderLog, HeaderPoster
 from keeper.network.duties.relay_queue import LaneKind, PendingDecision, RelayLane, changes
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
@@ -66,11 +74,6 @@ UNBATCHED_S = 600.0
 """How long decisions go alone after their chain has shown that it has no Multicall3."""
 CLOCK_SLACK_S = 1
 """An award's winner finalizes a view a little after the view's time, which is rounded down."""
-DECISION_USED, TASK_DONE = ": decision used", "awards: task is done"
-ALREADY_DONE = (DECISION_USED, TASK_DONE, "standby: claimed already", "standby: not locked")
-"""Endings of revert reasons that are not failures: another member has relayed the decision, or the
-award that a void cancels was executed or voided first.
-"""
 MAX_LOGGED_CAUSES = 256
 """Failure causes remembered as logged: more than the contracts have revert reasons for decisions.
 """
@@ -153,14 +156,19 @@ class DecisionRelayer:
             outstanding = tuple(filter(self._allowance.is_own, outstanding))
         added, removed = changes(self._outstanding, outstanding)
         self._outstanding = outstanding
+        failed: dict[object, Hashable] = {}
         for name in {_name(it) for it in removed}.difference(map(_name, added)):
             if (item := self._items.pop(name, None)) is not None:
+                if item.refusal and not item.is_done:
+                    failed[item.decision.chain, item.decision.order] = item.work_id
                 item.lane.queue.discard(item)
                 item.lane.own.discard(item)
                 if used := self._used.get(item.decision.chain):
                     used.forget(item.decision.leaf)
         delays_s = self._void_delays_s(added, snapshot)
         new = [item for it in added if (item := self._add(it, delays_s.get(it.key, 0)))]
+        for item in new:
+            item.work_id = work_id(item.decision, failed)
         # In a fixed order, chosen ids could take the whole standby allowance.
         standby = [item for item in new if item.lane.kind is LaneKind.STANDBY]
         random.shuffle(standby)
@@ -176,6 +184,14 @@ class DecisionRelayer:
             if item is not None and not item.attempts and item in item.lane.queue:
                 self._schedule(item, min(item.due_at, item.lane.first_attempt_at(item)))
         self._waiting.set(len(self._items))
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the decisions that no block is known to have executed, and the due headers."""
+        for item in self._items.values():
+            if not item.is_done:
+                expected_s = item.lane.expected_s(item)
+                yield decision_work(item.decision, item.work_id, expected_s, item.refusal)
+        yield from self._headers.pending()
 
     def _add(self, decision: Decision, delay_s: int) -> PendingDecision | None:
         """Begin to track a decision, unless it is known or this keeper does not relay it."""
@@ -274,6 +290,7 @@ class DecisionRelayer:
             if self._items.get(_name(decision)) is not item:
                 continue
             if used is not None and used.has(decision.contract, decision.leaf):
+                item.is_done = True
                 lane.record_attempt(item, now)
                 self._end_attempt(item)
             elif not item.attempts and (turn_at := lane.first_attempt_at(item)) > now:
@@ -283,12 +300,14 @@ class DecisionRelayer:
             elif decision.kind in DAILY_RELAYS and (
                 cause := self._allowance.refusal(decision, now)
             ):
+                item.refusal = cause
                 self._log_once(decision, cause)
                 self._schedule(item, now + random.uniform(1, 5))
             elif view := self._authorizations.view_for_decision(decision):
                 lane.record_attempt(item, now)
                 ready.append((item, view))
             else:
+                item.refusal = item.refusal or "its view has no seal or lacks the members' votes"
                 self._schedule(item, now + min(max(1.0, (now - item.since) / 4), MAX_PROOF_PAUSE_S))
         return ready
 
@@ -310,11 +329,15 @@ class DecisionRelayer:
                 lane.own.difference_update(items)
             if outcome is not None:
                 if outcome.transaction:
+                    for item in items:
+                        item.is_done = outcome.succeeded
                     outcome = await self._executor.wait(outcome.key)
                 for item in items:
                     self._record(item, outcome)
         except RemoteFault as fault:
             log.warning("bring_failed", kind=ready[0][0].decision.kind, error=str(fault))
+            for item in items:
+                item.refusal = str(fault)
         for item in items:
             self._end_attempt(item)
 
@@ -377,18 +400,24 @@ class DecisionRelayer:
     def _record(self, item: PendingDecision, outcome: TaskOutcome) -> None:
         decision = item.decision
         self._relayed.labels(decision.kind, outcome.status.value).inc()
-        self._log_refusal(item, outcome)
+        self._note_refusal(item, outcome)
         if outcome.detail.endswith(DECISION_USED) and (head := self._head(decision)):
             self._used[decision.chain].add(decision.contract, decision.leaf, head)
 
-    def _log_refusal(self, item: PendingDecision, outcome: TaskOutcome) -> None:
-        """Log a cause for which a decision failed twice in a row, once per chain and kind."""
-        decision, before = item.decision, item.refusal
-        # `MODE_OFF` means that the keeper is not live, and so sends nothing.
-        failed = outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF
-        item.refusal = (outcome.detail or outcome.reason or outcome.status) if failed else ""
-        if failed and item.refusal == before and not item.refusal.endswith(ALREADY_DONE):
-            self._log_once(decision, item.refusal)
+    def _note_refusal(self, item: PendingDecision, outcome: TaskOutcome) -> None:
+        """Store the cause of a failure, and log it if it has come twice in a row."""
+        cause = outcome.detail or outcome.reason or outcome.status
+        if outcome.reason is Reason.MODE_OFF:
+            # A keeper that is not live sends nothing, and only logs show it the others' results.
+            item.is_done = item.lane.kind is LaneKind.URGENT
+        elif outcome.status not in FAILED_STATUSES or cause.endswith(NEEDLESS):
+            item.is_done = outcome.succeeded or cause.endswith(NEEDLESS)
+            item.refusal = ""
+        elif not cause.endswith(EXPIRED):  # the cause is what has kept it from its chain before
+            item.is_done = False
+            if cause == item.refusal:
+                self._log_once(item.decision, cause)
+            item.refusal = cause
 
     def _log_once(self, decision: Decision, refusal: str) -> None:
         cause = (decision.chain, decision.kind, refusal)

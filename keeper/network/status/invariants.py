@@ -15,9 +15,9 @@ import trio
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.common.clock import CLOCK, NEVER, Clock
-from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
-from keeper.common.formatting import chain_name
+from keeper.common.condition import Condition, Remedy, check, unknown
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.units import ChainId
 from keeper.network.status.vault_balances import VaultCheck
 from keeper.settings.network import NetworkSpec
@@ -92,7 +92,7 @@ class ConservationMonitor:
         return is_current and all(vaults.is_checked for vaults in self._vaults.values())
 
     def conditions(self) -> Iterator[Condition]:
-        """Yield the result, which is unknown unless every part has run, and each vault's state."""
+        """Yield the result, which is unknown unless every part has run."""
         step = Remedy(
             "Warn the other operators and governance. Rule out a faulty endpoint with:",
             "keeper doctor",
@@ -101,10 +101,14 @@ class ConservationMonitor:
             yield check("conservation", "", "; ".join(self._violations), step)
         else:
             yield unknown("conservation")
-        step = Remedy("Check the endpoints:", "keeper doctor")
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the parts of the check that have no current result."""
+        if self._clock.age_s(self._checked_at) >= CURRENT_S:
+            cause = "this keeper has derived no view that it could check"
+            yield PendingWork("check of the sums", self._network.hub, None, CURRENT_S, cause)
         for chain, vaults in self._vaults.items():
-            if vaults.problem:
-                cause = f"{chain_name(chain)}: the vault's tokens are not checked: {vaults.problem}"
-                yield bad("vault_unchecked", str(chain), cause, step)
-            else:
-                yield (ok if vaults.is_read else unknown)("vault_unchecked", str(chain))
+            if vaults.problem or not vaults.is_read:
+                cause = vaults.problem or "it has not run yet"
+                work = pending_read("check of the vault's tokens", chain, cause)
+                yield work if vaults.problem else work._replace(expected_s=CURRENT_S)

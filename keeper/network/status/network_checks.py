@@ -10,7 +10,7 @@ import structlog
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.clock import CLOCK, Clock
-from keeper.common.condition import Condition, Remedy, Reporter, State, bad, check, ok, unknown
+from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
 from keeper.common.formatting import chain_name
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
@@ -45,8 +45,6 @@ MAX_LATENCY_S, RECOVERED_LATENCY_S = 2.0, 1.5
 minute. The alert then lasts until the latency is below the second."""
 COINS_CHECK_S = 60.0
 """The interval between checks of a Bitcoin vault, each of which reads all its coins."""
-_CONTRACT_READS = "vault_unchecked", "lane", "bridge_unread"
-"""The kinds that report a failed read of contracts. Their subject is a chain."""
 
 
 class NetworkConditions:
@@ -175,13 +173,10 @@ class NetworkConditions:
     def _work(self) -> Iterator[Condition]:
         work = self._epochs.work
         if work is None:
-            yield from map(unknown, ("conservation", "uncertified", *_CONTRACT_READS))
+            yield from map(unknown, ("conservation", "uncertified"))
             return
-        reporters: list[Reporter] = [work.routing] if work.routing else []
         if isinstance(work, MemberWork):
-            reporters += [work.risk.conservation, work.bridge_relayers]
-        for reporter in reporters:
-            yield from map(self._unless_chain_fails, reporter.conditions())
+            yield from work.risk.conservation.conditions()
         if work.auction.filler is not None:
             yield from self._early_fills(work.auction.filler.early_limit)
         missed = work.auction.recent.count(False)
@@ -192,13 +187,6 @@ class NetworkConditions:
         )
         step = Remedy("Check the machine's load and the round trips:", "keeper network peers")
         yield check("uncertified", "", cause * (missed >= MISSED_BIDS_THRESHOLD), step)
-
-    def _unless_chain_fails(self, found: Condition) -> Condition:
-        """Leave a failed read without a result while its whole chain has an alert."""
-        is_failed_read = found.kind in _CONTRACT_READS and found.state is State.BAD
-        if is_failed_read and self._status.last_error(ChainId(int(found.subject))):
-            return unknown(found.kind, found.subject)
-        return found
 
     def _early_fills(self, limit: int) -> Iterator[Condition]:
         filling = control_of(self._parts.store).kinds.get(Kind.FILLING)

@@ -390,22 +390,11 @@ _NETWORK = {
         " reports no requests for credit or answers to margin calls.",
         "Run `keeper doctor`, and add a second provider.",
     ),
-    "vault_unchecked": AlertKind(
-        SOON, NOTE, "vault_unchecked", "A vault is not checked.", "The vault is read again",
-        "This member cannot compare a vault's tokens with its accounts, and would miss a loss.",
-        "Run `keeper doctor`. If the alert names a token, warn governance.",
-        raise_after_s=20.0,
-    ),
-    "lane": AlertKind(
-        SOON, NOTE, "lane", "Routing cannot use a lane.", "Routing can use its lanes again",
-        "A bridge's contracts cannot be read, are halted, or differ from the configuration.",
-        "Run `keeper route lanes` and `keeper doctor`.",
-        raise_after_s=20.0,
-    ),
-    "bridge_unread": AlertKind(
-        SOON, NOTE, "bridge_unread", "A bridge cannot be read.", "The bridge is read again",
-        "This member cannot read a bridge for which it signs, and so relays no message there.",
-        "Run `keeper doctor`, and add a second provider.",
+    "overdue_work": AlertKind(
+        SOON, NOTE, "overdue_work", "Work is overdue.", "No work is overdue for that cause",
+        "A withdrawal, decision, transfer, due call or periodic check has passed its expected time."
+        " The alert names it, its age and the last cause.",
+        "Remove that cause if it is your keeper's. Otherwise tell the owner or the governor.",
         raise_after_s=20.0,
     ),
     "backlog": AlertKind(

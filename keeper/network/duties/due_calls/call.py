@@ -28,6 +28,8 @@ class DueFunction:
         every_s: the time before the first simulation and between two; 0 for every new block.
         concurrent: a member's calls in flight on one chain, so that others are not starved.
         doublings: how often the pause after an attempt doubles. Six give about 15 minutes.
+        waits: the revert reasons which mean that a call is done or not due yet. Any other revert
+            is a failure. Without them, every revert means that.
     """
 
     contract: str
@@ -36,17 +38,52 @@ class DueFunction:
     every_s: float = 0
     concurrent: int = 16
     doublings: int = 6
+    waits: tuple[str, ...] = ()
 
+    def is_failure(self, revert: str) -> bool:
+        """Return whether a revert keeps a call from an effect that is due."""
+        return bool(self.waits) and not any(wait in revert for wait in self.waits)
+
+
+_FILL_WAITS = (
+    "perps: no pending order",
+    "perps: price not yet available",
+    "perps: no order waits",
+    "perps: the price is yet to come",
+)
+_PAYOUT_WAITS = (
+    "escrow: nothing locked",
+    "escrow: not settled",
+    "escrow: deposit forfeited",
+    "escrow: deposit not forfeited",
+    "escrow: paid already",
+    "escrow: deposit is lost",
+    "escrow: not late",
+)
+_QUEUE_WAITS = "vault: nothing queued", "vault: delay not over", "vault: still waiting"
+"""Each of these lists ends with the texts of contract versions 1 and 2."""
 
 KINDS: Mapping[str, DueFunction] = {
-    "fill": DueFunction("Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0),
-    "pay": DueFunction("Escrow", "pay a leg of the flow", doublings=2),
-    "compensate": DueFunction("Escrow", "share a forfeited deposit"),
-    "activate": DueFunction(
-        "Committee", "activate the next committee", ACTIVATION_PROFILE, doublings=0
+    "fill": DueFunction(
+        "Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0, waits=_FILL_WAITS
     ),
-    "finish": DueFunction("Vault", "finish the queued payment"),
-    "move": DueFunction("Vault", "move to the next vault a balance of"),
+    "pay": DueFunction("Escrow", "pay a leg of the flow", doublings=2, waits=_PAYOUT_WAITS),
+    "compensate": DueFunction("Escrow", "share a forfeited deposit", waits=_PAYOUT_WAITS),
+    "activate": DueFunction(
+        "Committee",
+        "activate the next committee",
+        ACTIVATION_PROFILE,
+        doublings=0,
+        waits=("committee: nothing pending", "committee: timelocked"),
+    ),
+    "finish": DueFunction(
+        "Vault",
+        "finish the queued payment",
+        waits=_QUEUE_WAITS,
+    ),
+    "move": DueFunction(
+        "Vault", "move to the next vault a balance of", waits=("vault: nothing to move",)
+    ),
     "distribute": DueFunction("Perps", "split the collected auction prices"),
     "settle": DueFunction("Perps", "record a market's funding", every_s=3_600),
     "wind_down": DueFunction("Perps", "close at a retired feed a position of", every_s=3_600),
@@ -103,10 +140,15 @@ class DueCall:
         return encode_call(KINDS[self.function].contract, self.function, *self.arguments)
 
     @property
+    def subject(self) -> bytes:
+        """The account, flow or payment that the call concerns, if there is one."""
+        return next((one for one in self.arguments[:1] if isinstance(one, bytes) and any(one)), b"")
+
+    @property
     def description(self) -> str:
-        """The purpose, with the account, flow or payment that the call concerns."""
-        ids = (one for one in self.arguments[:1] if isinstance(one, bytes) and any(one))
-        return " ".join((KINDS[self.function].purpose, *(f"0x{one.hex()[:16]}" for one in ids)))
+        """The purpose, with the subject."""
+        purpose = KINDS[self.function].purpose
+        return f"{purpose} 0x{self.subject.hex()[:16]}" if self.subject else purpose
 
 
 def first_for(subject: bytes) -> int:

@@ -6,10 +6,11 @@
 Each function and chain has its own schedule, so that no flood or halted chain delays the others.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from heapq import nsmallest
 
+from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.network.duties.due_calls.call import Check, DueCall, DueFunction
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
@@ -35,6 +36,8 @@ class _ScheduledCall:
     """The head at its last simulation."""
     is_due: bool = False
     failed_check: Check | None = None
+    failure: str = ""
+    """Why its last simulation or transaction failed, although it is due."""
 
 
 class CallSchedule:
@@ -80,10 +83,21 @@ class CallSchedule:
         return list(dict.fromkeys(entry.call for entry in chosen))[:BATCH_SIZE]
 
     def simulated(
-        self, call: DueCall, head: object, now: float, *, succeeds: bool, passes: bool
+        self,
+        call: DueCall,
+        head: object,
+        now: float,
+        *,
+        succeeds: bool,
+        passes: bool,
+        revert: str = "",
     ) -> None:
         """Record whether a call succeeds at the head, and whether it passes its check."""
         entry = self._entries[call]
+        if not succeeds and self._kind.is_failure(revert):
+            entry.failure = revert or "the call reverts without a reason"
+        elif not (succeeds and passes and entry.is_due):
+            entry.failure = ""
         entry.block, entry.is_due = head, succeeds and passes
         entry.failed_check = call.check if succeeds and not passes else None
         is_prompt = call.urgent or entry.is_due
@@ -105,9 +119,26 @@ class CallSchedule:
                 started.append(call)
         return started
 
-    def finish(self, call: DueCall) -> None:
-        """Record that an attempt has ended, with any result."""
+    def finish(self, call: DueCall, failure: str = "") -> None:
+        """Record that an attempt has ended, and why it failed if it did."""
         self._sending.discard(call)
+        if (entry := self._entries.get(call)) and entry.is_due:
+            entry.failure = failure
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the calls that are due, or that revert for another reason than a wait."""
+        for entry in self._entries.values():
+            if entry.is_due or entry.failure:
+                call = entry.call
+                turns_s = self._size * (self._turns.turn_length + call.turn_s)
+                yield PendingWork(
+                    name=f"call {self._kind.contract}.{call.function}",
+                    chain=call.chain,
+                    id=call,
+                    expected_s=SEND_S + 2 * (call.delay_s + turns_s) + self._kind.every_s,
+                    cause=entry.failure,
+                    about=call.subject,
+                )
 
     def _is_imminent(self, entry: _ScheduledCall, now: float) -> bool:
         return (

@@ -17,6 +17,8 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork, pending_read
+from keeper.common.reasons import Reason
 from keeper.common.schedule import Schedule
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.port import Call as ContractCall
@@ -41,6 +43,7 @@ log = structlog.get_logger(__name__)
 POLL_S = 2.0
 SEARCH_S = 600.0
 """A reserved credit that no known leg explains for this long starts a search of the logs."""
+_SEARCH = "search for flows' openings"
 
 
 @dataclass(slots=True)
@@ -57,6 +60,8 @@ class _ChainCalls:
     """The result of the search for each of the `unexplained_reserves`."""
     outputs: dict[DueCall, bytes] = field(default_factory=dict)
     """The last simulated result of each listed call."""
+    unread: dict[str, str] = field(default_factory=dict)
+    """The name of each read that has failed at its last attempt → the cause."""
 
 
 def _order_delay_s(spec: ChainSpec) -> int:
@@ -84,6 +89,7 @@ class DueCallSender:
         self._me, self._flows, self._earned = me, flows, earned
         self._payee = setting.network.account(setting.members[me])
         self._snapshot: Snapshot | None = None
+        self._chains: dict[ChainId, _ChainCalls] = {}
         self.head_logs: dict[ChainId, HeadLogs] = {}
         """Each chain's unfinalized logs, which the member also reports."""
         self._sent = metrics.counter(
@@ -102,6 +108,14 @@ class DueCallSender:
         tables = {chain: block.table for chain, block in blocks if block is not None}
         self._flows.on_final(self._setting, snapshot, tables)
 
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the due calls, and the reads that fail."""
+        for chain in self._chains.values():
+            for name, cause in chain.unread.items():
+                yield pending_read(name, chain.spec.id, cause)
+            for schedule in chain.schedules.values():
+                yield from schedule.pending()
+
     async def run(self) -> None:
         """Send due calls until cancelled."""
         me, size = self._me, len(self._setting.members)
@@ -119,7 +133,7 @@ class DueCallSender:
                     name: CallSchedule(kind, me, size, _order_delay_s(spec))
                     for name, kind in KINDS.items()
                 }
-                chain = _ChainCalls(spec, watcher, orders, schedules)
+                chain = self._chains[spec.id] = _ChainCalls(spec, watcher, orders, schedules)
                 nursery.start_soon(self._follow, chain, nursery)
                 nursery.start_soon(self._search, chain)
 
@@ -136,9 +150,12 @@ class DueCallSender:
                 chain.outputs[call] = outputs.get(call, b"")
             for function, schedule in chain.schedules.items():
                 schedule.update(listed[function], now)
+                simulation = f"simulation of {KINDS[function].contract}.{function}"
                 try:
                     await self._simulate(chain, schedule, now)
+                    chain.unread.pop(simulation, None)
                 except RemoteFault as fault:
+                    chain.unread[simulation] = str(fault)
                     log.warning("due_calls_not_read", chain=chain.spec.id, error=str(fault))
                 for call in schedule.start(now):
                     nursery.start_soon(self._send, chain, call, chain.outputs[call])
@@ -169,7 +186,9 @@ class DueCallSender:
         for call, answer in zip(calls, answers, strict=False):
             view = views.get(call, answer)
             passes = call.check is None or (view.ok and call.check.passes(view.output))
-            schedule.simulated(call, seen, now, succeeds=answer.ok, passes=passes)
+            schedule.simulated(
+                call, seen, now, succeeds=answer.ok, passes=passes, revert=answer.cause
+            )
             chain.outputs[call] = answer.output
 
     async def _search(self, chain: _ChainCalls) -> None:
@@ -179,11 +198,13 @@ class DueCallSender:
             if (final := chain.watcher.index.newest) is not None:
                 reserves = payouts.unexplained_reserves(network, spec, final.table)
                 chain.found = {key: call for key, call in chain.found.items() if key in reserves}
+                chain.unread.pop(_SEARCH, None)
                 if lasting := (reserves & before) - chain.found.keys():
                     at = BlockRef(spec.id, BlockNumber(final.number), final.hash)
                     try:
                         await self._find_openings(chain, at, dict(lasting))
                     except RemoteFault as fault:
+                        chain.unread[_SEARCH] = str(fault)
                         log.warning("openings_not_read", chain=spec.id, error=str(fault))
                 before = reserves
             await aligned_sleep(POLL_S if final is None else SEARCH_S)
@@ -201,8 +222,11 @@ class DueCallSender:
         chain.found |= dict.fromkeys(reserves.items())
 
     async def _send(self, chain: _ChainCalls, call: DueCall, output: bytes) -> None:
+        failure = ""
         try:
             for outcome, outputs in await self._submit(chain.watcher, call, output):
+                if not outcome.succeeded and outcome.reason is not Reason.MODE_OFF:
+                    failure = outcome.detail or outcome.reason or outcome.status
                 status = outcome.status.value
                 self._sent.labels(call.function, status).inc()
                 log.debug("due_call_sent", what=call.description, chain=call.chain, status=status)
@@ -211,10 +235,11 @@ class DueCallSender:
                     if outcome.succeeded and (fees := sum(unsigned(one, 0) for one in outputs)):
                         self._earned(key=outcome.transaction, uusd=fees)
         except RemoteFault as fault:
+            failure = str(fault)
             what = call.description
             log.warning("due_call_not_sent", what=what, chain=call.chain, error=str(fault))
         finally:
-            chain.schedules[call.function].finish(call)
+            chain.schedules[call.function].finish(call, failure)
 
     async def _submit(
         self, watcher: Watcher, call: DueCall, output: bytes

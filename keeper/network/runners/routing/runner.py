@@ -35,11 +35,12 @@ from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
 from keeper.common.clock import CLOCK
-from keeper.common.condition import Condition, Remedy, bad, ok, unknown
+from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.units import ChainId
 from keeper.network.objects import RoutingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
@@ -304,18 +305,15 @@ class RoutingRunner(PolicyLoop):
             return f"its steps are not a valid plan: {error}"
         return approve_shipment(state, act.task, steps, act.ttl_ms, act.why)
 
-    def conditions(self) -> Iterator[Condition]:
-        """Yield for each chain whether its lanes, funds and transfers can be read."""
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the late transfers, and each chain whose lanes or funds cannot be read."""
         poll = self._last_poll
         step = Remedy("Check the endpoints and the lanes:", "keeper route lanes")
         for chain in sorted({chain for chain, _ in self._tokens}):
-            if poll is None:
-                yield unknown("lane", str(chain))
-            elif problem := poll.faults.get(chain) or self._lane_problems.get(chain):
-                cause = f"{chain_name(chain)}: routing cannot use a lane: {problem}"
-                yield bad("lane", str(chain), cause, step)
-            else:
-                yield ok("lane", str(chain))
+            fault = "it has not run yet" if poll is None else poll.faults.get(chain)
+            if problem := fault or self._lane_problems.get(chain):
+                yield pending_read("check of the routing lanes", chain, str(problem), step)
+        yield from self.tracker.pending(int(self._clock() * 1000))
 
     def status(self) -> Json[RoutingStatus]:
         """Return the routing section of the status."""

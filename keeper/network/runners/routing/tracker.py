@@ -13,7 +13,7 @@ A shipment's stage is its progress at the bridge. A task here is the executor's 
 transaction. An `AttestedBridge` requires the sender to deliver a signed proof.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -38,9 +38,11 @@ from keeper.bridges.shipments import (
 from keeper.bridges.tracking import TrackedTransfer, stage_of
 from keeper.chain.port import BlockRef, Call, Chain, IncompleteReceipts, Level, Receipt
 from keeper.common.abi import balance_of
+from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork
 from keeper.common.units import BlockNumber, ChainId, symbol_text
 from keeper.network.objects import ShipmentRow
 from keeper.network.runners.routing import inventory
@@ -472,6 +474,21 @@ class ShipmentTracker:
         """Delete shipments that neither the value limit per `window_s` nor lane statistics need."""
         if self._store.prune(now_ms - self._limits.window_s * 1000):
             self._shipments = {shipment.id: shipment for shipment in self._store.all()}
+
+    def pending(self, now_ms: int) -> Iterator[PendingWork]:
+        """Yield the shipments that are late by their lane's latency, or inconsistent."""
+        for shipment_id, cause in self._errors.items():
+            shipment = self._shipments[shipment_id]
+            yield PendingWork(
+                name="bridge transfer",
+                chain=shipment.crossing.origin,
+                id=shipment_id,
+                expected_s=0,
+                cause=cause,
+                about=shipment_id,
+                remedy=Remedy("See the keeper's transfers:", "keeper bridge transfers"),
+                age_s=(now_ms - shipment.decided_ms) / 1000,
+            )
 
     def status(self, now_ms: int) -> list[Json[ShipmentRow]]:
         """Return the open shipments and the most recently ended ones."""

@@ -31,7 +31,6 @@ from keeper.bridges.port import (
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import RECENT_STATES, BlockRef, Header, Level, Log
 from keeper.common.abi import word
-from keeper.common.condition import State
 from keeper.common.ecdsa import CURVE_ORDER, sign, signer_of
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -327,12 +326,13 @@ async def test_a_recent_root_verifies_the_leaves_and_only_final_ones_are_signed(
     relayer = BridgeRelayer(origins_of([route()], KEYS[0])[:1], chains, broadcasts.append, None)
     with pytest.raises(RemoteFault):
         await relayer.origins[0].follow()
-    (failed,) = relayer.conditions()
+    (failed,) = relayer.pending()
     assert "do not give the hook's root" in failed.cause
     home.logs = logs_of(2) + unfinal
     await relayer.origins[0].follow()
     assert [frame[8:40] for frame in broadcasts] == [message(0).id, message(1).id]
-    assert {one.state for one in relayer.conditions()} == {State.OK}
+    waiting = [(work.about, work.cause) for work in relayer.pending()]
+    assert waiting == [(message(nonce).id, "it has too few signatures") for nonce in (0, 1)]
 
 
 async def test_the_latency_of_other_senders_messages_is_observed() -> None:

@@ -7,6 +7,8 @@ import pytest
 import trio
 
 from keeper.chain.index.table import IndexedLog as Entry
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.round_robin import TURN_S
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
@@ -191,3 +193,38 @@ async def test_the_requests_of_an_idle_member(autojump_clock: object) -> None:
         await trio.sleep(3_600)
         nursery.cancel_scope.cancel()
     assert 24 * venue.requests < 16_000
+
+
+@pytest.mark.parametrize(
+    ("pays", "revert", "refusal", "causes"),
+    [
+        (None, "execution reverted: perps: price not yet available", "", []),
+        (
+            None,
+            "execution reverted: perps: stale price",
+            "",
+            ["execution reverted: perps: stale price"],
+        ),
+        (FEE, "", "the account lacks gas", ["the account lacks gas"]),
+        (FEE - 1, "", "", []),
+    ],
+)
+async def test_only_a_fill_that_is_due_is_pending(autojump_clock, pays, revert, refusal, causes):
+    venue = Venue(pays={account_id(1): pays}, revert=revert, refusal=refusal)
+    venue.emit(ORDERED_TOPIC, account_id(1), 1)
+    await run(venue, 11)
+    assert [work.cause for work in venue.pending] == causes
+
+
+async def test_calls_that_cannot_be_simulated_are_pending_with_the_cause(autojump_clock):
+    class Refusing(Venue):
+        def answer(self, data):
+            if data == encode_call("Perps", "fill_fee"):
+                return FEE
+            raise RemoteFault("endpoint", Reason.RPC_ERROR, "calls are disabled")
+
+    venue = Refusing()
+    venue.emit(ORDERED_TOPIC, account_id(1), 1)
+    await run(venue, 5)
+    (work,) = venue.pending
+    assert (work.name, "calls are disabled" in work.cause) == ("simulation of Perps.fill", True)

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -10,12 +11,15 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from keeper import contracts
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.network.duties import authorization
 from keeper.network.duties.authorization import Authorizations
+from keeper.network.duties.decision_work import NEEDLESS
+from keeper.network.duties.due_calls.call import KINDS
 from keeper.network.duties.headers import HEADER_RETRY_S
 from keeper.network.duties.relayer import DecisionRelayer
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
@@ -474,3 +478,49 @@ async def test_a_heartbeat_passes_decisions_that_wait_for_lower_fees(autojump_cl
     sent = await relay([*decisions_of(1, 40), heartbeat], chain)
     assert sent == {"Attestation": MAX_IN_FLIGHT, "Heartbeat": 1}
     assert [request.cap_usd for request in chain.begun if request.urgent] == [1_500]
+
+
+@pytest.mark.parametrize(
+    ("details", "causes"),
+    [
+        (["breaker: stopped"], ["breaker: stopped"]),
+        (["breaker: stopped", "vault: decision expired"], ["breaker: stopped"]),
+        (["breaker: stopped", "awards: task is done"], []),
+        (["breaker: stopped", ""], []),
+    ],
+)
+async def test_a_decision_is_pending_with_its_refusal_until_it_is_done(
+    autojump_clock, details, causes
+):
+    archive, (snapshot,) = env(1, 1)
+    archive.add_seal(1, (1, 2, 3), 0)
+    answers = iter(details)
+
+    async def submit(request, *, wait_for_finality):
+        if detail := next(answers, details[-1]):
+            return TaskOutcome(request.key, Status.REFUSED, detail=detail)
+        return TaskOutcome(request.key, Status.SUCCEEDED, transaction=b"\1" * 32)
+
+    async def never_final(key):
+        await trio.sleep_forever()
+
+    chain = SimpleNamespace(submit=submit, wait=never_final)
+    relayer = sole_relayer(archive, chain)
+    relayer.on_final(snapshot)
+    with trio.move_on_after(60):
+        await relayer.run()
+    assert [work.cause for work in relayer.pending()] == causes
+
+
+def test_every_revert_reason_that_is_no_failure_is_one_of_a_released_contract():
+    sources = "".join(path.read_text() for path in Path(contracts.__file__).parent.glob("*.vy"))
+    earlier = {
+        "perps: no order waits",
+        "perps: the price is yet to come",
+        "escrow: deposit is lost",
+        "escrow: not late",
+        "vault: still waiting",
+        "vault: not about this exit",
+    }
+    reasons = {*NEEDLESS, *(wait for kind in KINDS.values() for wait in kind.waits)}
+    assert {reason for reason in reasons if f'{reason}"' not in sources} == earlier

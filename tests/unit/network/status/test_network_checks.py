@@ -179,16 +179,6 @@ def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
     assert (alert.kind, alert.cause) == ("conservation", cause)
 
 
-def test_unreadable_vaults_lanes_and_bridges_raise_alerts_with_their_cause(tmp_path: Path) -> None:
-    page = DashboardFixture(tmp_path)
-    page.work.risk.conservation.conditions = lambda: [bad("vault_unchecked", str(A), "refused")]
-    page.work.routing = Mock(conditions=lambda: [bad("lane", str(A), "refused")])
-    page.work.bridge_relayers.conditions = lambda: [bad("bridge_unread", str(A), "refused")]
-    expected = dict.fromkeys(("vault_unchecked", "lane", "bridge_unread"), "refused")
-    assert {alert.kind: alert.cause for alert in alerts(page.monitor)} == expected
-    assert expected.items() <= dict(page.monitor.health().notes).items()
-
-
 @pytest.mark.parametrize("phase", ["starting", "waiting", "ceremony", "registering"])
 def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: str) -> None:
     page = DashboardFixture(tmp_path)

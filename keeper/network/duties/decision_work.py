@@ -1,0 +1,78 @@
+"""Describe a decision that has not taken effect as pending work."""
+
+from collections.abc import Hashable, Mapping
+
+from keeper.common.condition import Remedy
+from keeper.common.pending_work import CHECK_ENDPOINTS, PendingWork
+from keeper.contracts.records.vault import WithdrawRequest
+from keeper.snapshot.decision_fields import ReleaseFields, fields_of
+from keeper.snapshot.decisions import Decision
+
+DECISION_USED = ": decision used"
+TASK_DONE = "awards: task is done"
+EXPIRED = ": decision expired"
+NEEDLESS = (
+    DECISION_USED,
+    TASK_DONE,
+    "bonds: punished already",
+    "breaker: old nonce",
+    "committee: not the next epoch",
+    "committee: proposed already",
+    "escrow: flow is settled",
+    "intents: order is not open",
+    "perps: a newer request is open",
+    "standby: claimed already",
+    "standby: not locked",
+    "vault: no exit under way",
+    "vault: no such request",
+    "vault: not about this exit",
+    "vault: nothing queued",
+    "vault: wrong exit",
+)
+"""Endings of revert reasons that are not failures: another member has relayed the decision, or its
+subject has ended or was replaced."""
+_WITHDRAWAL = "withdrawal"
+_NAMES = {"Release": _WITHDRAWAL, "Credit": "credit", "Transfer": "transfer between accounts"}
+_BREAKER = Remedy("See the limits of outflows:", "keeper audit breaker explain")
+
+
+def withdrawal_id(release: Decision) -> Hashable:
+    """Return the id of the request that a release answers. All its releases share it."""
+    fields = fields_of(release, ReleaseFields)
+    return release.contract, fields.account, fields.token, fields.nonce
+
+
+def work_id(decision: Decision, failed: Mapping[object, Hashable]) -> Hashable:
+    """Return the id of a new decision's work.
+
+    `failed` has the ids of the refused decisions that have just expired, by chain and order.
+    """
+    if decision.kind == "Release":
+        return withdrawal_id(decision)
+    return failed.get((decision.chain, decision.order), decision.leaf)
+
+
+def decision_work(decision: Decision, key: Hashable, expected_s: float, cause: str) -> PendingWork:
+    """Return the work of a decision. `cause` is its last refusal."""
+    account = decision.fields[0] if decision.kind in _NAMES else b""
+    return PendingWork(
+        name=_NAMES.get(decision.kind, f"decision {decision.kind}"),
+        chain=decision.chain,
+        id=key,
+        expected_s=expected_s,
+        cause=cause,
+        about=account if isinstance(account, bytes) else b"",
+        remedy=_BREAKER if "breaker: " in cause else CHECK_ENDPOINTS,
+    )
+
+
+def lapsed_withdrawal(request: WithdrawRequest) -> PendingWork:
+    """Return the work of a request whose release has expired. It is overdue already."""
+    return PendingWork(
+        name=_WITHDRAWAL,
+        chain=request.chain,
+        id=(request.vault, request.account, request.token, request.nonce),
+        expected_s=0,
+        about=request.account,
+        remedy=_BREAKER,
+    )

@@ -1,0 +1,147 @@
+"""Measure the ages of all pending work, and report the overdue work by its cause.
+
+    components' pending work ─▶ ages ─▶ overdue? ─▶ groups by name, chain and cause ─▶ conditions
+
+Outsiders can make work fail cheaply, for example with a receiver that a token blocks. The number of
+alerts therefore depends only on the names and chains, and none makes the keeper unready.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from keeper.common.clock import CLOCK, Clock, Instant
+from keeper.common.condition import Condition, bad, ok, unknown
+from keeper.common.formatting import short
+from keeper.common.pending_work import PendingWork
+from keeper.common.schedule import Schedule
+from keeper.common.units import ChainId
+from keeper.node.monitoring.node_checks import chain_error_text
+
+KIND = "overdue_work"
+POLL_S = 5.0
+"""The interval for listing the work. A list can have thousands of decisions."""
+FORGET_S = 15.0
+"""Work keeps its age if it is unlisted for less than this, as at a change of the committee."""
+START_S = 60.0
+"""Work that is listed this soon after the start may have been overdue for an earlier process."""
+MAX_CAUSES = 3
+"""The causes with an alert of their own for one name and chain. Further ones share one alert."""
+CAUSE_LENGTH = 80
+"""The part of a cause that identifies its alert. It becomes a label of a metric."""
+NO_CAUSE = "this keeper knows no cause"
+OTHER_CAUSES = "other causes"
+_VALUE = re.compile(r"\w+://\S+|0x[0-9a-fA-F]+|\d[\d,.]*")
+
+
+@dataclass(slots=True)
+class _Entry:
+    work: PendingWork
+    since: float
+    listed_at: Instant
+    cause: str
+    is_inherited: bool
+    """It was pending at the start, so its true age is unknown."""
+
+
+class OverdueWork:
+    """Reports the overdue work of a node.
+
+    Args:
+        pending: lists all pending work, or returns None while that is unknown.
+        has_failed: whether a chain cannot be read at all. That has an alert of its own.
+        clock: measures the ages.
+    """
+
+    def __init__(
+        self,
+        pending: Callable[[], Iterable[PendingWork] | None],
+        has_failed: Callable[[ChainId], bool] = lambda _: False,
+        clock: Clock = CLOCK,
+    ) -> None:
+        self._pending = pending
+        self._has_failed = has_failed
+        self._clock = clock
+        self._polls = Schedule(clock=clock)
+        self._entries: dict[tuple[str, ChainId, Hashable], _Entry] = {}
+        self._started_at: Instant | None = None
+        self._conditions: Sequence[Condition] = ()
+
+    def conditions(self) -> Sequence[Condition]:
+        """Return one condition for each cause of overdue work, and one for all other work."""
+        if self._polls.is_due(POLL_S):
+            if (listed := self._pending()) is None:
+                self._started_at = None
+                self._conditions = (unknown(KIND),)
+            else:
+                self._conditions = tuple(self._judge(self._update(listed)))
+            self._polls.start()
+        return self._conditions
+
+    def _update(self, listed: Iterable[PendingWork]) -> list[_Entry]:
+        """Take the listed work, and return its entries."""
+        now = self._clock.now()
+        if self._started_at is None:
+            self._started_at = now
+        is_starting = now - self._started_at < START_S
+        current = {}
+        for work in listed:
+            key = work.name, work.chain, work.id
+            entry = self._entries.get(key) or _Entry(work, now, now, "", is_starting)
+            entry.work = work
+            entry.since = min(entry.since, now - work.age_s)
+            entry.listed_at = now
+            entry.cause = work.cause or entry.cause
+            current[key] = entry
+        recent = {
+            key: entry for key, entry in self._entries.items() if now - entry.listed_at < FORGET_S
+        }
+        self._entries = recent | current
+        return list(current.values())
+
+    def _judge(self, entries: Sequence[_Entry]) -> Iterator[Condition]:
+        now = self._clock.now()
+        groups: dict[tuple[str, ChainId], list[_Entry]] = defaultdict(list)
+        may_be_overdue = False
+        for entry in entries:
+            if now - entry.since >= entry.work.expected_s:
+                groups[entry.work.name, entry.work.chain].append(entry)
+            elif entry.is_inherited:
+                may_be_overdue = True
+        for (name, chain), overdue in sorted(groups.items()):
+            for cause, alike in _by_cause(overdue).items():
+                subject = f"{name} on chain {chain}: {cause}"
+                if self._has_failed(chain):
+                    yield unknown(KIND, subject)
+                else:
+                    yield bad(KIND, subject, _describe(alike, now), alike[0].work.remedy)
+        yield unknown(KIND) if may_be_overdue else ok(KIND)
+
+
+def _by_cause(entries: Iterable[_Entry]) -> dict[str, list[_Entry]]:
+    """Group work by its cause without the values in it. The oldest work comes first."""
+    groups: dict[str, list[_Entry]] = {}
+    for entry in sorted(entries, key=lambda entry: entry.since):
+        cause = _VALUE.sub("…", _printable(entry.cause))[:CAUSE_LENGTH]
+        if cause not in groups and len(groups) >= MAX_CAUSES:
+            cause = OTHER_CAUSES
+        groups.setdefault(cause, []).append(entry)
+    return groups
+
+
+def _printable(cause: str) -> str:
+    """Return a cause as one line. A contract or an endpoint has chosen its text."""
+    text = "".join(char if char.isprintable() else " " for char in cause)
+    return " ".join(text.split()) or NO_CAUSE
+
+
+def _describe(alike: Sequence[_Entry], now: float) -> str:
+    """Return a clause about the oldest of some overdue work."""
+    oldest = alike[0]
+    work = oldest.work
+    about = f" for {short(work.about)}" if work.about else ""
+    others = f", and {len(alike) - 1:,} more are overdue" if len(alike) > 1 else ""
+    age = f"{'at least ' * oldest.is_inherited}{(now - oldest.since) / 60:.0f} min"
+    text = f"the {work.name}{about} has been pending for {age}{others}: {_printable(oldest.cause)}"
+    return chain_error_text(work.chain, text)
