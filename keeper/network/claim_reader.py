@@ -7,6 +7,7 @@ last final view, and the vaults' logs give the payments since.
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import product
 from typing import Any, TypeVar
 
@@ -33,6 +34,8 @@ from keeper.contracts.records.positions import (
     system_account,
 )
 from keeper.flows.client.account import MAX_VAULTS
+from keeper.flows.vault_limits import read_limits, too_large_text
+from keeper.margin.withdrawal_limits import largest_payment
 from keeper.network.claims import ClaimKind, KeeperClaim
 from keeper.network.live.income import POOLS
 from keeper.network.margin_requests import MarginRequest, read_requests
@@ -45,6 +48,7 @@ from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
+from keeper.settings.waits import expected_waits
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.payout import refunds_owed
 from keeper.snapshot.decision_fields import TransferFields, fields_of
@@ -173,6 +177,8 @@ class _Reader:
                 )
                 request = await self._open_request(chain, vault, token.address, units)
                 remedy = f"{WITHDRAW_MARGIN} requests it."
+                if request and (obstacle := await self._above_limit(chain, vault, request)):
+                    request, remedy = None, f"{obstacle}. {WITHDRAW_MARGIN} requests it in parts."
                 if request is not None:
                     remedy = (
                         f"The keepers pay {amount_text(request.units, token.decimals)} to"
@@ -220,6 +226,21 @@ class _Reader:
         result = await self._at_head(chain.id, lambda client, at: client.simulate(cancel, at))
         block = self._heads[chain.id].ref
         return request if result.ok or block.number < request.block else None
+
+    async def _above_limit(self, chain: ChainSpec, vault: bytes, request: MarginRequest) -> str:
+        """Return why the circuit breaker can never pay a request, or an empty text."""
+        token = next(token for token in chain.tokens if token.address == request.token)
+        read = partial(
+            read_limits,
+            spec=self._network,
+            chain=chain.with_vault(vault),
+            token=token,
+            waits=expected_waits(self._network)[chain.id],
+        )
+        largest = largest_payment(await self._session.read(chain.id, read), 0)
+        if largest is None or request.units <= largest:
+            return ""
+        return f"The request for {too_large_text(request.units, largest, token)}"
 
     async def _queued(self, chain: ChainSpec, vaults: list[bytes]) -> AsyncIterator[KeeperClaim]:
         """Note the account's recent payments, and yield those that a vault delays."""

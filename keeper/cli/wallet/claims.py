@@ -74,13 +74,16 @@ def wallet_items(holdings: Sequence[AccountBalances]) -> list[KeeperClaim]:
     ]
 
 
-def collectable(claims: Sequence[KeeperClaim], recipient: bytes) -> list[KeeperClaim]:
-    """Return the claims that a transaction collects now. An open request is not repeated."""
+def collectable(
+    claims: Sequence[KeeperClaim], recipient: bytes, *, wait: bool = False
+) -> list[KeeperClaim]:
+    """Return the claims to collect now. One with an open request counts only for a `wait`."""
     has_positions = any(claim.kind is ClaimKind.POSITIONS for claim in claims)
     return [
         claim
         for claim in claims
-        if claim.contract and not (claim.request and claim.request.recipient == recipient)
+        if claim.contract
+        if wait or not (claim.request and claim.request.recipient == recipient)
         if not (has_positions and claim.kind is ClaimKind.MARGIN)
     ]
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from eth_utils.address import to_checksum_address
@@ -30,7 +30,7 @@ from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import unread_text
 from keeper.guard.wiring import request_balance_refresh
-from keeper.network.claims import KeeperClaim
+from keeper.network.claims import ClaimKind, KeeperClaim
 from keeper.node.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
@@ -42,6 +42,9 @@ from keeper.node.holdings import (
 from keeper.node.withdrawal import NATIVE, WalletTransfer, withdrawal_call
 from keeper.settings import config, keys
 from keeper.transactions.accounts import account_of, sender_for
+
+if TYPE_CHECKING:
+    from keeper.cli.wallet.margin_parts import MarginWithdrawal
 
 
 @asynchronous
@@ -56,6 +59,10 @@ async def withdraw(
     ] = "",
     amount: Annotated[str, typer.Option(help="How much of one balance; by default all.")] = "all",
     yes: Annotated[bool, typer.Option("--yes", help="Send without asking first.")] = False,
+    wait: Annotated[
+        bool,
+        typer.Option("--wait", help="Stay until the margin account is paid, part by part."),
+    ] = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -64,8 +71,9 @@ async def withdraw(
     The transfers are listed for confirmation first. This works in every mode, and beside a running
     keeper, which then has less to protect its accounts with.
 
-    In a network, the keepers pay out the margin account once its request is final. The command
-    names what is left, keeps the gas to collect it, and then exits with 1.
+    In a network, the keepers pay out the margin account once its request is final, and a large
+    balance in parts. The command names what is left, keeps the gas to collect it, and then exits
+    with 1.
     """
     settings, recipient = config.load(home.expanduser().resolve()), parse_address_option(to, "TO")
     chains = evm_chains(settings)
@@ -86,7 +94,9 @@ async def withdraw(
     unread |= {holding.chain: holding.error for holding in holdings if holding.error}
     _print_obstacles(holdings, unread, keeps_gas=not token)
     _refuse_token_contract(recipient, holdings, claims)
-    collected = [claim for claim in collectable(claims, recipient) if claim.chain in chains]
+    collected = [
+        claim for claim in collectable(claims, recipient, wait=wait) if claim.chain in chains
+    ]
     if is_margin:
         planned, collected = [], margin_balances(collected, token, amount)
         if not collected:
@@ -95,16 +105,26 @@ async def withdraw(
     else:
         planned = plan(holdings, token, amount, own_account, has_claims=has_claims)
         collected = collected if is_everything else []
-    if not yes and (collected or planned):
-        listed = [*map(claim_row, collected), *(_row(step, step.units) for step in planned)]
+    margins = [claim for claim in collected if claim.kind is ClaimKind.MARGIN]
+    collected = [claim for claim in collected if claim not in margins]
+    is_exact = amount.strip().lower() != "all"
+    withdrawals = await _plan_parts(settings, own_keys, margins, recipient, is_exact, wait)
+    due = margins if wait else [claim for one in withdrawals if (claim := one.first_claim)]
+    if not yes and (due or collected or planned):
+        listed = [*map(claim_row, [*due, *collected]), *(_row(it, it.units) for it in planned)]
         _confirm(listed, recipient)
-    rows = [await collect(settings, own_keys, claim, recipient) for claim in collected]
+    rows = [row for one in withdrawals for row in await one.request_first()]
+    rows += [await collect(settings, own_keys, claim, recipient) for claim in collected]
     rows += await _send_all(settings, own_keys, planned, recipient)
     try:
         request_balance_refresh(settings)
     except StoreError as error:
         text = f"A running guard may count the withdrawn funds for some minutes: {error}"
         console(err=True).print(text, markup=False)
+    if wait and withdrawals:
+        from keeper.cli.wallet.margin_parts import follow
+
+        rows += await follow(withdrawals)
     if as_json:
         print_json(rows)
     elif rows:
@@ -114,8 +134,31 @@ async def withdraw(
     is_unfinished = (has_claims and is_everything) or (
         not token and any(holding.incoming for holding in holdings)
     )
+    is_unfinished |= not (wait or all(one.is_whole for one in withdrawals))
     if unread.keys() & set(chains) or is_unfinished or any(row["error"] for row in rows):
         raise typer.Exit(1)
+
+
+async def _plan_parts(
+    settings: config.Config,
+    own_keys: keys.Keys,
+    margins: Sequence[KeeperClaim],
+    recipient: bytes,
+    is_exact: bool,
+    wait: bool,
+) -> list["MarginWithdrawal"]:
+    if not margins:
+        return []
+    from keeper.cli.wallet.margin_parts import MarginWithdrawal  # loads the network's rules
+
+    withdrawals = []
+    for claim in margins:
+        request = claim.request
+        is_continued = request and request.recipient == recipient and request.units <= claim.units
+        claim = claim if is_continued else replace(claim, request=None)
+        withdrawals.append(MarginWithdrawal(settings, own_keys, claim, recipient))
+        await withdrawals[-1].plan(is_exact=is_exact, wait=wait)
+    return withdrawals
 
 
 def _print_obstacles(

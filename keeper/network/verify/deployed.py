@@ -43,6 +43,7 @@ from keeper.network.verify.contracts import (
     guard_changes,
     plan_changes,
 )
+from keeper.network.verify.pool_payout import lender_rows
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rule_changes import dangers
@@ -205,7 +206,7 @@ async def deployed_rows(
         "release": f"{release}, not audited",
         "unsafe_contracts": False,
     }
-    rows |= limits
+    rows |= limits | await lender_rows(session, spec)
     if stale := [text for chain in chains if (text := session.chain(chain.id).head_age.stale)]:
         rows[STALE_ROW] = f"later changes are not checked, because {'; '.join(stale)}"
     if measured := remeasured(parameters, Parameters.decode(spec.parameters)):

@@ -1,0 +1,110 @@
+"""`keeper wallet withdraw` and `keeper network verify` beside a vault that limits payments."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+import trio
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.cli.wallet import margin_parts
+from keeper.contracts import encode_call
+from keeper.contracts.records.positions import pool_account
+from keeper.flows.client.connection import ContractCall
+from keeper.network.verify.pool_payout import ROW, lender_rows
+from keeper.settings import home as home_folder
+from keeper.settings import network
+from keeper.transactions.session import open_session
+from p2p.frost.keyfile import TEST_KDF_COST
+from tests.support.anvil import anvil_binary
+from tests.support.trader_chains import HUB, USD, VENUE, ApprovingKeeper, running_chains
+
+__all__ = ["anvil_binary"]
+pytestmark = pytest.mark.anvil
+PAYEE = b"\x22" * 20
+
+
+@pytest.fixture
+def net(anvil_binary, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    with running_chains(anvil_binary, tmp_path, (HUB, VENUE)) as urls:
+        endpoints = {int(chain): (url,) for chain, url in urls.items()}
+        (tmp_path / "password").write_text("secret\n")
+        operator = home_folder.create(
+            tmp_path / "home",
+            tmp_path / "network.json",
+            endpoints,
+            "secret",
+            mode="off",
+            p2p_port=4001,
+            http_port=9640,
+            bootstrap=(),
+            password_file=tmp_path / "password",
+            work=TEST_KDF_COST,
+        ).address
+        spec = network.load(tmp_path / "network.json")
+        keeper = ApprovingKeeper(tmp_path, spec.account(operator))
+        keeper.link.request(HUB, "anvil_setBalance", "0x" + operator.hex(), hex(10**18))
+        yield SimpleNamespace(folder=tmp_path, spec=spec, keeper=keeper, endpoints=endpoints)
+
+
+def skip(net, seconds):
+    net.keeper.link.request(HUB, "evm_increaseTime", seconds)
+    net.keeper.link.request(HUB, "evm_mine")
+
+
+def give(net, account, dollars):
+    link, chain = net.keeper.link, net.spec.chain(HUB)
+    token, amount = chain.tokens[0].address, dollars * USD
+    calls = [
+        ContractCall(token, encode_call("DevToken", "mint", link.owner, amount)),
+        *link.approval(HUB, token, chain.vault, amount),
+        ContractCall(chain.vault, encode_call("Vault", "deposit_for", account, token, amount)),
+    ]
+    link.send(HUB, calls, "")
+    skip(net, 3_600)
+
+
+def test_a_large_margin_balance_is_requested_in_parts(net, monkeypatch):
+    def withdraw(*options):
+        arguments = ["wallet", "withdraw", "0x" + PAYEE.hex(), "--account", "margin", *options]
+        home = "--home", str(net.folder / "home")
+        return CliRunner().invoke(app, [*arguments, *home, "--yes", "--json"])
+
+    async def pause(_):
+        await trio.to_thread.run_sync(net.keeper.work)
+        await trio.to_thread.run_sync(skip, net, 1_200)
+
+    give(net, net.keeper.account, 150_000)
+    refusal = str(withdraw("--amount", "50000").exception)
+    assert "at most 45,000 USDC" in refusal
+    assert "add --wait" in refusal
+
+    first = withdraw()
+    assert (first.exit_code, json.loads(first.stdout)[0]["amount"]) == (1, "40500")
+    assert "part 3 of 3: 79,935 USDC" in first.stderr
+    net.keeper.work()
+    early = withdraw()
+    assert (early.exit_code, json.loads(early.stdout)) == (1, [])
+    assert "repeat this command in about 60 minutes" in early.stderr
+
+    monkeypatch.setattr(margin_parts, "trio", SimpleNamespace(sleep=pause))
+    rest = withdraw("--wait")
+    assert [row["amount"] for row in json.loads(rest.stdout)] == ["29565", "79935"]
+    token = net.spec.chain(HUB).tokens[0].address
+    cash = net.keeper.link.read_word(HUB, token, "balanceOf(address)", PAYEE)
+    assert (rest.exit_code, cash) == (0, 150_000 * USD)
+
+
+def test_verify_gives_the_time_of_the_largest_lender(net):
+    async def row():
+        async with open_session(net.endpoints) as session:
+            return (await lender_rows(session, net.spec))[ROW]
+
+    assert trio.run(row) == "the pools hold no tokens yet"
+    give(net, pool_account(net.spec, VENUE), 3_000_000)
+    assert trio.run(row).endswith(
+        "3,000,000 USDC on chain 31501, and needs about 11.1 hours to withdraw it in 12 parts;"
+        " one payment is at most 900,000 USDC"
+    )
