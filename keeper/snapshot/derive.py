@@ -50,6 +50,7 @@ from keeper.snapshot.feed_prices import agree_feed_prices, excluded_feeds
 from keeper.snapshot.header import PAYLOAD_CODEC, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
+from keeper.snapshot.outcomes import PoolOutcome
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
 from keeper.snapshot.registry import Registry, StateTree, register
@@ -109,12 +110,14 @@ class DerivationCache:
         sources: the inputs of the view's legs.
         small: the result of `dust.small_accounts`.
         accounts, watched: the trees under the header's `state_root` and `watch_root`.
+        context: the inputs after the last rule, by which a keeper explains open requests.
     """
 
     sources: LegSources
     small: frozenset[bytes] | None
     accounts: StateTree
     watched: WatchTree
+    context: Context
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +147,7 @@ class Snapshot:
         book: the legs and margins of every account that holds something, or `NO_BOOK`.
         cache: inputs for incremental derivation; None with `NO_BOOK`.
         failures: one message for each rule that raised in this view and therefore decided nothing.
+        outcomes: the requests to pools that this view has ended.
     """
 
     header: SnapshotHeader
@@ -153,6 +157,7 @@ class Snapshot:
     book: Book = field(default=NO_BOOK, compare=False, repr=False)
     cache: DerivationCache | None = field(default=None, compare=False, repr=False)
     failures: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    outcomes: tuple[PoolOutcome, ...] = field(default=(), compare=False, repr=False)
 
     @property
     def legs(self) -> Mapping[bytes, tuple[Leg, ...]]:
@@ -248,7 +253,8 @@ def derive(
     result = _decide(setting, parent, prepared, bodies)
     if book.mismatch and not book.by_reference:
         # The columns are wrong, so nothing that follows from them may be proposed or signed.
-        context = replace(prepared.context, book=Book(book.marks, book.legs, book, ()))
+        checked = Book(book.marks, book.legs, book, ())
+        context = replace(prepared.context, book=checked, outcomes=[])
         return _decide(setting, parent, replace(prepared, context=context), bodies)
     return result
 
@@ -286,7 +292,9 @@ def _decide(
             context = replace(context, outstanding=outstanding, decided=len(new_decisions))
     new_decisions += repeats[: max(0, MAX_DECISIONS - len(new_decisions))]
     snapshot = _assemble(setting, parent, replace(prepared, context=context), states, new_decisions)
-    return replace(snapshot, failures=tuple(failures)), attachments
+    return replace(
+        snapshot, failures=tuple(failures), outcomes=tuple(context.outcomes)
+    ), attachments
 
 
 def _run(
@@ -297,6 +305,7 @@ def _run(
     Rules are pure, so a rule raises in every member alike and the members still agree. They can
     then revoke a stolen key or switch to corrected rules.
     """
+    earlier = len(context.outcomes)
     try:
         return rule.derive(context, state)
     except (MemoryError, RecursionError):
@@ -304,6 +313,7 @@ def _run(
     except Exception as error:
         if not context.rules.isolates_failures:
             raise
+        del context.outcomes[earlier:]
         failures.append(f"rule {rule.name} raised {type(error).__name__}: {error}")
         return rule.after_failure(context, state), ()
 
@@ -312,7 +322,7 @@ def _empty_successor(setting: EpochSetting, parent: Snapshot, view: int, tick: i
     """Return a snapshot without decisions, which only helps to finalize the epoch's last one."""
     header = replace(parent.header, view=view, tick=tick, previous=parent.header.hash())
     root = merkle_root(decision_leaves(setting.network.id, header, ()))
-    return replace(parent, header=header, decisions=(), root=root, failures=())
+    return replace(parent, header=header, decisions=(), root=root, failures=(), outcomes=())
 
 
 def _in_flight_after(
@@ -530,7 +540,7 @@ def _assemble(
         Totals(equity, imr, mmr, len(context.legs)),
     )
     root = merkle_root(decision_leaves(setting.network.id, header, decisions))
-    cache = DerivationCache(prepared.sources, prepared.small, accounts, watched)
+    cache = DerivationCache(prepared.sources, prepared.small, accounts, watched, context)
     return Snapshot(header, state, decisions, root, book, cache)
 
 

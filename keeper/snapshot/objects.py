@@ -4,6 +4,7 @@ from msgspec import UNSET, UnsetType
 
 from keeper.common.json_object import ApiObject, Json
 from keeper.margin.cover import CoverLevel
+from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 
 
 class AccountLeg(ApiObject):
@@ -70,6 +71,75 @@ class AccountCover(ApiObject):
     deleveraging: list[Json[QueuePlace]]  # one for each position
     warnings: list[str]  # of low cover, unpayable gains and closes under way
     parameters: str | UnsetType = UNSET  # those in force, in hex, once governance has changed them
+
+
+class CutChain(ApiObject):
+    """The final block of one chain at which the snapshot has read an account."""
+
+    chain: int  # the chain ID
+    number: int  # the block's number
+    hash: str  # its hash
+    time: int  # its time, in Unix seconds
+    realised_uusd: int  # the sum of the account's results at the chain's venue up to that block
+    payable_ppm: int  # the share of each gain that the venue's pool can pay
+
+
+class CutBalance(ApiObject):
+    """A vault's balance at the cut, before any withdrawal in flight."""
+
+    chain: int  # the chain ID
+    vault: str  # the vault's address
+    token: str  # the token's symbol
+    amount: int  # in the smallest unit
+    unreliable: int  # the part that secures no new credit, as on a chain that lags
+
+
+class AccountLoan(ApiObject):
+    """An account's part of a liquidity pool."""
+
+    chain: int  # the venue's chain ID
+    yours_uusd: int  # the value of its shares
+    leaving_uusd: int  # the part of it that waits to be withdrawn
+    joining_uusd: int  # its deposits that have no shares yet
+
+
+class AccountRequest(ApiObject):
+    """An open request for credit or a withdrawal, or one of the last five requests to a pool."""
+
+    kind: RequestKind  # the owner's request
+    chain: int  # the chain ID
+    number: int  # its nonce, or its place in the contract House
+    amount: int  # millionths of a dollar, or of the shares that leave, or the token's smallest unit
+    state: RequestState  # `accepted` is being carried out; `unknown` has an outcome not remembered
+    reason: Refusal | None = None  # why it waits or was refused
+    servable: int | None = None  # the amount that keepers would serve instead
+    time: int = 0  # of a request to a pool, in Unix seconds
+    token: str = ""  # the symbol of a withdrawal's token
+    vault: str = ""  # the address of a withdrawal's vault
+
+
+class CoinPayment(ApiObject):
+    """A payment on a Bitcoin-family chain that is not final."""
+
+    chain: int  # the chain ID
+    transaction: str  # the ID of its newest transaction
+    amount: int  # in the smallest unit
+    fee_rate: int  # in that unit per 1,000 virtual bytes
+    raise_at: int | None  # the final block at which keepers next try to raise the rate
+
+
+class AccountBasis(ApiObject):
+    """The further keys of a `SealedAccount` with `full=1`, which a trader's client builds on."""
+
+    network: str  # the network's ID
+    time: int  # the snapshot's time, in Unix seconds
+    cut: list[Json[CutChain]]  # by chain
+    balances: list[Json[CutBalance]]  # those that are not 0
+    free_uusd: int | None  # the free collateral after credits and payments; null without a price
+    lendable_uusd: int  # the largest loan that keepers would accept
+    loans: list[Json[AccountLoan]]  # from rule set 4 on
+    requests: list[Json[AccountRequest]]  # those at the cut, and reported requests for credit
+    coin_payments: list[Json[CoinPayment]]  # by chain
 
 
 class OwnedAccount(ApiObject):

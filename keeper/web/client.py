@@ -1,8 +1,9 @@
 """Make a single request to a keeper's own HTTP API, as commands and scenarios do."""
 
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
@@ -10,6 +11,7 @@ from keeper.common.errors import RemoteFault
 from keeper.web.remote import Remote, Service
 from keeper.web.transport import HttpResponse
 
+T = TypeVar("T")
 TIMEOUT_S = 10.0
 MAX_BODY = 4 << 20
 _NODE_TIMEOUT_S = 3.0
@@ -28,9 +30,14 @@ async def request(
 
 
 def request_sync(method: str, url: str, **options: Any) -> HttpResponse:
-    """Run `request` and block. It uses its own thread, because the caller's may run trio."""
+    """Run `request` and block."""
+    return run_sync(partial(request, method, url, **options))
+
+
+def run_sync(work: Callable[[], Awaitable[T]]) -> T:
+    """Run requests and block. They get their own thread, because the caller's may run trio."""
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(trio.run, partial(request, method, url, **options)).result()
+        return thread.submit(trio.run, work).result()
 
 
 async def get_json(host: str, port: int, path: str) -> Any:

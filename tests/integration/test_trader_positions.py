@@ -23,10 +23,8 @@ from keeper.flows.client import (
     order_queue,
     protection,
 )
-from keeper.margin.cover import CoverLevel
 from keeper.node.api.status import StatusRoutes
-from keeper.settings.parameters import Parameters
-from keeper.snapshot.objects import AccountCover, AccountPool, PoolStatus, QueuePlace, SealedPools
+from keeper.snapshot.objects import PoolStatus, SealedPools
 from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
 from keeper.web.server import Server
@@ -333,14 +331,16 @@ def test_a_stop_loss_outlasts_a_false_price_a_missing_position_and_an_unfilled_o
     net, monkeypatch
 ):
     client, keeper = net
-    empty = protection.read_account(client.connection)
+    empty = protection.read_statement(client.connection)
     client.order("ETH-USD", 2, chain=VENUE)
-    true = protection.read_account(client.connection)
+    true = protection.read_statement(client.connection)
     cheap = [replace(position, price_e8=ETH) for position in true.state.positions]
     readings = [replace(true, state=replace(true.state, positions=cheap)), true, empty, empty]
-    read = protection.read_account
+    read = protection.read_statement
     monkeypatch.setattr(
-        protection, "read_account", lambda link: readings.pop(0) if readings else read(link)
+        protection,
+        "read_statement",
+        lambda *given, **options: readings.pop(0) if readings else read(*given, **options),
     )
 
     def fall():
@@ -489,7 +489,7 @@ def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net, folder)
     assert older.keepers_health_ppm < USD < newest.keepers_health_ppm == newest.health_ppm
     assert older.positions[0].liquidation_price_e8 > 2_600 * ETH
     finalize(client, HUB, VENUE, OTHER_VENUE)
-    assert protect(2_600).detail.startswith("deposited $0")
+    assert "keepers see" not in protect(2_600).detail
 
 
 def prune(monkeypatch):
@@ -503,11 +503,12 @@ def prune(monkeypatch):
     monkeypatch.setattr(connection.Connection, "call", pruned)
 
 
-def test_an_endpoint_without_the_final_state_gives_the_same_figures(net, monkeypatch):
+def test_an_endpoint_without_the_final_state_gives_the_same_figures(net, folder, monkeypatch):
     client, keeper = net
 
     def figures():
-        state, preview = client.show(), client.preview("ETH-USD", 5, chain=VENUE)
+        fresh = Client(folder, address=client.address, state_dir=client.state_dir)
+        state, preview = fresh.show(), fresh.preview("ETH-USD", 5, chain=VENUE)
         return state, preview.missing_collateral_uusd, preview.wait_s
 
     def compare():
@@ -543,7 +544,7 @@ def test_an_unreadable_final_state_is_reported(net, monkeypatch):
     assert protect().startswith("NOT CONFIRMED: the health that keepers see is unknown")
     assert client.show().unread_chains == (VENUE,)
     finalize(client, HUB, VENUE)
-    assert protect().startswith("deposited $0")
+    assert "keepers see" not in protect()
 
 
 def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):
@@ -632,50 +633,6 @@ async def test_a_trader_sees_the_rate_after_its_order_and_opens_where_it_is_lowe
 
     routes = StatusRoutes("live", None, None, (), lambda: SimpleNamespace(pools=lambda _: answer))
     server = Server("127.0.0.1", port, routes.routes())
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.serve, await server.listen(""))
-        await trio.to_thread.run_sync(look)
-        nursery.cancel_scope.cancel()
-
-
-async def test_a_trader_sees_its_deleveraging_place_and_only_its_payable_gain(net, folder):
-    (client, keeper), port = net, free_port()
-    url = f"http://127.0.0.1:{port}"
-    pool = AccountPool(VENUE, CoverLevel.INSOLVENT, -1, 250_000, 200 * USD, 150 * USD)
-    place = QueuePlace(VENUE, "ETH-USD", 3, 7, 9 * USD, on_larger_side=True)
-    answer = AccountCover(int(time.time()), [pool.json()], [place.json()], ["it is short"]).json()
-
-    def look():
-        client.order("ETH-USD", 2, chain=VENUE)
-        for chain in (VENUE, OTHER_VENUE):
-            keeper.publish(chain, 3_100)
-        finalize(client, VENUE)
-        informed, alone = Client(folder, address=client.address, api=[url]), client.show()
-        assert alone.equity_uusd - informed.show().equity_uusd == pytest.approx(150 * USD, abs=USD)
-        assert "--api URL" in alone.cover_unknown
-        show = ["trade", "account", "show", client.address, "--network", str(folder), "--api", url]
-        text, raw = (CliRunner().invoke(app, show + more).stdout for more in ([], ["--json"]))
-        assert ("3 of 7" in text, "it is short" in text) == (True, True)
-        assert json.loads(raw)["deleveraging"] == [place.json()]
-        before, founding = informed.show(), Parameters.decode(client.connection.spec.parameters)
-        stricter = replace(founding, margin=replace(founding.margin, leg_cost=100 * USD))
-        answer["parameters"] = stricter.encode().hex()
-        after, level = informed.show(), f"{before.health_ppm / USD:.2f}"
-        assert after.keepers_health_ppm < before.keepers_health_ppm * 0.9
-        assert after.positions[0].liquidation_price_e8 > before.positions[0].liquidation_price_e8
-        owner = Client(folder, KEY, api=[url], state_dir=client.state_dir)
-        ended = owner.execute(owner.plan_protection(level, budget=1, duration=0))
-        assert (ended.state, "governance has changed" in ended.detail) == ("failed", True)
-        answer["parameters"] = "00"
-        assert "do not decode" in informed.show().cover_unknown
-        for value, cause in ((0, "s old"), (None, "before rule set 4"), ("x", "Expected")):
-            answer["time"] = value
-            assert cause in informed.show().cover_unknown
-
-    accounts = SimpleNamespace(account={client.connection.account: answer}.get)
-    server = Server(
-        "127.0.0.1", port, StatusRoutes("live", None, None, (), lambda: accounts).routes()
-    )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.serve, await server.listen(""))
         await trio.to_thread.run_sync(look)

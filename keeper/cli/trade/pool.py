@@ -45,7 +45,8 @@ from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.margin.book import Book
 from keeper.margin.cover import cover_text
-from keeper.network.status.pools import lender_share, pool_status
+from keeper.network.status.pools import pool_status
+from keeper.snapshot.account_basis import lender_share
 from keeper.snapshot.clearing.pool_value import pool_holdings, pool_value
 from keeper.snapshot.clearing.share_price import book_at, share_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD

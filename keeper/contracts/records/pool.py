@@ -26,6 +26,8 @@ from keeper.contracts.records.request_index import per_piece
 from keeper.settings.network import ChainSpec
 
 WISHED_TOPIC = type_hash("Wished(bytes32,uint256,uint64,uint256,uint256)")
+REQUEST_SLOTS = 5
+"""The requests of one account that `House` logs before it reuses a place."""
 SHARES_PER_UUSD = 10**6
 """Shares per µUSD in a new pool. The large factor makes rounding losses negligible."""
 MIN_PAYOUT_DIVISOR = 4
@@ -56,15 +58,29 @@ def pool_requests(spec: ChainSpec, records: Records, since: int = 0) -> Iterator
         yield from takewhile(lambda request: request.at >= since, requests)
 
 
+def requests_of(spec: ChainSpec, records: Records, account: bytes) -> list[PoolRequest]:
+    """Return the last requests of one account, oldest first."""
+    house = spec.contract("House") or b""
+    slots = {
+        place: records.get(house, WISHED_TOPIC, account, place.to_bytes(32))
+        for place in range(REQUEST_SLOTS)
+    }
+    requests = (logged_request(account, place, data) for place, data in slots.items() if data)
+    return sorted(requests, key=lambda request: request.at)
+
+
+def logged_request(account: bytes, place: int, data: bytes) -> PoolRequest:
+    """Return the request of a `Wished` event."""
+    return PoolRequest(unsigned(data, 0), account, place, unsigned(data, 1), unsigned(data, 2))
+
+
 @lru_cache(maxsize=256)
 def _dated(chain: int, house: bytes) -> Callable[[Iterable[Piece]], list[list[PoolRequest]]]:
     """Return a function that gives each piece's requests, newest first."""
 
     def requests(piece: Piece) -> list[PoolRequest]:
         found = (
-            PoolRequest(
-                unsigned(data, 0), account, unsigned(place, 0), unsigned(data, 1), unsigned(data, 2)
-            )
+            logged_request(account, unsigned(place, 0), data)
             for (account, place), data in well_formed(piece, topics=2, words=3)
         )
         return sorted(found, key=lambda request: -request.at)

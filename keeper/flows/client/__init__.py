@@ -4,8 +4,9 @@ client.py       `Client`, the public interface
 reader.py       reads of chains and contracts
 connection.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
-account.py      balances, positions and estimated margin
-final_state.py  the account's values at a final block
+statement.py, figures.py   the account's statement, which all commands read, and its figures
+account.py, recent.py   the account at the chains' heads, and its changes above the cut
+sealed.py, keeper_answers.py, final_state.py   the account at the cut, from keepers or the chains
 keepers_view.py, standing.py   the health by which keepers decide, and liquidation prices
 account_logs.py, history.py   the account's events, fills and liquidations
 preview.py, waits.py   an order's effect, and the expected duration of each step
@@ -22,6 +23,7 @@ cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's leg
 transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
 
+A statement is an account as the keepers have sealed it, continued to the chains' heads.
 An intent is an outcome that the trader asks for, such as holding a position or delivering tokens on
 another chain. The client plans the steps and runs them.
 """

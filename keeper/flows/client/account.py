@@ -1,7 +1,4 @@
-"""Read a margin account from the chains' heads, and estimate its margin.
-
-The estimate uses the keepers' margin engine with the parameters in `network.json`. It cannot see
-later governance changes, bitcoin collateral, or final realised results that are not settled yet.
+"""Describe a margin account, and read it at the chains' heads. statement.py adds its margin.
 
 A `Leg` here is one collateral balance or position. An upgrade replaces a vault with a successor.
 """
@@ -10,31 +7,40 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import ChainId, symbol_text
+from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_prices import read_prices
-from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.reader import Head
 from keeper.flows.client.rule_set import rule_set_in_force
-from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.feeds import FeedComparison
-from keeper.margin.marks import Marks, Unpriced
-from keeper.settings.network import ChainSpec
+from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules, rules_of
-from keeper.snapshot.clearing.outstanding import Place, free_collateral
-from keeper.snapshot.objects import AccountPool, QueuePlace
+from keeper.snapshot.clearing.outstanding import Place
+from keeper.snapshot.objects import (
+    AccountLoan,
+    AccountPool,
+    AccountRequest,
+    CoinPayment,
+    QueuePlace,
+)
 
+KEPT_CREDIT_PPM = 50_000
+"""A lowered credit stays this far above its use, because the price moves meanwhile."""
 MAX_VAULTS = 8
 """Bound on a chain of successor vaults; each migration takes two weeks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """One token on one chain, in its smallest unit. `value_uusd` is that of the deposited part."""
+    """One token on one chain, in its smallest unit.
+
+    `value_uusd` is that of the deposited part. `withdrawable` is the most that keepers would
+    release, after a move of the prices by 1 %.
+    """
 
     chain: ChainId
     token: str
@@ -42,6 +48,7 @@ class Balance:
     deposited: int
     wallet: int
     value_uusd: int | None = None
+    withdrawable: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,13 +106,15 @@ class VenueState:
 
 @dataclass(frozen=True, slots=True)
 class MarginAccountState:
-    """A margin account. The margin figures are estimates, and None where a price is missing.
+    """A margin account. The margin figures are None where a price is missing.
 
     `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
-    counts each unexpired credit as fully used, as the keepers do. On `unread_chains` the final
-    block's state could not be read, so the figures omit the profit or loss realised since then.
-    `pools`, `deleveraging` and `warnings` are a keeper's. `cover_unknown` says why none gave them;
-    gains then count at their face value.
+    counts each unexpired credit as fully used, and open `requests` as served. `lendable_uusd` is
+    the largest loan, after a move of the prices by 1 %. `coins` are on Bitcoin-family chains.
+
+    `unknown` gives the cause of each part that the figures lack: "coins", "cover" (also in
+    `cover_unknown`), "parameters", "debts", "requests", "confirmation" by a second keeper, or the
+    "final_state" of the `unread_chains`.
 
     Keepers liquidate by `keepers_health_ppm`, which differs from `health_ppm` while events are
     `in_flight`. `keepers_health_unknown` and `in_flight_unknown` say why either could not be read.
@@ -128,68 +137,53 @@ class MarginAccountState:
     keepers_health_unknown: str = ""
     in_flight: tuple[UnfinalEvent, ...] = ()
     in_flight_unknown: str = ""
+    unknown: Mapping[str, str] = field(default_factory=dict, hash=False)
+    lendable_uusd: int = 0
+    coins: tuple[Balance, ...] = ()
+    coin_payments: tuple[CoinPayment, ...] = ()
+    loans: tuple[AccountLoan, ...] = ()
+    requests: tuple[AccountRequest, ...] = ()
 
     def json(self) -> dict[str, Any]:
         """Return the values of `keeper trade account show --json`, apart from its history."""
-        return asdict(self) | {
-            "pools": [pool.json() for pool in self.pools],
-            "deleveraging": [place.json() for place in self.deleveraging],
-        }
+        objects = "pools", "deleveraging", "coin_payments", "loans", "requests"
+        return asdict(self) | {key: [row.json() for row in getattr(self, key)] for key in objects}
 
 
-@dataclass(frozen=True, slots=True)
-class MarginInputs:
-    """An account's state together with the inputs of its margin estimate."""
+@dataclass
+class Newest:
+    """An account at the chains' heads.
+
+    Args:
+        state: its balances, positions and venues, without margin figures.
+        feeds: the comparison of each market's and token's feeds.
+        heads: each chain's newest block before the account was read.
+        ages: the usual age of each chain's final block, with which the margin of a credit grows.
+        credits, needed_credits: the unexpired limits in µUSD, and the parts that positions need.
+        credit_nonces: the last request for credit that each venue shows as answered.
+        realised: the sum of the account's results at each venue.
+    """
 
     state: MarginAccountState
-    legs: tuple[Leg, ...]
-    credits: Mapping[Place, int]
-    """(chain, venue address) → the credit limit in µUSD."""
-    engine: Engine
     rules: Rules
-    vaults: Mapping[ChainId, Sequence[bytes]] = field(default_factory=dict)
-    traded: frozenset[ChainId] = frozenset()
-    """The chains on which it has a position or has ever realised a result."""
-    heads: Mapping[ChainId, Head] = field(default_factory=dict)
-    """Each chain's newest block before the account was read."""
-    doubted: Mapping[bytes, FeedComparison] = field(default_factory=dict)
-    """The feeds of each asset of the account whose price is in doubt."""
+    feeds: Mapping[bytes, FeedComparison]
+    prices: Mapping[bytes, int]
+    heads: dict[ChainId, Head] = field(default_factory=dict)
+    ages: dict[ChainId, int] = field(default_factory=dict)
+    vaults: dict[ChainId, Sequence[bytes]] = field(default_factory=dict)
+    venues: list[Place] = field(default_factory=list)
+    legs: list[Leg] = field(default_factory=list)
+    funding: dict[tuple[ChainId, bytes, bytes], int] = field(default_factory=dict)
+    credits: dict[Place, int] = field(default_factory=dict)
+    needed_credits: dict[Place, int] = field(default_factory=dict)
+    credit_nonces: dict[ChainId, int] = field(default_factory=dict)
+    realised: dict[ChainId, int] = field(default_factory=dict)
 
-    def margin(self) -> AccountMargin | None:
-        """Return the margin, or None where a price is missing."""
-        try:
-            return self.engine.margin(self.engine.rows(self.legs))
-        except Unpriced:
-            return None
-
-    def estimated(self) -> "MarginInputs":
-        """Return the inputs with the margin figures in their state."""
-        if (margin := self.margin()) is None:
-            return self
-        state = replace(
-            self.state,
-            equity_uusd=margin.equity,
-            requirement_uusd=margin.requirement,
-            free_collateral_uusd=free_collateral(
-                self.engine, self.legs, self.credits, rules=self.rules
-            ),
-            health_ppm=margin.health_ppm if margin.requirement else None,
-        )
-        return replace(self, state=state)
-
-    def without(self, chain: ChainId, vault: bytes, asset: bytes, amount: int) -> "MarginInputs":
-        """Return the inputs as they would be after a withdrawal."""
-        key = (chain, vault, asset, int(LegKind.COLLATERAL))
-        legs = [
-            replace(leg, size=leg.size - amount) if leg.key == key else leg for leg in self.legs
-        ]
-        return replace(self, legs=tuple(legs))
-
-    def shortfall(self, limits: Mapping[Place, int]) -> int:
-        """Return the µUSD of collateral that is missing for these credits; 0 if unknown."""
-        nonzero = {place: limit for place, limit in limits.items() if limit}
-        free = free_collateral(self.engine, self.legs, nonzero, rules=self.rules)
-        return max(0, -(free or 0))
+    @property
+    def traded(self) -> frozenset[ChainId]:
+        """The chains on which it has a position or has ever realised a result."""
+        held = {leg.chain for leg in self.legs if leg.kind is LegKind.PERP}
+        return frozenset(held | {chain for chain, total in self.realised.items() if total})
 
 
 def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
@@ -228,103 +222,108 @@ def parameters(connection: Connection) -> Parameters:
     return Parameters.decode(connection.spec.parameters)
 
 
-def _realised_since_final(connection: Connection, chain: ChainSpec, total: int) -> int | None:
-    """Return the part of a realised total that is not final and so not settled; None if unknown."""
-    try:
-        (final,) = FinalValues(connection, chain, connection.address(chain, "Perps")).read(
-            "realised"
-        )
-    except (UnreachableError, ConfigError):
-        return None
-    return total - final
-
-
-def read_account(connection: Connection) -> MarginInputs:
+def read_newest(connection: Connection) -> Newest:
     """Read the account on every chain."""
-    account, compared = connection.account, compared_feeds(connection)
-    price_of = {market: feeds.median.price_e8 for market, feeds in compared.items()}
-    legs, traded, unread = list[Leg](), set[ChainId](), list[ChainId]()
-    vaults_of = {
-        chain.id: vaults(connection, chain) if chain.vault else [] for chain in connection.chains
-    }
-    balances, positions, venues = list[Balance](), list[PerpPosition](), list[VenueState]()
-    limits, funding, ages = dict[Place, int](), dict[tuple[ChainId, bytes, bytes], int](), {}
-    heads = {}
-    for chain in connection.chains:
-        head = connection.head(chain.id)
-        heads[chain.id] = head
-        final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
-        # The margin requirement grows with the age of the final state that the keepers see.
-        ages[chain.id] = head.timestamp - final.timestamp + 2
-        for token in chain.tokens:
-            total = 0
-            for vault in vaults_of[chain.id]:
-                (deposited,) = connection.read(
-                    chain.id, vault, "Vault", "balance_of", account, token.address
-                )
-                total += deposited
-                if deposited:
-                    legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, deposited))
-            wallet = connection.token_balance(chain.id, token)
-            name = symbol_text(token.asset)
-            price = price_of.get(token.asset, 0)
-            value = total * price // 10 ** (token.decimals + 2) if price else None
-            balances.append(Balance(chain.id, name, token.decimals, total, wallet, value))
-        venue = chain.contract("Perps")
-        if venue is None:
-            continue
-        ((limit, _, expiry, held_markets),) = read_venue(connection, chain, "credit", account)
-        if limit and connection.spec.clock(head.number, head.timestamp) <= expiry:
-            limits[chain.id, venue] = limit
-        limit = limits.get((chain.id, venue), 0)
-        pending = pending_orders(connection, chain)
-        venues.append(VenueState(chain.id, limit, expiry if limit else 0, pending))
-        (realised,) = read_venue(connection, chain, "realised", account)
-        recent = _realised_since_final(connection, chain, realised) if realised else 0
-        unread += [chain.id] if recent is None else []
-        traded |= {chain.id} if held_markets or realised else set()
-        markets = read_venue(connection, chain, "markets")[0] if held_markets or recent else []
-        if recent:  # as for the keepers, it is a position of size 0 at the vault
-            legs.append(Leg(chain.id, chain.vault, markets[0], LegKind.PERP, 0, recent))
-        for at, market in enumerate(markets):
-            if not held_markets >> at & 1:  # one bit for each market with a position
-                continue
-            # `quote` is the position's µUSD balance, and `index` its last funding index.
-            ((size, quote, index),) = read_venue(connection, chain, "position", account, market)
-            ((_, _, _, decimals, *_),) = read_venue(connection, chain, "market", market)
-            try:
-                (current,) = read_venue(connection, chain, "funding_index", market)
-            except RefusedError:  # the feed is stale
-                current = index
-            funding[chain.id, venue, market] = current
-            legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
-            price = price_of.get(market, 0)
-            profit = size * price // 10 ** (decimals + 2) + quote if price else 0
-            positions.append(
-                PerpPosition(chain.id, symbol_text(market), decimals, size, price, profit)
-            )
-    rules = rules_of(rule_set_in_force(connection))
-    engine = Engine(
-        Marks(price_of, funding, parameters(connection).margin, ages, rules.fixed_latency)
-    )
+    rules, feeds = rules_of(rule_set_in_force(connection)), compared_feeds(connection)
     state = MarginAccountState(
-        account,
-        tuple(balances),
-        tuple(positions),
-        tuple(venues),
-        None,
-        None,
-        None,
-        None,
-        tuple(unread),
+        connection.account,
+        balances=(),
+        positions=(),
+        venues=(),
+        equity_uusd=None,
+        requirement_uusd=None,
+        free_collateral_uusd=None,
+        health_ppm=None,
     )
-    legs.sort(key=lambda leg: leg.key)
-    held = {leg.market for leg in legs if leg.size}
-    doubted = {name: feeds for name, feeds in compared.items() if feeds.in_doubt and name in held}
-    inputs = MarginInputs(
-        state, tuple(legs), limits, engine, rules, vaults_of, frozenset(traded), heads, doubted
+    newest = Newest(state, rules, feeds, {name: feeds[name].median.price_e8 for name in feeds})
+    for chain in connection.chains:
+        head = newest.heads[chain.id] = connection.head(chain.id)
+        final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
+        newest.ages[chain.id] = head.timestamp - final.timestamp + 2
+        newest.vaults[chain.id] = vaults(connection, chain) if chain.vault else []
+        _add_balances(connection, chain, newest)
+        if chain.contract("Perps") is not None:
+            _add_venue(connection, chain, newest)
+    return newest
+
+
+def _add_balances(connection: Connection, chain: ChainSpec, newest: Newest) -> None:
+    for token in chain.tokens:
+        total, getter = 0, ("Vault", "balance_of", connection.account, token.address)
+        for vault in newest.vaults[chain.id]:
+            (deposited,) = connection.read(chain.id, vault, *getter)
+            total += deposited
+            if deposited:
+                newest.legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, deposited))
+        wallet = connection.token_balance(chain.id, token)
+        balance = token_balance(chain, token, total, wallet, newest.prices)
+        newest.state = replace(newest.state, balances=(*newest.state.balances, balance))
+
+
+def token_balance(
+    chain: ChainSpec, token: Token, deposited: int, wallet: int, prices: Mapping[bytes, int]
+) -> Balance:
+    """Return a balance with its value."""
+    price = prices.get(token.asset, 0)
+    value = deposited * price // 10 ** (token.decimals + 2) if price else None
+    return Balance(chain.id, symbol_text(token.asset), token.decimals, deposited, wallet, value)
+
+
+def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None:
+    account, head = connection.account, newest.heads[chain.id]
+    newest.venues.append(place := (chain.id, connection.address(chain, "Perps")))
+    ((limit, nonce, expiry, held_markets),) = read_venue(connection, chain, "credit", account)
+    newest.credit_nonces[chain.id] = nonce
+    if not limit or connection.spec.clock(head.number, head.timestamp) > expiry:
+        limit = expiry = 0
+    else:
+        newest.credits[place] = limit
+    if limit and held_markets:
+        try:
+            newest.needed_credits[place] = min(limit, needed_credit(connection, chain))
+        except RefusedError:  # the feed is stale
+            newest.needed_credits[place] = limit
+    venue = VenueState(chain.id, limit, expiry, pending_orders(connection, chain))
+    (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
+    markets = read_venue(connection, chain, "markets")[0] if held_markets else []
+    positions = [
+        _add_position(connection, chain, market, newest)
+        for at, market in enumerate(markets)
+        if held_markets >> at & 1  # one bit for each market with a position
+    ]
+    state = newest.state
+    newest.state = replace(
+        state, venues=(*state.venues, venue), positions=(*state.positions, *positions)
     )
-    return inputs.estimated()
+
+
+def _add_position(
+    connection: Connection, chain: ChainSpec, market: bytes, newest: Newest
+) -> PerpPosition:
+    # `quote` is the position's µUSD balance, and `index` its last funding index.
+    ((size, quote, index),) = read_venue(connection, chain, "position", connection.account, market)
+    ((_, _, _, decimals, *_),) = read_venue(connection, chain, "market", market)
+    try:
+        (current,) = read_venue(connection, chain, "funding_index", market)
+    except RefusedError:  # the feed is stale
+        current = index
+    venue = connection.address(chain, "Perps")
+    newest.funding[chain.id, venue, market] = current
+    newest.legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
+    price = newest.prices.get(market, 0)
+    profit = size * price // 10 ** (decimals + 2) + quote if price else 0
+    return PerpPosition(chain.id, symbol_text(market), decimals, size, price, profit)
+
+
+def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
+    """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
+    ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
+    return int(initial + max(0, -unrealised))
+
+
+def needed_credit(connection: Connection, chain: ChainSpec) -> int:
+    """Return the limit to which a credit can be lowered without exposing the venue's positions."""
+    return ppm_ceil(credit_in_use(connection, chain), PPM + KEPT_CREDIT_PPM)
 
 
 def pending_orders(connection: Connection, chain: ChainSpec) -> int:

@@ -71,7 +71,7 @@ class AccountLogs:
         with self._lock:
             cache, head = self._load(chain.id), self.connection.head(chain.id)
             ranges, logs = list(cache.ranges), list(cache.logs)
-            contracts = [*vaults(self.connection, chain), chain.contract("Perps")]
+            contracts = [*vaults(self.connection, chain), *map(chain.contract, ("Perps", "House"))]
             query = {
                 "address": [hex_of(contract) for contract in contracts if contract],
                 "topics": [None, hex_of(self.connection.account)],

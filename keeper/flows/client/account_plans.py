@@ -5,10 +5,10 @@ from typing import Literal
 from keeper.common.amounts import dollars
 from keeper.common.formatting import chain_name, rate_text
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import read_account
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import TraderIntent
 from keeper.flows.client.planning import Planner
+from keeper.flows.client.statement import read_statement
 from keeper.flows.client.steps import DepositTerms, PoolTerms, Units, planned_step
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
@@ -46,7 +46,7 @@ class AccountPlanner(Planner):
         """Plan to move dollars from the margin account into a venue's pool."""
         if amount_uusd < MIN_CAPITAL_UUSD:
             raise RefusedError(f"a pool accepts no less than {dollars(MIN_CAPITAL_UUSD)}")
-        free = read_account(self.connection).state.free_collateral_uusd
+        free = read_statement(self.connection).state.free_collateral_uusd
         if self.check and free is not None and amount_uusd > free:
             raise RefusedError(
                 f"the account has only {dollars(max(0, free))} of free collateral",

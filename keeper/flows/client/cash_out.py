@@ -8,10 +8,10 @@ from keeper.common.amounts import DOLLAR_TOKENS
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from keeper.flows.client import vault
-from keeper.flows.client.account import MarginInputs, read_account
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import unseen_loss
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, Token
@@ -74,7 +74,7 @@ def withdrawable(connection: Connection, chain: ChainSpec, token: Token) -> tupl
 
 def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, balance: int) -> int:
     """Return the amount of a balance that must stay for unsettled losses and fees."""
-    inputs = read_account(connection)
+    inputs = read_statement(connection)
     results = {leg.chain: leg.quote for leg in inputs.legs if not leg.size}
     recent = sum(
         max(unseen_loss(connection, connection.chain(venue)), -results.get(venue, 0))
@@ -88,7 +88,7 @@ def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, bala
     return _tokens_for(inputs, chain, token, owed) + ppm_ceil(balance, RESERVE_PPM)
 
 
-def _tokens_for(inputs: MarginInputs, chain: ChainSpec, token: Token, owed_uusd: int) -> int:
+def _tokens_for(inputs: Statement, chain: ChainSpec, token: Token, owed_uusd: int) -> int:
     """Return the amount that secures a debt after its haircut and a fall of its price."""
     try:
         rate = inputs.engine.live.marks.rate(

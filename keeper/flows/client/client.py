@@ -21,12 +21,11 @@ from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts import artifact
 from keeper.flows.client import arguments, closing, perps, rates, settler, vault
-from keeper.flows.client.account import MarginAccountState, read_account
+from keeper.flows.client.account import MarginAccountState
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.cash_out import withdraw_all
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
-from keeper.flows.client.cover import with_cover
 from keeper.flows.client.credit import Credit, set_credit
 from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
@@ -39,6 +38,7 @@ from keeper.flows.client.price_exits import exits_for
 from keeper.flows.client.protection import Notification
 from keeper.flows.client.standby import Standby
 from keeper.flows.client.standing import standing
+from keeper.flows.client.statement import read_statement
 from keeper.flows.client.steps import DeliveryStep, read_step
 from keeper.flows.client.transfers.choice import KEEPERS, trust_class
 from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
@@ -66,8 +66,8 @@ class Client:
         address: the owner, if there is no key. Without `wallet`, the client can only read.
         wallet: sends transactions for `address`, for example through a hardware wallet.
         rpc: endpoints by chain. They replace those under `"rpc"` in `network.json`.
-        api: URLs of keepers, which report borrowing rates and the duties of standby orders. They
-            replace those under `"api"` in `network.json`.
+        api: URLs of keepers, which report the account's sealed state, borrowing rates and the
+            duties of standby orders. They replace those under `"api"` in `network.json`.
         index: selects one of the owner's margin accounts.
         progress: receives a line for each step, for example `print`.
         timeout: the limit of each wait.
@@ -109,18 +109,27 @@ class Client:
             index,
             progress or (lambda _: None),
             arguments.seconds(timeout),
+            api=api or _listed_api(network),
         )
         if secret is not None:
             self.connection.signer, self.connection.wallet = Signer(secret), None
             self.connection.pending = pending_transactions(folder, progress or warnings.warn)
         self.state_dir = folder
-        self.api = api or _listed_api(network)
         self.standby = Standby(self.connection, self.api, folder)
         chains = [chain.id for chain in spec.chains]
         self._bridges = partial(load_bridges, bridges, _network_file(network).parent, chains)
         self._store = IntentStore(folder / "intents")
         self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
-        self._check = check_margin and not spec.has_bitcoin_chain  # the estimate cannot see bitcoin
+        self._check = check_margin
+
+    @property
+    def api(self) -> Sequence[str]:
+        """The URLs of the keepers that are asked."""
+        return self.connection.api
+
+    @api.setter
+    def api(self, urls: Sequence[str]) -> None:
+        self.connection.api = urls
 
     @property
     def address(self) -> str:
@@ -144,8 +153,8 @@ class Client:
     # ------------------------------------------------------------------ the account
 
     def show(self) -> MarginAccountState:
-        """Return balances, positions, credits, the estimated margin and deleveraging places."""
-        return standing(self._history, with_cover(read_account(self.connection), self.api))
+        """Return balances, positions, credits, requests, the margin, and what is unknown."""
+        return standing(self._history, read_statement(self.connection, self._history.logs))
 
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
         """Return the newest fills, cancelled orders and liquidations, with their fees."""
@@ -196,7 +205,7 @@ class Client:
     ) -> OrderPreview:
         """Return an order's costs, its wait and the liquidation price after it. Nothing is sent."""
         listed, units = self._order_terms(market, size, chain, short, close)
-        return preview_order(self.connection, listed, units, close=close, api=self.api)
+        return preview_order(self.connection, listed, units, close=close)
 
     def _order_terms(
         self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
@@ -235,7 +244,7 @@ class Client:
 
     def _warn_of_liquidation(self, market: perps.Market, size: int) -> None:
         try:
-            inputs = read_account(self.connection)
+            inputs = read_statement(self.connection, with_requests=False)
             warning = closing.liquidation_warning(self.connection, inputs, [(market, size)])
         except FlowkeeperError as error:  # another chain's outage must not prevent a close
             warning = f"the health after this close is unknown: {error}"
@@ -433,7 +442,7 @@ class Client:
                 raise ConfigError(f"another process is running intent {name}")
             if isinstance(intent, str) or self._store.ids(name):
                 intent = self._store.load(name)  # steps that were done are never repeated
-            replace(self._execution(intent), notify=notify, api=self.api).run(wait=wait)
+            replace(self._execution(intent), notify=notify).run(wait=wait)
         return intent
 
     def status(self, intent_id: str) -> TraderIntent:

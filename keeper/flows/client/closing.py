@@ -1,6 +1,7 @@
 """Compute the margins that keepers may see until a trader's closes and deposits are final."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import combinations
 
 from keeper.common.errors import FlowkeeperError
@@ -8,10 +9,10 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
-from keeper.flows.client.account import MarginInputs
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.keepers_view import as_seen, lagging_legs
 from keeper.flows.client.perps import Market
+from keeper.flows.client.sealed import Missing
+from keeper.flows.client.statement import Statement
 from keeper.flows.deleverage import Closes, Reducer
 from keeper.margin.engine import AccountMargin
 from keeper.margin.marks import Unpriced
@@ -21,11 +22,16 @@ _WAIT = "wait until the account's latest deposits and trades are final"
 
 
 def liquidation_warning(
-    connection: Connection, inputs: MarginInputs, orders: Iterable[tuple[Market, int]]
+    connection: Connection, inputs: Statement, orders: Iterable[tuple[Market, int]]
 ) -> str:
-    """Return a warning if closing these sizes can make keepers liquidate the account, or ""."""
-    if inputs.margin() is None:
+    """Return a warning if closing these sizes can make keepers liquidate the account, or "".
+
+    It can hold up a close, so one keeper's word does not cause it, and nor do unknown coins.
+    """
+    confirmed = inputs.confirmed()
+    if confirmed is None or confirmed.margin() is None:
         return ""
+    inputs = confirmed
     sizes, fees = {}, {}
     for market, size in orders:
         key = market.chain.id, symbol(market.name)
@@ -40,14 +46,14 @@ def liquidation_warning(
     may_hedge = at_heads or len(inputs.traded) > 1
     if (warning := _warning(at_heads)) or not (closes and may_hedge):
         return warning
-    try:
-        warning = _warning(_lagging_margins(connection, inputs, closes, fees))
-    except (FlowkeeperError, Unpriced):  # an endpoint may have pruned the final block's state
-        warning = "the health that keepers see after this close is unknown" if at_heads else ""
+    warning = "the health that keepers see after this close is unknown" if at_heads else ""
+    if inputs.sealed.keeper or Missing.FINAL_STATE not in inputs.unknown:
+        with suppress(Unpriced):
+            warning = _warning(_lagging_margins(inputs, closes, fees))
     return warning and f"{warning}; {_WAIT}"
 
 
-def changes_are_final(connection: Connection, inputs: MarginInputs) -> bool:
+def changes_are_final(connection: Connection, inputs: Statement) -> bool:
     """Return whether every change of the account's positions and balances is known to be final."""
     try:
         return not any(
@@ -57,7 +63,7 @@ def changes_are_final(connection: Connection, inputs: MarginInputs) -> bool:
         return False
 
 
-def _has_recent_changes(connection: Connection, inputs: MarginInputs, chain: ChainSpec) -> bool:
+def _has_recent_changes(connection: Connection, inputs: Statement, chain: ChainSpec) -> bool:
     """Return whether a chain has an event of the account's balances or positions above finality."""
     first = connection.final_head(chain.id).number + 1
     sources = dict.fromkeys(inputs.vaults[chain.id], BALANCE_TOPIC)
@@ -88,15 +94,15 @@ def _worse_margins(reducer: Reducer, closes: Closes) -> Iterator[AccountMargin]:
 
 
 def _lagging_margins(
-    connection: Connection,
-    inputs: MarginInputs,
+    inputs: Statement,
     closes: Closes,
     fees: Mapping[tuple[ChainId, bytes], int],
 ) -> Iterator[AccountMargin]:
     """Yield the worse margins while keepers see any set of chains at its present final block."""
-    finals = lagging_legs(connection, inputs)
-    for count in range(1, len(finals) + 1):
-        for lagging in combinations(finals, count):
-            engine, legs = as_seen(inputs, {chain: finals[chain] for chain in lagging})
+    chains = inputs.lagging_chains
+    for count in range(1, len(chains) + 1):
+        for lagging in combinations(chains, count):
+            legs = [leg for leg in inputs.legs if leg.chain not in lagging]
+            legs += (leg for leg in inputs.sealed.legs if leg.chain in lagging)
             seen = tuple(close for close in closes if close[0].chain not in lagging)
-            yield from _worse_margins(Reducer(engine, legs, fees), seen)
+            yield from _worse_margins(Reducer(inputs.engine, legs, fees), seen)

@@ -12,23 +12,21 @@ from dataclasses import dataclass, replace
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
+from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
-from keeper.flows.client.account import MarginInputs, read_account, read_venue
+from keeper.flows.client.account import needed_credit, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.final_state import FinalValues
-from keeper.flows.client.keepers_view import lagging_legs, view_of
 from keeper.flows.client.order_queue import OwnFills, wait_for_orders
+from keeper.flows.client.sealed import Missing
+from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec
 from keeper.settings.waits import Waits
 from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.reports.answers import answered_legs, is_priced
-
-KEPT_CREDIT_PPM = 50_000
-"""A lowered credit stays this far above its use, because the price moves meanwhile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +58,6 @@ class CreditPlan:
     warning: str = ""
 
 
-def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
-    """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
-    ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
-    return int(initial + max(0, -unrealised))
-
-
 def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = False) -> int:
     """Return the realised losses and fees that use a credit, because keepers had not seen them.
 
@@ -85,17 +77,12 @@ def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = 
 
 def without_unused(connection: Connection, limits: Mapping[Place, int]) -> dict[Place, int]:
     """Return a lower limit for each of these credits that its positions do not need in full."""
-    needed = {
-        place: ppm_ceil(
-            credit_in_use(connection, connection.chain(place[0])), PPM + KEPT_CREDIT_PPM
-        )
-        for place in limits
-    }
+    needed = {place: needed_credit(connection, connection.chain(place[0])) for place in limits}
     return {place: limit for place, limit in needed.items() if limit < limits[place]}
 
 
 def plan_credit(
-    connection: Connection, inputs: MarginInputs, chain: ChainSpec, needed: int, spare: int = 0
+    connection: Connection, inputs: Statement, chain: ChainSpec, needed: int, spare: int = 0
 ) -> CreditPlan:
     """Plan a credit of `needed`, and of as much of `spare` as delays nothing."""
     place, waits = (chain.id, connection.address(chain, "Perps")), waits_on(connection, chain.id)
@@ -103,12 +90,12 @@ def plan_credit(
     if inputs.shortfall(limits := others | {place: needed}):
         lowered = without_unused(connection, others)
         wait_s = sum(waits_on(connection, other).close_to_cash_s for other, _ in lowered)
-        missing = inputs.shortfall(limits | lowered)
+        missing = inputs.missing(limits | lowered)
         # A gain that an earlier step realises counts only once it is final.
         least_s = waits.decision_s if missing else waits.credit_s
         return CreditPlan(needed, lowered, missing, max(wait_s, least_s))
     views, wait_s = [inputs], waits.decision_s
-    with suppress(UnreachableError):  # the final state is unknown
+    if inputs.sealed.keeper or Missing.FINAL_STATE not in inputs.unknown:
         for counted, counted_s in _as_counted(connection, inputs, waits):
             if not counted.shortfall(limits):
                 views, wait_s = [inputs, counted], counted_s
@@ -130,16 +117,15 @@ def plan_credit(
 
 
 def _as_counted(
-    connection: Connection, inputs: MarginInputs, waits: Waits
-) -> Iterator[tuple[MarginInputs, int]]:
+    connection: Connection, inputs: Statement, waits: Waits
+) -> Iterator[tuple[Statement, int]]:
     """Yield the account as keepers count it for credit, with the wait until they do.
 
     They count the final legs, then confirmed deposits within an allowance, and then everything.
     The estimate assumes that no other account uses the allowance.
     """
-    finals = lagging_legs(connection, inputs)
-    view = view_of(connection, inputs, finals)
-    final, marks = replace(inputs, engine=view.engine, legs=tuple(view.final)), view.engine.marks
+    view, marks = inputs.view, inputs.engine.marks
+    final = replace(inputs, legs=tuple(view.final))
     yield final, waits.credit_s
     advances, confirmed_s = [], 0
     rooms = {terms.chain: terms.allowance for terms in marks.parameters.chains}
@@ -156,7 +142,8 @@ def _as_counted(
         replace(final, legs=answered_legs(marks, view.final, advances)),
         waits.credit_s + confirmed_s,
     )
-    yield inputs, max([waits.credit_s, *(waits_on(connection, late).decision_s for late in finals)])
+    finality = (waits_on(connection, chain).decision_s for chain in inputs.lagging_chains)
+    yield inputs, max([waits.credit_s, *finality])
 
 
 def refuse_uncovered(chain: ChainSpec, limit: int, missing: int) -> None:
@@ -175,8 +162,8 @@ def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: b
         return lower_credit(connection, chain, 0)
     if not check:
         return request_credit(connection, chain, limit)
-    inputs, place = read_account(connection), (chain.id, connection.address(chain, "Perps"))
-    refuse_uncovered(chain, limit, inputs.shortfall({**inputs.credits, place: limit}))
+    inputs, place = read_statement(connection), (chain.id, connection.address(chain, "Perps"))
+    refuse_uncovered(chain, limit, inputs.missing({**inputs.credits, place: limit}))
     return request_credit(
         connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s
     )

@@ -55,7 +55,6 @@ class IntentExecution:
     check: bool
     notify: protection.Notification | None = None
     bridges: Callable[[], Sequence[NamedBridge]] = list
-    api: Sequence[str] = ()
 
     @cached_property
     def _steps(self) -> list[Step]:
@@ -166,7 +165,7 @@ class IntentExecution:
             case MonitorStep():
                 # This protects the account from liquidation until the step's end time.
                 step.progress.outcome = protection.monitor(
-                    self.connection, step, self._report, self.notify, self.api
+                    self.connection, step, self._report, self.notify
                 )
         step.record.state = "done"
 

@@ -5,8 +5,9 @@ from dataclasses import replace
 from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, symbol, symbol_text
-from keeper.flows.client.account import MarginInputs, compared_feeds, read_venue
+from keeper.flows.client.account import compared_feeds, read_venue
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.statement import Statement
 from keeper.margin.engine import Engine
 from keeper.settings.network import ChainSpec
 
@@ -14,7 +15,7 @@ MAX_LOSS_PPM = 20_000
 """What a close may lose to its venue's feed. It is the keepers' default for a liquidation."""
 
 
-def doubt_text(inputs: MarginInputs) -> str:
+def doubt_text(inputs: Statement) -> str:
     """Return which of an account's prices are in doubt, or an empty text."""
     return "; ".join(
         f"the feeds of {symbol_text(market)} disagree: "
@@ -27,7 +28,7 @@ def doubt_text(inputs: MarginInputs) -> str:
     )
 
 
-def at_best_feeds(inputs: MarginInputs) -> MarginInputs:
+def at_best_feeds(inputs: Statement) -> Statement:
     """Return the inputs with the doubted answers at which the account is healthiest.
 
     Keepers liquidate by these, so they decide a reduction too.

@@ -1,5 +1,6 @@
 """Read all feeds, and compute each asset's price with the keepers' function."""
 
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 
@@ -7,6 +8,7 @@ from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.rule_set import rule_set_in_force
 from keeper.margin.feeds import (
     FeedAnswer,
     FeedComparison,
@@ -15,7 +17,9 @@ from keeper.margin.feeds import (
     feeds_by_asset,
     halted_chains,
 )
+from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import rules_of
 from keeper.snapshot.prices import is_recent
 
 
@@ -24,6 +28,7 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
 
     Stale and excluded feeds, and those of halted chains, count only if an asset has no others. The
     client has no previous price, so of two feeds that disagree the lower is the `median`.
+    Before rule set 5, keepers compare no feeds, and the newest answer is the price.
     """
     hub, age_s = connection.spec.chain(connection.spec.hub), parameters.breakers.oracle_age_s
     listed = [(chain.id, feed) for chain in connection.chains for feed in chain.feeds]
@@ -31,6 +36,9 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
     for key in dict.fromkeys((chain, feed.address) for chain, feed in listed):
         with suppress(RefusedError):
             rounds[key] = connection.feed_round(*key)
+
+    if not rules_of(rule_set_in_force(connection)).compares_feeds:
+        return _newest_answers(listed, rounds)
 
     @cache
     def block_times() -> dict[ChainId, int]:
@@ -62,3 +70,16 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
         if answers:
             prices[market] = compare(counted or list(answers))
     return prices
+
+
+def _newest_answers(
+    listed: Iterable[tuple[ChainId, Feed]], rounds: Mapping[tuple[ChainId, bytes], tuple[int, int]]
+) -> dict[bytes, FeedComparison]:
+    """Return each market's newest answer. Of equally new ones the first counts, as for keepers."""
+    newest: dict[bytes, FeedAnswer] = {}
+    for chain, feed in listed:
+        if (latest := rounds.get((chain, feed.address))) and latest[0] > 0:
+            answer = FeedAnswer(*latest, chain, feed.threshold_ppm)
+            if feed.market not in newest or answer.published_at > newest[feed.market].published_at:
+                newest[feed.market] = answer
+    return {market: compare([answer]) for market, answer in newest.items()}

@@ -5,18 +5,23 @@ value without a later event is the newest one, and any other is that of its last
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from functools import partial
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.log_ranges import LogSpan, query_logs
 from keeper.chain.port import Log
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import ChainId
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, LOST_TOPIC, POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
+from keeper.flows.client.account import Newest, parameters, read_venue
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.reader import LOG_SPAN
+from keeper.flows.client.sealed import Missing, Sealed, balance_key
 from keeper.settings.network import ChainSpec
 
 MAX_QUERIES = 24
@@ -98,3 +103,70 @@ class FinalValues:
         if log not in _PREVIOUS:
             _PREVIOUS[log] = self._connection.run(self._chain.id, search)
         return _PREVIOUS.get(log)
+
+
+_ChainState = tuple[frozenset[Leg], int]
+"""An account's legs on one chain, and the sum of its results there."""
+
+
+@dataclass
+class _Memory:
+    """(account, chain) → its newest state, the final block, and its state there, as last read."""
+
+    readings: dict[tuple[bytes, ChainId], tuple[_ChainState, int, _ChainState]] = field(
+        default_factory=dict
+    )
+
+
+def read_final(connection: Connection, newest: Newest) -> Sealed:
+    """Return the account at the final blocks. Where that is unknown, it has the newest legs."""
+    cut, legs, realised, causes = {}, list[Leg](), {}, []
+    readings = connection.memory(_Memory).readings
+    for chain in connection.chains:
+        held = frozenset(leg for leg in newest.legs if leg.chain == chain.id)
+        now = held, newest.realised.get(chain.id, 0)
+        try:
+            block = cut[chain.id] = connection.final_head(chain.id).number
+            key = connection.account, chain.id
+            before, read_at, final = readings.get(key, (None, -1, now))
+            # Nothing is read again until the account or, while it lags, the final block changes.
+            if before != now or (final != now and read_at != block):
+                final = _final_state(connection, chain, now, has_traded=chain.id in newest.traded)
+                readings[key] = now, block, final
+            held, realised[chain.id] = final
+        except FlowkeeperError as error:
+            causes.append(str(error))
+        legs += held
+    return Sealed(
+        keeper="",
+        cut=cut,
+        legs=tuple(sorted(legs, key=lambda leg: leg.key)),
+        balances={balance_key(leg): leg.size for leg in legs if leg.kind is LegKind.COLLATERAL},
+        realised=realised,
+        parameters=parameters(connection),
+        unknown={Missing.FINAL_STATE: "; ".join(causes)} if causes else {},
+    )
+
+
+def _final_state(
+    connection: Connection, chain: ChainSpec, now: _ChainState, *, has_traded: bool
+) -> _ChainState:
+    """Return a chain's final state. A balance that has fallen since stays lower, as decided."""
+    legs, realised = [], 0
+    tokens = {token.asset: token.address for token in chain.tokens}
+    try:
+        for leg in now[0]:
+            if leg.kind is LegKind.COLLATERAL:
+                vault = FinalValues(connection, chain, leg.venue)
+                (balance,) = vault.read("balance_of", tokens[leg.market])
+                legs.append(Leg(chain.id, leg.venue, leg.market, leg.kind, min(balance, leg.size)))
+        if has_traded:
+            venue = connection.address(chain, "Perps")
+            final = FinalValues(connection, chain, venue)
+            (realised,) = final.read("realised")
+            for market in read_venue(connection, chain, "markets")[0]:
+                size, quote, funding = final.read("position", market)
+                legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, funding))
+    except ConfigError:  # the contracts are newer than the final block
+        return frozenset(), 0
+    return frozenset(leg for leg in legs if leg.size), realised

@@ -7,10 +7,11 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import symbol_text
 from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import POSITION_TOPIC
-from keeper.flows.client.account import MarginAccountState, MarginInputs
+from keeper.flows.client.account import MarginAccountState
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.history import HistoryReader
+from keeper.flows.client.statement import Statement
 from keeper.flows.client.steps import MonitorProgress
 from keeper.settings.network import ChainSpec
 
@@ -59,7 +60,7 @@ class AccountLiquidations:
             name: size for name, size in logged.items() if size
         }
 
-    def begin(self, inputs: MarginInputs) -> None:
+    def begin(self, inputs: Statement) -> None:
         """Record the blocks and the positions of the first reading."""
         for chain in self._connection.venues:
             first = inputs.heads[chain.id].number + 1

@@ -13,12 +13,13 @@ from keeper.contracts import topic
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.flows.client import credit
-from keeper.flows.client.account import MarginInputs, read_account, read_venue
+from keeper.flows.client.account import read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
 from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.open_withdrawals import withdrawal_warning
 from keeper.flows.client.order_queue import OwnFills, stop_warning, wait_for_orders
+from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
 
@@ -140,7 +141,7 @@ def _credit_after(connection: Connection, market: Market, size: int, move_ppm: i
 
 
 def credit_for(
-    connection: Connection, inputs: MarginInputs, market: Market, size: int
+    connection: Connection, inputs: Statement, market: Market, size: int
 ) -> credit.CreditPlan | None:
     """Return how an opening gets its credit, or None if the present credit suffices."""
     if not _credit_is_tight(connection, market, size):
@@ -149,7 +150,7 @@ def credit_for(
 
 
 def _plan_credit(
-    connection: Connection, inputs: MarginInputs, market: Market, size: int
+    connection: Connection, inputs: Statement, market: Market, size: int
 ) -> credit.CreditPlan:
     needed, wanted = (
         _credit_after(connection, market, size, move) for move in (SLACK_PPM, SPARE_PPM)
@@ -158,12 +159,12 @@ def _plan_credit(
     plan = credit.plan_credit(connection, inputs, market.chain, needed + lost, wanted - needed)
     place = market.chain.id, connection.address(market.chain, "Perps")
     limits = {**inputs.credits, **plan.lowered, place: plan.limit}
-    return replace(plan, warning=withdrawal_warning(connection, inputs, limits))
+    return replace(plan, warning=withdrawal_warning(inputs, limits))
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
     """Raise `RefusedError` if, by the estimate, an order cannot get this credit."""
-    plan = credit.plan_credit(connection, read_account(connection), chain, limit)
+    plan = credit.plan_credit(connection, read_statement(connection), chain, limit)
     credit.refuse_uncovered(chain, limit, plan.missing)
 
 
@@ -173,7 +174,7 @@ def _obtain_credit(connection: Connection, market: Market, size: int, *, check: 
     if not check:  # without an estimate, spare credit could exceed the collateral
         credit.request_credit(connection, chain, credit_needed(connection, market, size))
         return
-    plan = _plan_credit(connection, read_account(connection), market, size)
+    plan = _plan_credit(connection, read_statement(connection), market, size)
     credit.refuse_uncovered(chain, plan.limit, plan.missing)
     if plan.warning:
         connection.progress(f"warning: {plan.warning}")

@@ -34,6 +34,7 @@ from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.protection_gas import gas_warning
 from keeper.flows.client.reader import LOG_SPAN, find_token
+from keeper.flows.client.statement import read_statement
 from keeper.flows.client.steps import (
     DeliveryTerms,
     MonitorProgress,
@@ -352,7 +353,7 @@ class Planner:
         digits = size.strip().removeprefix("-")
         target = 0 if digits and not digits.strip("0.") else parse_units(digits, decimals, "SIZE")
         target = -target if size.strip().startswith("-") else target
-        inputs = account.read_account(self.connection)
+        inputs = read_statement(self.connection)
         state, closes = inputs.state, []
         if any(venue.pending_orders for venue in state.venues):
             raise RefusedError(
@@ -422,7 +423,7 @@ class Planner:
         if close:
             self.warn(stop_warning(self.connection, market.chain, market.name))
         if self.check and not close:
-            inputs = account.read_account(self.connection)
+            inputs = read_statement(self.connection)
             credit = perps.credit_for(self.connection, inputs, market, size)
             self.warn(credit.warning if credit else "")
         terms = TradeTerms(market=market.name, size=Units(size), close=close, worst_e8=worst)
@@ -492,7 +493,7 @@ class Planner:
                 "no protective action is allowed",
                 remedy="give --budget, --reduce, --stop or --take",
             )
-        state = account.read_account(self.connection).state
+        state = read_statement(self.connection).state
         actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
             budget_uusd
         )

@@ -6,9 +6,9 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import symbol
 from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import POSITION_TOPIC
-from keeper.flows.client.account import MarginInputs
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.statement import Statement
 from keeper.flows.client.steps import MonitorStep
 
 
@@ -18,7 +18,7 @@ class PositionWatch:
     def __init__(self, logs: AccountLogs, step: MonitorStep) -> None:
         self._logs, self._step, self._is_checked = logs, step, False
 
-    def check(self, inputs: MarginInputs) -> str:
+    def check(self, inputs: Statement) -> str:
         """Set the step's `exit` if the position is a later one. Return why a close must wait."""
         progress, exits = self._step.progress, self._step.open_exits
         if exits is None:

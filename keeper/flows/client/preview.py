@@ -1,21 +1,21 @@
 """Show what an order would cost, where it would leave the account, and how long it would take."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.flows.client import perps
-from keeper.flows.client.account import read_account
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.cover import changed_margins, with_margins
 from keeper.flows.client.errors import refusal
 from keeper.flows.client.intent import IntentStep
-from keeper.flows.client.keepers_view import view_of
+from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.order_queue import stop_warning
 from keeper.flows.client.rates import TradeQuote, quote_order, read_pools
+from keeper.flows.client.sealed import Missing, unknown_text
 from keeper.flows.client.standing import first_liquidation_price
+from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.steps import (
     DeliveryStep,
     MonitorStep,
@@ -27,6 +27,7 @@ from keeper.flows.client.steps import (
 from keeper.flows.client.vault import largest_balance
 from keeper.flows.client.waits import fill_s, order_s, waits_on
 from keeper.settings.waits import DECISION_S, wait_text
+from keeper.snapshot.outcomes import RequestKind
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,7 @@ class OrderPreview:
         wait_s: the expected time until the fill, including any wait for credit.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
         warning: names a conflict with an open withdrawal, or a close's stopped market.
+        unknown: that of `MarginAccountState`.
     """
 
     chain: ChainId
@@ -56,6 +58,7 @@ class OrderPreview:
     wait_s: int
     spread_uusd: int = 0
     warning: str = ""
+    unknown: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:
@@ -67,20 +70,20 @@ class OrderPreview:
             parts.append(f"the health is then {self.health_ppm / PPM:.2f}")
         if self.liquidation_price_e8:
             parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
-        return "; ".join(filter(None, [*parts, self.warning]))
+        return "; ".join(filter(None, [*parts, self.warning, unknown_text(self.unknown)]))
 
 
 def preview_order(
-    connection: Connection, market: perps.Market, size: int, *, close: bool, api: Sequence[str]
+    connection: Connection, market: perps.Market, size: int, *, close: bool
 ) -> OrderPreview:
     """Return the preview of an order, whose arguments are those of `perps.place_order`.
 
     Raises:
         RefusedError: the order does not fit the position.
     """
-    chain, name, inputs = market.chain, symbol(market.name), read_account(connection)
+    chain, name, inputs = market.chain, symbol(market.name), read_statement(connection)
     empty = Leg(chain.id, connection.address(chain, "Perps"), name, LegKind.PERP, 0)
-    legs = {leg.key: leg for leg in inputs.legs}
+    legs = {leg.key: leg for leg in inputs.after_requests({RequestKind.LEND}).legs}
     held, quote, credit = legs.get(empty.key, empty), None, None
     if close:
         if size > abs(held.size):
@@ -89,15 +92,16 @@ def preview_order(
     elif held.size * size < 0:
         raise refusal("perps: reduce first", chain.id)
     else:
-        quote = quote_order(connection, market, size, read_pools(connection.spec.id, api))
+        quote = quote_order(
+            connection, market, size, read_pools(connection.spec.id, connection.api)
+        )
         credit = perps.credit_for(connection, inputs, market, size)
     held = inputs.engine.with_funding(held) if held.size and inputs.margin() else held
     cost = market.notional(size) * (1 if size > 0 else -1) + market.fees(size)
     legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
     after = replace(inputs, legs=tuple(legs.values()))
-    after = with_margins(after, changed_margins(inputs, api))
-    margin, view = after.margin(), view_of(connection, after, {})
-    price = first_liquidation_price(view, after.legs, name) if held.size + size else None
+    margin = None if Missing.COINS in after.unknown else after.margin()
+    price = _liquidation_price(after, name) if held.size + size else None
     stop = stop_warning(connection, chain, market.name) if close else ""
     return OrderPreview(
         chain.id, market.name, size, market.price_e8, market.notional(size), market.fees(size),
@@ -108,26 +112,30 @@ def preview_order(
         wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
         warning=credit.warning if credit else stop,
+        unknown=inputs.state.unknown,
     )  # fmt: skip
 
 
-def withdrawal_effect(
-    connection: Connection, steps: Sequence[IntentStep], api: Sequence[str]
-) -> list[str]:
+def _liquidation_price(after: Statement, market: bytes) -> int | None:
+    """Return the price at which keepers liquidate once a statement's legs are final."""
+    if Missing.COINS in after.unknown:
+        return None
+    return first_liquidation_price(KeepersView(after.engine, after.legs), after.legs, market)
+
+
+def withdrawal_effect(connection: Connection, steps: Sequence[IntentStep]) -> list[str]:
     """Return notes on the liquidation prices after the withdrawals among some steps."""
-    after = read_account(connection)
-    after = with_margins(after, changed_margins(after, api))
+    after = read_statement(connection).after_requests({RequestKind.LEND})
     for step in map(read_step, steps):
         if isinstance(step, WithdrawalStep):
             chain = connection.chain(step.record.chain)
             token = connection.token(chain, step.terms.token)
             address = largest_balance(connection, chain, token)[1]
             after = after.without(chain.id, address, token.asset, int(step.terms.amount))
-    view = view_of(connection, after, {})
     return [
         f"afterwards, the liquidation of {market} begins at {dollars(price // 100)}"
         for market in dict.fromkeys(position.market for position in after.state.positions)
-        if (price := first_liquidation_price(view, after.legs, symbol(market)))
+        if (price := _liquidation_price(after, symbol(market)))
     ]
 
 
@@ -142,7 +150,7 @@ def step_duration_s(connection: Connection, step: Step, *, check: bool) -> int:
             return fill_s(connection, chain) + (0 if step.terms.close else waits.credit_s)
         market = perps.read_market(connection, chain, step.terms.market)
         credit = perps.credit_for(
-            connection, read_account(connection), market, int(step.terms.size)
+            connection, read_statement(connection), market, int(step.terms.size)
         )
         return fill_s(connection, chain) + (credit.wait_s if credit else 0)
     if isinstance(step, DeliveryStep):

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition
+from keeper.flows.client.account import MarginAccountState, PerpPosition
+from keeper.flows.client.statement import Statement
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ class PriceExits:
         limits = self._limits(lambda limit, direction: (price - limit) * direction >= 0)
         return limits[0] if price and limits else ""
 
-    def confirmed(self, inputs: MarginInputs) -> str:
+    def confirmed(self, inputs: Statement) -> str:
         """Return the limit that is `reached`: by both feeds, if two disagree."""
         limit, feeds = self.reached(inputs.state), inputs.doubted.get(symbol(self.market))
         return limit if feeds is None or limit == self._reached_by(feeds.other.price_e8) else ""

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
@@ -19,19 +20,19 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol, symbol_text
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import MarginInputs, read_account, vaults
+from keeper.flows.client.account import vaults
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.closing import changes_are_final, liquidation_warning
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.cover import CHANGED
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
 from keeper.flows.client.intent import Condition
-from keeper.flows.client.keepers_view import KeepersMargin
 from keeper.flows.client.liquidation_watch import AccountLiquidations
 from keeper.flows.client.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
 from keeper.flows.client.position_watch import PositionWatch
 from keeper.flows.client.protection_gas import gas_warning
+from keeper.flows.client.sealed import Missing, unknown_text
+from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.steps import MonitorProgress, MonitorStep
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
@@ -58,7 +59,6 @@ def monitor(
     step: MonitorStep,
     report: Report,
     notify: Notification | None = None,
-    api: Sequence[str] = (),
 ) -> str:
     """Protect the account until the step's end, and return a summary.
 
@@ -72,29 +72,31 @@ def monitor(
     if progress.until is None:
         progress.until = CLOCK.unix_s() + terms.duration_s
     step.record.state = "sent"
-    keepers, watch = KeepersMargin(connection, api), AccountLiquidations(connection, progress)
+    watch, logs = AccountLiquidations(connection, progress), AccountLogs(connection)
+    read = partial(read_statement, connection, logs, with_requests=False)
     notices = _Notices(notify or (lambda *_: None), progress)
-    began, position = CLOCK.unix_s(), PositionWatch(AccountLogs(connection), step)
+    began, position = CLOCK.unix_s(), PositionWatch(logs, step)
     held_back = ""
-    inputs: MarginInputs | None = None
+    inputs: Statement | None = None
     while True:
-        doubt, is_last = "", CLOCK.unix() >= progress.until
+        doubt = unknown = ""
+        is_last = CLOCK.unix() >= progress.until
         had_exit = bool(progress.exit)
         try:
-            watch.begin(inputs := read_account(connection))
+            watch.begin(inputs := read())
             exit_error = held_back = position.check(inputs)
             if not held_back:
                 exit_error, inputs = _exit(connection, step, inputs, report)
             health_error, inputs = _round(connection, step, inputs, report)
-            if is_last:
-                keepers.forget()
             problems = (
                 _problem("exit", exit_error)
                 or _problem(_health_cause(inputs), health_error)
                 or _problem("feeds", doubt_text(inputs))
             )
             if not problems and inputs.state.positions:
-                final_error, doubt = _judge_final(keepers, inputs, terms.floor_ppm)
+                final_error, doubt = _judge_final(inputs, terms.floor_ppm)
+                if terms.floor_ppm > PPM or Missing.COINS in inputs.unknown:
+                    unknown = unknown_text(inputs.unknown)
                 problems = _problem("keepers", final_error)
             problems |= _problem("lag", _lag(inputs, began))
             problems |= _problem("gas", gas_warning(connection, step, inputs.state))
@@ -112,11 +114,12 @@ def monitor(
         error = "; ".join(problems.values())
         progress.unprotected_checks += bool(error)
         lost = "".join(f"LIQUIDATED ({text}); " for text in watch.liquidations.values())
-        summary = _summary(progress, error, doubt)
-        detail = summary if doubt else f"the health is above the level; {summary}"
+        doubts = "; ".join(filter(None, (doubt, unknown)))
+        summary = _summary(progress, error, doubts)
+        detail = summary if doubts else f"the health is above the level; {summary}"
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
         detail += f"; {progress.exit}" if error and progress.exit else ""
-        report(_condition(error, lost, doubt), detail)
+        report(_condition(error, lost, doubts), detail)
         notices.send(detail, problems, doubt)
         if is_last:
             if error or lost:
@@ -129,7 +132,7 @@ def _problem(cause: Hashable, text: str) -> Problems:
     return {cause: text} if text else {}
 
 
-def _health_cause(inputs: MarginInputs) -> Hashable:
+def _health_cause(inputs: Statement) -> Hashable:
     """Return a cause that changes with the health's whole part, so that a fall is notified."""
     health = inputs.state.health_ppm
     return "health", None if health is None else health // PPM
@@ -143,7 +146,7 @@ def _condition(error: str, lost: str, doubt: str) -> Condition:
     return "unconfirmed" if doubt else "protected"
 
 
-def _lag(inputs: MarginInputs, began: int) -> str:
+def _lag(inputs: Statement, began: int) -> str:
     """Name the chains that have shown no current block for too long since the command began."""
     now = CLOCK.unix_s()
     return "; ".join(
@@ -197,8 +200,13 @@ class _Notices:
             self._notify(title, detail)
 
 
+def _read_again(connection: Connection) -> Statement:
+    """Read the chains without asking keepers, for which a stop loss must not wait."""
+    return read_statement(connection, ask=False, with_requests=False)
+
+
 def _exit_during_outage(
-    connection: Connection, step: MonitorStep, whole: MarginInputs, report: Report
+    connection: Connection, step: MonitorStep, whole: Statement, report: Report
 ) -> None:
     """Apply the limits on the chains that answer. `whole` is the last reading of all chains."""
     skipped = set()
@@ -213,7 +221,7 @@ def _exit_during_outage(
     # A feed that was in doubt must not decide alone.
     if skipped and venues - skipped and not whole.doubted:
         rest = replace(connection, skipped=frozenset(skipped))
-        _exit(rest, step, read_account(rest), report, whole)
+        _exit(rest, step, _read_again(rest), report, whole)
         if venues & skipped or not step.progress.is_filled:
             step.progress.exit = None
 
@@ -221,10 +229,10 @@ def _exit_during_outage(
 def _exit(
     connection: Connection,
     step: MonitorStep,
-    inputs: MarginInputs,
+    inputs: Statement,
     report: Report,
-    whole: MarginInputs | None = None,
-) -> tuple[str, MarginInputs]:
+    whole: Statement | None = None,
+) -> tuple[str, Statement]:
     """Close the position if its limit is reached. Return why it is still open, and a reading.
 
     If the connection skips chains, the earlier reading `whole` shows whether it is a hedge.
@@ -235,7 +243,7 @@ def _exit(
     if exits.positions(inputs.state) and not (progress.reached or exits.confirmed(inputs)):
         return "", inputs
     is_unmined, problems = _has_unmined_order(connection, inputs), []
-    inputs = read_account(connection)  # one answer of an endpoint must not close a position
+    inputs = _read_again(connection)  # one answer of an endpoint must not close a position
     progress.reached = limit = progress.reached or exits.confirmed(inputs)
     if limit and (positions := exits.positions(inputs.state)):
         orders = [
@@ -259,63 +267,84 @@ def _exit(
             report("acting", f"the price has reached {limit}; closing the position")
             problems = _close(connection, orders)
             progress.is_filled = not problems
-            inputs = read_account(connection)
+            inputs = _read_again(connection)
     if exits.positions(inputs.state):
         return limit and "; ".join([f"the position is still open at {limit}", *problems]), inputs
     progress.exit = f"{exits.market} was closed {f'after {limit}' if limit else 'before any limit'}"
     return "", inputs
 
 
-def _judge_final(keepers: KeepersMargin, inputs: MarginInputs, floor: int) -> tuple[str, str]:
+def _judge_final(inputs: Statement, floor: int) -> tuple[str, str]:
     """Return an error and a doubt about the margin that keepers see. At least one is empty."""
-    if (margin := keepers.read(inputs)) is None:
+    if Missing.COINS in inputs.unknown:
+        return "", ""
+    if isinstance(margin := inputs.keepers_margin(), str):
         return "", "the health that keepers see is unknown, because a final block cannot be read"
-    seen = f"keepers see a health of {margin.health_ppm / PPM:.2f}"
-    if keepers.changed and margin.health_ppm < floor:
-        return f"{seen}; {CHANGED}, so choose a higher level", ""
-    seen += " until the latest deposits and trades are final"
+    seen = (
+        f"keepers see a health of {margin.health_ppm / PPM:.2f} until the latest deposits and"
+        " trades are final"
+    )
     if not margin.healthy:
         return f"{seen}, and can liquidate the account", ""
     return "", seen if margin.health_ppm < floor else ""
 
 
+def _is_below(inputs: Statement, floor: int) -> bool:
+    return inputs.state.health_ppm is not None and inputs.state.health_ppm < floor
+
+
 def _round(
-    connection: Connection, step: MonitorStep, inputs: MarginInputs, report: Report
-) -> tuple[str, MarginInputs]:
-    """Restore the health if necessary. Return why it is still too low, and the last reading."""
-    floor = step.terms.floor_ppm
+    connection: Connection, step: MonitorStep, inputs: Statement, report: Report
+) -> tuple[str, Statement]:
+    """Restore the health if necessary. Return why it is still too low, and the last reading.
+
+    A deposit follows the lowest reading, and a reduction only a confirmed one.
+    """
+    terms, floor = step.terms, step.terms.floor_ppm
     if inputs.state.equity_uusd is None:
         return "the health is unknown because a price is missing", inputs
-    health = inputs.state.health_ppm
-    if health is None or health >= floor:
+    if not _is_below(inputs.lowest(), floor) or (floor == PPM and Missing.COINS in inputs.unknown):
         return "", inputs
-    problems = _deposit(connection, step, inputs, report)
+    problems = _deposit(connection, step, inputs.lowest(), report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
-    is_unmined = step.terms.reduce and _has_unmined_order(connection, inputs)
-    inputs = at_best_feeds(read_account(connection))
-    health = inputs.state.health_ppm
-    if health is not None and health < floor and step.terms.reduce:
-        busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
-        queues = [read_queue(connection, chain) for chain in busy]
-        problems += [queue.cause for queue in queues if queue.cause]
-        counts = [venue.pending_orders for venue in inputs.state.venues if venue.pending_orders]
-        # An order that was filled since the account was read counts as pending too.
-        if is_unmined or counts != [len(queue.stalled) for queue in queues]:
-            problems.append(_PENDING)
-        else:
-            problems += _reduce(connection, step, inputs, queues)
-        for chain in () if is_unmined else busy:
-            fill_if_unpaid(connection, chain)
-        inputs = read_account(connection)
-        health = inputs.state.health_ppm
-    if health is None or health >= floor:
+    is_unmined = terms.reduce and _has_unmined_order(connection, inputs)
+    inputs = read_statement(connection, with_requests=False)
+    confirmed = inputs.confirmed() if terms.reduce else None
+    if confirmed and _is_below(confirmed := at_best_feeds(confirmed), floor):
+        problems += _reduce_unless_busy(connection, step, confirmed, is_unmined=is_unmined)
+        inputs = read_statement(connection, with_requests=False)
+    elif terms.reduce:
+        problems.append("nothing is reduced, because no second source confirms that health")
+    lowest = at_best_feeds(inputs.lowest())
+    if not _is_below(lowest, floor):
         return "", inputs
-    causes = "; ".join(problems) or "the budget or the wallet is exhausted"
-    return f"the health is {health / PPM:.2f}: {causes}", inputs
+    problems = problems or ["the budget or the wallet is exhausted"]
+    causes = "; ".join(filter(None, (*problems, unknown_text(inputs.unknown))))
+    health = f"{(lowest.state.health_ppm or 0) / PPM:.2f}"
+    health += " without any bitcoin" if Missing.COINS in inputs.unknown else ""
+    return f"the health is {health}: {causes}", inputs
+
+
+def _reduce_unless_busy(
+    connection: Connection, step: MonitorStep, inputs: Statement, *, is_unmined: bool
+) -> list[str]:
+    """Reduce unless an earlier order may still be filled, and return the problems."""
+    busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
+    queues = [read_queue(connection, chain) for chain in busy]
+    problems = [queue.cause for queue in queues if queue.cause]
+    counts = [venue.pending_orders for venue in inputs.state.venues if venue.pending_orders]
+    # An order that was filled since the account was read counts as pending too.
+    if is_unmined or counts != [len(queue.stalled) for queue in queues]:
+        problems.append(_PENDING)
+    else:
+        problems += _reduce(connection, step, inputs, queues)
+    for chain in () if is_unmined else busy:
+        fill_if_unpaid(connection, chain)
+    return problems
 
 
 def _deposit(
-    connection: Connection, step: MonitorStep, inputs: MarginInputs, report: Report
+    connection: Connection, step: MonitorStep, inputs: Statement, report: Report
 ) -> list[str]:
     """Deposit from the wallets, smallest haircut first, and return the errors.
 
@@ -364,7 +393,7 @@ def _deposit(
     return problems
 
 
-def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
+def _has_unmined_order(connection: Connection, inputs: Statement) -> bool:
     """Return whether an order that was sent earlier may still be mined, and reduce a position."""
     targets = {to for to, _ in connection.pending.calls()} if connection.pending else None
     return any(
@@ -375,7 +404,7 @@ def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
 
 
 def _reduce(
-    connection: Connection, step: MonitorStep, inputs: MarginInputs, queues: Sequence[OrderQueue]
+    connection: Connection, step: MonitorStep, inputs: Statement, queues: Sequence[OrderQueue]
 ) -> list[str]:
     """Execute the next step of a reduction, and return what keeps it from reaching the target.
 

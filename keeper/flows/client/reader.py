@@ -64,6 +64,7 @@ class NetworkReader(ABC):
         owner: the owner's address.
         chain_names: names that may be used instead of chain ids.
         skipped: chains that are left out, because they cannot be read now.
+        api: the URLs of keepers.
     """
 
     spec: NetworkSpec
@@ -72,6 +73,8 @@ class NetworkReader(ABC):
     _: KW_ONLY
     chain_names: Mapping[str, ChainId] = field(default_factory=dict)
     skipped: frozenset[ChainId] = frozenset()
+    api: Sequence[str] = ()
+    _memories: dict[type, Any] = field(default_factory=dict)
     _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
     _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
@@ -86,6 +89,11 @@ class NetworkReader(ABC):
     def venues(self) -> list[ChainSpec]:
         """The chains that have a perpetuals venue."""
         return [chain for chain in self.chains if chain.contract("Perps") is not None]
+
+    def memory(self, kind: type[T]) -> T:
+        """Return the one instance of a cache's class that this reader and its copies share."""
+        instance: T = self._memories.setdefault(kind, kind())
+        return instance
 
     def chain(self, name: int | str) -> ChainSpec:
         """Return a chain by id or name.

@@ -17,14 +17,21 @@ from keeper.contracts.records.perps import (
     ORDERED_TOPIC,
 )
 from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOPIC
-from keeper.flows.client.account import MarginAccountState, MarginInputs, PerpPosition, UnfinalEvent
+from keeper.flows.client.account import (
+    Balance,
+    MarginAccountState,
+    PerpPosition,
+    UnfinalEvent,
+    token_balance,
+)
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.feed_checks import doubt_text
 from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader
-from keeper.flows.client.keepers_view import KeepersView, lagging_legs, view_of
+from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.order_queue import read_queue
 from keeper.flows.client.reader import find_token
+from keeper.flows.client.statement import Missing, Statement
 from keeper.flows.client.vault import amount_text
 from keeper.flows.client.waits import final_in_s, waits_on
 from keeper.margin.engine import FUNDING_UNIT, Engine
@@ -33,40 +40,53 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
 
 
-def standing(history: HistoryReader, inputs: MarginInputs) -> MarginAccountState:
+def standing(history: HistoryReader, statement: Statement) -> MarginAccountState:
     """Return the state that `Client.show` gives. A part that cannot be read gets its cause."""
-    connection, state = history.logs.connection, inputs.state
-    if doubt := doubt_text(inputs):
+    connection, state = history.logs.connection, statement.state
+    if doubt := doubt_text(statement):
         state = replace(state, warnings=(f"{doubt}; these figures may be wrong", *state.warnings))
-    try:
-        view = view_of(
-            connection, inputs, lagging_legs(connection, inputs) if inputs.traded else {}
-        )
-        margin = view.margin()
-        state = replace(state, keepers_health_ppm=margin.health_ppm if margin.requirement else None)
-        if margin.requirement and not margin.healthy:
+    if isinstance(margin := statement.keepers_margin(), str):
+        state = replace(state, keepers_health_unknown=margin if statement.traded else "")
+    elif margin.requirement:
+        state = replace(state, keepers_health_ppm=margin.health_ppm)
+        if not margin.healthy:
             warning = "keepers can liquidate this account now"
             state = replace(state, warnings=(warning, *state.warnings))
-    except (FlowkeeperError, Unpriced) as error:
-        view, state = (
-            view_of(connection, inputs, {}),
-            replace(state, keepers_health_unknown=str(error)),
-        )
+    for chain_id in sorted({key[0] for key in statement.sealed.unreliable}):
+        warning = f"collateral on chain {chain_id} counts only in part for credit and withdrawals"
+        state = replace(state, warnings=(*state.warnings, warning))
     events, unknown = list[UnfinalEvent](), []
     busy = {venue.chain for venue in state.venues if venue.pending_orders}
     for chain in connection.chains:
         try:
             if chain.id in busy and (cause := read_queue(connection, chain).cause):
                 state = replace(state, warnings=(*state.warnings, cause))
-            events.extend(_in_flight(history, chain) if chain.vault else ())
+            events.extend(_in_flight(history, chain, statement) if chain.vault else ())
         except FlowkeeperError as error:
             unknown.append(str(error))
     return replace(
         state,
-        positions=tuple(_priced(history, inputs, view, position) for position in state.positions),
+        balances=tuple(_with_withdrawable(statement, balance) for balance in state.balances),
+        coins=tuple(_with_withdrawable(statement, row) for row in _coins(connection, statement)),
+        lendable_uusd=statement.lendable_uusd,
+        positions=tuple(_priced(history, statement, position) for position in state.positions),
         in_flight=tuple(sorted(events, key=lambda event: event.final_in_s)),
         in_flight_unknown="; ".join(unknown),
     )
+
+
+def _with_withdrawable(statement: Statement, balance: Balance) -> Balance:
+    return replace(
+        balance, withdrawable=statement.withdrawable(balance.chain, symbol(balance.token))
+    )
+
+
+def _coins(connection: Connection, statement: Statement) -> Iterator[Balance]:
+    """Yield the balances on Bitcoin-family chains that keepers count."""
+    sizes = {leg.chain: leg.size for leg in statement.legs if leg.kind is LegKind.COLLATERAL}
+    for chain in connection.spec.chains:
+        if chain.ledger and chain.id in sizes:
+            yield token_balance(chain, chain.tokens[0], sizes[chain.id], 0, statement.newest.prices)
 
 
 def first_liquidation_price(view: KeepersView, newest: Sequence[Leg], market: bytes) -> int | None:
@@ -82,9 +102,7 @@ def first_liquidation_price(view: KeepersView, newest: Sequence[Leg], market: by
         return None
 
 
-def _priced(
-    history: HistoryReader, inputs: MarginInputs, view: KeepersView, position: PerpPosition
-) -> PerpPosition:
+def _priced(history: HistoryReader, inputs: Statement, position: PerpPosition) -> PerpPosition:
     chain, name = history.logs.connection.chain(position.chain), symbol(position.market)
     key = chain.id, chain.contract("Perps"), name, LegKind.PERP
     leg, market = next(leg for leg in inputs.legs if leg.key == key), history.market(chain, name)[0]
@@ -97,18 +115,22 @@ def _priced(
         position,
         notional_uusd=replace(market, price_e8=position.price_e8).notional(leg.size),
         entry_price_e8=entry_e8,
-        liquidation_price_e8=first_liquidation_price(view, inputs.legs, name),
+        liquidation_price_e8=None
+        if Missing.COINS in inputs.unknown
+        else first_liquidation_price(inputs.view, inputs.legs, name),
         funding_uusd=funding,
         fees_uusd=fees,
         net_profit_uusd=position.profit_uusd + funding - fees if position.price_e8 else None,
     )
 
 
-def _in_flight(history: HistoryReader, chain: ChainSpec) -> Iterator[UnfinalEvent]:
+def _in_flight(
+    history: HistoryReader, chain: ChainSpec, statement: Statement
+) -> Iterator[UnfinalEvent]:
     """Yield a chain's events above its final block, and then raise if some blocks are unread."""
     connection = history.logs.connection
     final, waits = connection.final_head(chain.id), waits_on(connection, chain.id)
-    logs = history.logs.read(chain, final.number + 1)
+    logs = statement.events.get(chain.id) or history.logs.read(chain, final.number + 1)
     recent = logs.since(final.number + 1)
     rows: list[tuple[int, str, str, str]] = [
         (log.block.number, kind, text, hex_of(log.transaction))
@@ -122,7 +144,7 @@ def _in_flight(history: HistoryReader, chain: ChainSpec) -> Iterator[UnfinalEven
         rows.append((entry.block, kind, str(entry), entry.transaction))
     for block, kind, text, sent in sorted(rows):
         yield UnfinalEvent(chain.id, kind, text, sent, final_in_s(waits, block, final, logs.head))
-    if logs.unread is not None:
+    if (logs.unread or 0) > final.number:
         raise UnreachableError(
             f"blocks up to {logs.unread} are not read yet, because the endpoint limits log queries",
             where=f"chain {chain.id}",

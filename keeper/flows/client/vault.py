@@ -15,10 +15,11 @@ from keeper.common.amounts import dollars
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
-from keeper.flows.client.account import read_account, vaults
+from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.credit import lower_credit, without_unused
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.statement import read_statement
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import amount_text as amount_text
 from keeper.flows.vault_limits import delay_text, read_limits, too_large_text
@@ -122,14 +123,14 @@ def credits_to_lower(
     """
     # `inputs.credits` maps (chain, venue) to a credit limit, and `shortfall` returns the µUSD of
     # collateral that such limits lack.
-    inputs = read_account(connection)
+    inputs = read_statement(connection)
     for chain, token, amount in parts:
         vault = largest_balance(connection, chain, token)[1]
         inputs = inputs.without(chain.id, vault, token.asset, amount)
     if not inputs.shortfall(inputs.credits):
         return {}
     lowered = without_unused(connection, inputs.credits)
-    if check and (missing := inputs.shortfall({**inputs.credits, **lowered})):
+    if check and (missing := inputs.missing({**inputs.credits, **lowered})):
         if not inputs.state.positions:
             raise RefusedError(
                 f"unsettled losses and fees need about {dollars(missing)} of this collateral",

@@ -17,11 +17,12 @@ from keeper.common.amounts import (
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, symbol
 from keeper.flows.client import Client, RefusedError, TraderIntent, perps, vault
-from keeper.flows.client.account import read_account, read_venue
+from keeper.flows.client.account import read_venue
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.cash_out import kept_for_losses
 from keeper.flows.client.closing import liquidation_warning
 from keeper.flows.client.preview import OrderPreview, preview_order, withdrawal_effect
+from keeper.flows.client.statement import read_statement
 
 Planned = tuple[TraderIntent, OrderPreview | None]
 OPENING_SLIPPAGE_PPM = 20_000
@@ -76,7 +77,7 @@ def _amount(text: str, decimals: int, whole: int, field: str) -> int:
 
 
 def _planner(client: Client) -> AccountPlanner:
-    return AccountPlanner(client.connection, check=not client.connection.spec.has_bitcoin_chain)
+    return AccountPlanner(client.connection, check=True)
 
 
 class _Form(msgspec.Struct, tag_field="form", forbid_unknown_fields=True):
@@ -142,8 +143,10 @@ class _OrderForm(_Form, tag="trade"):
             raise RefusedError(f"the position's size is only {whole}")
         try:
             planner = _planner(client)
-            warning = liquidation_warning(connection, read_account(connection), [(market, size)])
-            order = preview_order(connection, market, size, close=True, api=client.api)
+            warning = liquidation_warning(
+                connection, read_statement(connection, with_requests=False), [(market, size)]
+            )
+            order = preview_order(connection, market, size, close=True)
         except UnreachableError as error:  # another chain's outage must not prevent a close
             others = frozenset(chain.id for chain in connection.chains) - {market.chain.id}
             planner, order = AccountPlanner(replace(connection, skipped=others), check=False), None
@@ -196,7 +199,7 @@ class _TransferForm(_Form, tag="withdraw"):
         )
         intent.goal = intent.goal.replace(client.address, "your wallet")
         if self.source == "account":
-            intent.notes += withdrawal_effect(connection, intent.steps, client.api)
+            intent.notes += withdrawal_effect(connection, intent.steps)
         return intent, None
 
 

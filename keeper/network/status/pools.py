@@ -4,11 +4,12 @@ from msgspec.structs import replace
 
 from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import LossLedger, decode
-from keeper.contracts.records.pool import Lender, PoolShares
+from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.borrowing import utilization_ppm
 from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.account_basis import lender_share
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import PoolStatus
@@ -30,16 +31,6 @@ def pool_statuses(
             shares = ledger.pool_shares.get(ChainId(pool.chain), PoolShares())
             pools[index] = replace(pool, **lender_share(shares, lender, pool.value_uusd))
     return pools
-
-
-def lender_share(shares: PoolShares, account: bytes, pool_uusd: int) -> dict[str, int]:
-    """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
-    value, total = max(0, pool_uusd), max(1, shares.total)
-    return {
-        "yours_uusd": value * shares.lenders.get(account, Lender(0)).shares // total,
-        "leaving_uusd": value * shares.leaving_shares(shares.committed).get(account, 0) // total,
-        "joining_uusd": shares.unpriced_deposits(account),
-    }
 
 
 def pool_status(

@@ -16,6 +16,7 @@ from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
 from keeper.settings.rules import rules_of
+from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition import state as award_state
@@ -31,6 +32,7 @@ from keeper.snapshot.objects import (
     SealedPools,
     SealedStandby,
 )
+from keeper.snapshot.outcomes import RecentOutcomes
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
 from keeper.snapshot.watch_tree import watched
 
@@ -60,6 +62,7 @@ class SnapshotRoutes:
         self.newest: Snapshot | None = None
         self.sealed: Snapshot | None = None
         self._unsealed: dict[int, Snapshot] = {}
+        self._outcomes = RecentOutcomes()
 
     @property
     def engine_mismatch(self) -> str:
@@ -69,6 +72,7 @@ class SnapshotRoutes:
     def on_final(self, snapshot: Snapshot) -> None:
         """Store the newest final snapshot."""
         self.newest = snapshot
+        self._outcomes.add(snapshot.outcomes)
         self._unsealed[snapshot.header.view] = snapshot
         while len(self._unsealed) > MAX_UNSEALED:
             del self._unsealed[next(iter(self._unsealed))]
@@ -86,10 +90,21 @@ class SnapshotRoutes:
             return None
         time, rules = self._time_of(sealed), rules_of(sealed.state.rule_set)
         cover = account_cover(sealed.book, sealed.state.rules, account, time, rules=rules)
-        value |= cover or {}
-        if cover and (in_force := sealed.parameters(self.setting)) != self.setting.parameters:
-            value["parameters"] = in_force.encode().hex()
-        return value
+        return value | cover | self._changed_parameters(sealed) if cover else value
+
+    def full_account(self, account: bytes) -> dict[str, Any] | None:
+        """Return any account with its `AccountBasis`; None unless this keeper derived the view."""
+        if (sealed := self.sealed) is None or sealed.cache is None:
+            return None
+        value = self.account(account) or {"account": account, "legs": []}
+        basis = account_basis(sealed.cache.context, sealed.state.rules, account, self._outcomes)
+        return value | basis | self._changed_parameters(sealed)
+
+    def _changed_parameters(self, snapshot: Snapshot) -> dict[str, str]:
+        in_force = snapshot.parameters(self.setting)
+        return (
+            {} if in_force == self.setting.parameters else {"parameters": in_force.encode().hex()}
+        )
 
     def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:
         """Return an owner's first accounts with prices and decimals; None without a snapshot."""

@@ -56,6 +56,10 @@ class SealedAccounts(Protocol):
         """Return an account's state."""
         ...
 
+    def full_account(self, account: bytes) -> dict[str, Any] | None:
+        """Return the state and the requests of any account, also of an empty one."""
+        ...
+
     def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:
         """Return an owner's accounts."""
         ...
@@ -132,7 +136,10 @@ class StatusRoutes:
     def _account(self, query: str) -> Response:
         """Serve /account?id=0x…: the account's state in the latest sealed snapshot."""
         account, snapshots = account_id(query), self._snapshots()
-        value = None if snapshots is None or account is None else snapshots.account(account)
+        value = None
+        if snapshots is not None and account is not None:
+            is_full = parse_qs(query).get("full") == ["1"]
+            value = snapshots.full_account(account) if is_full else snapshots.account(account)
         if value is None:
             return Response(b'{"error": "no such account in the newest sealed snapshot"}', 404)
         return json_response(value)

@@ -85,6 +85,11 @@ class BitcoinRule(DecisionRule):
         return _CODEC.encode({chain: rows for chain, rows in by_chain.items() if rows}), ()
 
 
+def bump_after_blocks(spec: ChainSpec) -> int:
+    """Return the final blocks after which a payment that is still not final gets a higher fee."""
+    return 2 * spec.finality_depth + _SPARE_BLOCKS
+
+
 class _LedgerPayments:
     """The payments of one ledger at one view. `table` holds its coins, keys and fee rate."""
 
@@ -181,7 +186,7 @@ class _LedgerPayments:
 
     def _with_fee_bump(self, payment: BitcoinPayment) -> BitcoinPayment:
         """Return the payment, with a higher fee if it should have been mined by now."""
-        max_blocks = 2 * self.spec.finality_depth + _SPARE_BLOCKS
+        max_blocks = bump_after_blocks(self.spec)
         if self.height < payment.since + max_blocks or payment.raised >= MAX_FEE_BUMPS:
             return payment
         if self.context.rules.bumps_to_agreed_rate:

@@ -8,7 +8,7 @@ from keeper.flows.client import cash_out, vault
 def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
     requests = Mock()
     payments = Mock(side_effect=[vault.BalanceTooLowError("the balance fell"), "paid"])
-    monkeypatch.setattr(cash_out, "read_account", lambda _: Mock(legs=(), traded=()))
+    monkeypatch.setattr(cash_out, "read_statement", lambda _: Mock(legs=(), traded=()))
     monkeypatch.setattr(vault, "whole_balance", Mock(side_effect=[1_000, 900]))
     monkeypatch.setattr(vault, "request_withdrawal", requests)
     monkeypatch.setattr(cash_out, "wait_for_payment", payments)

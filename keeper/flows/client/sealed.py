@@ -1,0 +1,101 @@
+"""Describe an account at the cut, the final blocks by which keepers judge it.
+
+A keeper's answer fills this (keeper_answers.py), or else the chains do (final_state.py).
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from keeper.common.legs import Leg
+from keeper.common.units import ChainId
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.objects import (
+    AccountLoan,
+    AccountPool,
+    AccountRequest,
+    CoinPayment,
+    QueuePlace,
+)
+
+BalanceKey = tuple[int, bytes, bytes]
+"""(chain, vault, asset)."""
+
+
+class Missing(StrEnum):
+    """A part of a statement that can be unknown."""
+
+    COINS = "coins"
+    """Collateral on Bitcoin-family chains. It counts as 0."""
+    COVER = "cover"
+    """The share of a gain that a pool can pay. Gains count at their face value."""
+    PARAMETERS = "parameters"
+    """Changes by governance. The founding margins apply."""
+    DEBTS = "debts"
+    """Final results and fees that are not settled. They count as 0."""
+    FINAL_STATE = "final_state"
+    """The account at a chain's final block, and so its results since."""
+    REQUESTS = "requests"
+    """Loans, and the keepers' answers to requests."""
+    CONFIRMATION = "confirmation"
+    """A second keeper's agreement with the figures."""
+
+
+_NAMES = {
+    Missing.COINS: "bitcoin collateral",
+    Missing.COVER: "the pools' cover",
+    Missing.PARAMETERS: "changes of the margins",
+    Missing.DEBTS: "unsettled results",
+    Missing.FINAL_STATE: "the final state",
+    Missing.REQUESTS: "loans and requests",
+    Missing.CONFIRMATION: "whether a second keeper agrees",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Sealed:
+    """An account at the cut.
+
+    Args:
+        keeper: the origin of the keeper's URL, or no text if the chains were read.
+        cut: the block of each EVM chain. A chain whose final state is unknown is absent.
+        legs: the balances, positions and unsettled results by which keepers decide.
+        balances: the vaults' balances, which include withdrawals in flight.
+        realised: the sum of the account's results at each chain's venue.
+        parameters: those in force.
+        unknown: the cause of each part that this source lacks.
+        ages: the age of each chain's block in seconds, where the source knows it.
+        payable: the ppm of a gain that each insolvent pool can pay.
+        unreliable: the part of each balance that secures no new credit.
+        requests: None if the source does not list them.
+    """
+
+    keeper: str
+    cut: Mapping[ChainId, int]
+    legs: tuple[Leg, ...]
+    balances: Mapping[BalanceKey, int]
+    realised: Mapping[ChainId, int]
+    parameters: Parameters
+    unknown: Mapping[Missing, str] = field(default_factory=dict)
+    ages: Mapping[ChainId, int] = field(default_factory=dict)
+    payable: Mapping[ChainId, int] = field(default_factory=dict)
+    unreliable: Mapping[BalanceKey, int] = field(default_factory=dict)
+    requests: tuple[AccountRequest, ...] | None = None
+    loans: tuple[AccountLoan, ...] = ()
+    coin_payments: tuple[CoinPayment, ...] = ()
+    pools: tuple[AccountPool, ...] = ()
+    deleveraging: tuple[QueuePlace, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+def balance_key(leg: Leg) -> BalanceKey:
+    """Return the key of a collateral leg."""
+    return leg.chain, leg.venue, leg.market
+
+
+def unknown_text(unknown: Mapping[str, str] | Mapping[Missing, str]) -> str:
+    """Return the unknown parts with their causes as one clause, or no text."""
+    by_cause: dict[str, list[str]] = {}
+    for part, cause in unknown.items():
+        by_cause.setdefault(cause, []).append(_NAMES[Missing(part)])
+    return "; ".join(f"unknown: {', '.join(names)} ({cause})" for cause, names in by_cause.items())

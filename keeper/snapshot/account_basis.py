@@ -1,0 +1,128 @@
+"""Give a trader's client what it needs to continue an account from the cut to the chains' heads."""
+
+from collections.abc import Iterator, Mapping
+
+from keeper.common.json_object import Json
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, symbol_text
+from keeper.contracts.records import perps
+from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.pool import Lender, PoolShares
+from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.records.vault import balance
+from keeper.settings.network import NetworkSpec
+from keeper.snapshot import account_requests
+from keeper.snapshot.breaker_levels import reliable_legs
+from keeper.snapshot.clearing.balances import available_balances
+from keeper.snapshot.clearing.budget import Budget
+from keeper.snapshot.clearing.lenders import Lenders
+from keeper.snapshot.clearing.outstanding import reserved_tokens
+from keeper.snapshot.decisions import Context
+from keeper.snapshot.objects import (
+    AccountBasis,
+    AccountLoan,
+    CoinPayment,
+    CutBalance,
+    CutChain,
+)
+from keeper.snapshot.outcomes import RecentOutcomes
+
+
+def account_basis(
+    context: Context, states: Mapping[str, bytes], account: bytes, memory: RecentOutcomes
+) -> Json[AccountBasis]:
+    """Return the basis of any account, also of one that holds nothing.
+
+    Args:
+        context: a view's inputs after its last rule.
+        states: the rules' states after that view.
+        account: 32 bytes.
+        memory: the outcomes of recent requests to pools.
+    """
+    budget, ledger = Budget(context, context.outstanding), decode(states.get(LEDGER_STATE, b""))
+    cut, loans = [], []
+    requests = list(account_requests.withdrawal_requests(budget, account))
+    for spec, records in context.chains_at_cut():
+        block, cover = context.cut[spec.id], context.covers.get(spec.id)
+        cut.append(
+            CutChain(
+                spec.id,
+                block.number,
+                "0x" + block.hash.hex(),
+                block.timestamp,
+                realised_uusd=perps.realised_of(spec, records, account),
+                payable_ppm=cover.payable_ppm if cover else PPM,
+            )
+        )
+        if spec.contract("Perps") is None:
+            continue
+        shares = ledger.pool_shares.get(spec.id, PoolShares())
+        if credit := account_requests.credit_request(budget, spec, account):
+            requests.append(credit)
+        requests += account_requests.pool_requests(context, spec, shares, account, memory)
+        if cover and (account in shares.lenders or shares.unpriced_deposits(account)):
+            loans.append(AccountLoan(spec.id, **lender_share(shares, account, cover.value)))
+    legs = budget.left(account, context.legs.get(account, ()))
+    reserved = reserved_tokens(context, budget.payments.get(account, ()))
+    lenders = Lenders(context, available_balances(context, reserved))
+    return AccountBasis(
+        network="0x" + context.network.id.hex(),
+        time=context.now_ms // 1000,
+        cut=[chain.json() for chain in cut],
+        balances=[row.json() for row in _balances(context, account)],
+        free_uusd=budget.free(account, legs, budget.limits.get(account, {})),
+        lendable_uusd=max(0, lenders.limit(account, ledger)[0]),
+        loans=[loan.json() for loan in loans],
+        requests=[request.json() for request in requests],
+        coin_payments=[row.json() for row in coin_payments(context.network, states, account)],
+    ).json()
+
+
+def lender_share(shares: PoolShares, account: bytes, pool_uusd: int) -> dict[str, int]:
+    """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
+    value, total = max(0, pool_uusd), max(1, shares.total)
+    return {
+        "yours_uusd": value * shares.lenders.get(account, Lender(0)).shares // total,
+        "leaving_uusd": value * shares.leaving_shares(shares.committed).get(account, 0) // total,
+        "joining_uusd": shares.unpriced_deposits(account),
+    }
+
+
+def _balances(context: Context, account: bytes) -> Iterator[CutBalance]:
+    for spec, records in context.vaults_at_cut():
+        for token in spec.tokens:
+            if amount := balance(spec, records, account, token.address):
+                leg = Leg(spec.id, spec.vault, token.asset, LegKind.COLLATERAL, amount)
+                counted = reliable_legs(context, context.engine, account, (leg,))
+                yield CutBalance(
+                    spec.id,
+                    "0x" + spec.vault.hex(),
+                    symbol_text(token.asset),
+                    amount,
+                    unreliable=amount - sum(part.size for part in counted),
+                )
+
+
+def coin_payments(
+    network: NetworkSpec, states: Mapping[str, bytes], account: bytes
+) -> Iterator[CoinPayment]:
+    """Yield the account's payments on Bitcoin-family chains that are not final."""
+    if not network.has_bitcoin_chain:
+        return
+    from keeper.chain.bitcoin.networks import NETWORKS  # slow imports, needed only with Bitcoin
+    from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, fee_rates, spends
+    from keeper.snapshot.settlement.bitcoin import NAME, bump_after_blocks, payments_of
+
+    for chain, payments in sorted(payments_of(states.get(NAME, b"")).items()):
+        spec = network.chain(chain)
+        ledger = NETWORKS[spec.ledger]
+        for payment in payments:
+            if payment.account == account and payment.payout and (sent := spends(ledger, payment)):
+                is_last = payment.raised >= MAX_FEE_BUMPS
+                yield CoinPayment(
+                    chain,
+                    transaction=sent[0].transaction.txid[::-1].hex(),
+                    amount=payment.payout.value,
+                    fee_rate=fee_rates(ledger, payment)[-1],
+                    raise_at=None if is_last else payment.since + bump_after_blocks(spec),
+                )

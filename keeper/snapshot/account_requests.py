@@ -1,0 +1,145 @@
+"""List an account's requests at the cut, each with its state, its reason and the servable amount.
+
+The reasons come from the functions by which the rules decide. See outcomes.py.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+
+from msgspec.structs import replace as with_fields
+
+from keeper.common.units import symbol_text
+from keeper.contracts.records import perps
+from keeper.contracts.records.pool import (
+    REQUEST_SLOTS,
+    Lender,
+    PoolRequest,
+    PoolShares,
+    requests_of,
+)
+from keeper.contracts.records.vault import listed_requests
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.clearing.budget import Budget
+from keeper.snapshot.clearing.credit import credit_refusal, credits_in_flight
+from keeper.snapshot.clearing.lenders import delay_of
+from keeper.snapshot.clearing.outstanding import asset_of
+from keeper.snapshot.clearing.release import release_refusal
+from keeper.snapshot.decision_fields import ReleaseFields, fields_of
+from keeper.snapshot.decisions import Context
+from keeper.snapshot.objects import AccountRequest
+from keeper.snapshot.outcomes import RecentOutcomes, Refusal, RequestKind, RequestState
+
+SEARCH_STEPS = 16
+"""Halvings in the search for a servable amount. Each values the account, and anyone can ask."""
+
+
+def withdrawal_requests(budget: Budget, account: bytes) -> Iterator[AccountRequest]:
+    """Yield the withdrawals that are open at the cut."""
+    released = {
+        (decision.chain, decision.contract, fields_of(decision, ReleaseFields).nonce)
+        for decision in budget.payments.get(account, ())
+        if decision.kind == "Release"
+    }
+    for spec, records in budget.context.vaults_at_cut():
+        for request in listed_requests(spec, records, {account}):
+            row = AccountRequest(
+                RequestKind.WITHDRAW,
+                spec.id,
+                request.nonce,
+                request.amount,
+                RequestState.ACCEPTED,
+                token=symbol_text(asset_of(spec, request.token)),
+                vault="0x" + spec.vault.hex(),
+            )
+            if (spec.id, spec.vault, request.nonce) in released:
+                yield row
+            else:
+                yield _waiting(
+                    row, lambda part, at=request: release_refusal(budget, replace(at, amount=part))
+                )
+
+
+def credit_request(budget: Budget, spec: ChainSpec, account: bytes) -> AccountRequest | None:
+    """Return the newest request for credit at a venue, unless the cut shows its answer."""
+    context = budget.context
+    request = perps.unanswered_credit_requests(spec, context.tables[spec.id]).get(account)
+    for reported in context.unfinalized.requests:
+        if (reported.chain, reported.account) == (spec.id, account):
+            request = reported
+    if request is None or not request.limit:
+        return None
+    row = AccountRequest(
+        RequestKind.CREDIT, spec.id, request.nonce, request.limit, RequestState.ACCEPTED
+    )
+    if request.nonce in credits_in_flight(context.outstanding, spec.id).get(account, ()):
+        return row
+    return _waiting(row, lambda limit: credit_refusal(budget, replace(request, limit=limit)))
+
+
+def _waiting(row: AccountRequest, refusal: Callable[..., Refusal | None]) -> AccountRequest:
+    """Return an open request with its reason. `refusal` judges the request with another amount."""
+    row = with_fields(row, state=RequestState.WAITING, reason=refusal(row.amount))
+    if row.reason not in (Refusal.NOT_FREE, Refusal.NOT_HELD):
+        return row
+    served, refused = 0, row.amount
+    for _ in range(SEARCH_STEPS):
+        middle = (served + refused) // 2
+        if middle and refusal(middle) is None:
+            served = middle
+        else:
+            refused = middle
+    return with_fields(row, servable=served)
+
+
+def pool_requests(
+    context: Context, spec: ChainSpec, shares: PoolShares, account: bytes, memory: RecentOutcomes
+) -> Iterator[AccountRequest]:
+    """Yield the account's last requests to one pool, oldest first."""
+    requests = requests_of(spec, context.tables[spec.id], account)
+    committed = {request.place for request in shares.committed if request.account == account}
+    for request in requests:
+        row = AccountRequest(
+            RequestKind.LEAVE if request.part else RequestKind.LEND,
+            spec.id,
+            request.place,
+            request.part or request.lend,
+            RequestState.WAITING,
+            time=request.at,
+        )
+        outcome = memory.of(spec.id, request)
+        if request.at >= shares.answered:
+            yield with_fields(row, reason=delay_of(context, spec, shares, request))
+        elif request.place in committed:
+            yield with_fields(row, state=RequestState.ACCEPTED)
+        elif outcome and outcome.reason:
+            servable = None if request.part else outcome.servable
+            yield with_fields(
+                row, state=RequestState.REFUSED, reason=outcome.reason, servable=servable
+            )
+        elif outcome:
+            yield with_fields(row, state=RequestState.SERVED)
+        else:
+            judged = [one for one in requests if one.at < shares.answered]
+            judged = [one for one in judged if one.place not in committed]
+            is_complete = len(requests) < REQUEST_SLOTS
+            state = _state_by_shares(request, judged, shares.lenders.get(account), is_complete)
+            reason = Refusal.NO_LIQUIDITY if state is RequestState.WAITING else None
+            yield with_fields(row, state=state, reason=reason)
+
+
+def _state_by_shares(
+    request: PoolRequest, judged: Sequence[PoolRequest], lender: Lender | None, is_complete: bool
+) -> RequestState:
+    """Return what an account's shares prove about one of its `judged` requests.
+
+    `is_complete` means that the account has made no earlier request.
+    """
+    has_left_since = any(one.part for one in judged if one != request and one.at >= request.at)
+    if request.part:
+        if lender is None or not lender.leaving:
+            return RequestState.SERVED
+        return RequestState.UNKNOWN if has_left_since else RequestState.WAITING
+    if lender is None:
+        return RequestState.UNKNOWN if has_left_since else RequestState.REFUSED
+    is_only_loan = is_complete and sum(bool(one.lend) for one in judged) == 1
+    return RequestState.SERVED if is_only_loan else RequestState.UNKNOWN

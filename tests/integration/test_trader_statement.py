@@ -1,0 +1,231 @@
+"""An account's statement at real venues, with keepers that are honest, old, absent or lying."""
+
+import json
+import time
+from dataclasses import replace
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.common.legs import LegKind
+from keeper.common.units import symbol_text
+from keeper.flows.client import Client
+from keeper.flows.client.account import read_newest
+from keeper.flows.client.final_state import read_final
+from keeper.margin.cover import CoverLevel
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.objects import AccountPool, AccountRequest, CutBalance, CutChain, QueuePlace
+from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
+from tests.support.anvil import anvil_binary
+from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
+
+__all__ = ["anvil_binary", "folder", "net"]
+pytestmark = pytest.mark.anvil
+NEW_KEYS = "network", "cut", "balances", "requests"
+
+
+@pytest.fixture
+def answers():
+    """Serve each entry of a dictionary as the `/account` of the keeper at `url/KEY`."""
+    served = {}
+
+    class Handler(QuietHandler):
+        def do_GET(self):
+            answer = served.get(self.path.split("/")[1])
+            body = json.dumps(answer).encode()
+            self.send_response(200 if answer else 404)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with LoopbackServer(Handler) as server:
+        served["url"] = f"http://127.0.0.1:{server.server_port}"
+        yield served
+
+
+@pytest.fixture
+def trader(net, folder, answers):
+    """Return a function that gives a client with some keepers, for a final long of 4 ETH."""
+    client, _ = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+
+    def with_keepers(**named):
+        answers.update(named)
+        urls = [f"{answers['url']}/{name}" for name in named]
+        return Client(folder, KEY, api=urls, state_dir=client.state_dir, timeout=60)
+
+    return with_keepers
+
+
+def sealed(client, debt=0, payable_ppm=USD, **changes):
+    """Return a keeper's answer at the final blocks."""
+    link = client.connection
+    final = read_final(link, read_newest(link))
+    legs = [
+        {
+            "chain": leg.chain,
+            "venue": "0x" + leg.venue.hex(),
+            "market": symbol_text(leg.market),
+            "kind": "perp" if leg.kind is LegKind.PERP else "collateral",
+            "size": leg.size,
+            "quote_uusd": leg.quote,
+            "funding": leg.funding,
+        }
+        for leg in final.legs
+    ]
+    if debt:
+        vault = "0x" + link.chain(VENUE).vault.hex()
+        legs.append(legs[-1] | {"venue": vault, "size": 0, "quote_uusd": -debt * USD, "funding": 0})
+    cut = []
+    for chain, number in final.cut.items():
+        block = link.request(chain, "eth_getBlockByNumber", hex(number), False)
+        realised = final.realised[chain]
+        cut.append(CutChain(chain, number, block["hash"], 0, realised, payable_ppm).json())
+    balances = [
+        CutBalance(chain, "0x" + vault.hex(), symbol_text(asset), amount, 0).json()
+        for (chain, vault, asset), amount in final.balances.items()
+    ]
+    basis = {"network": "0x" + link.spec.id.hex(), "cut": cut, "balances": balances, "requests": []}
+    return {"legs": legs, "time": int(time.time()), **basis, **changes}
+
+
+def older(answer):
+    return {key: value for key, value in answer.items() if key not in NEW_KEYS}
+
+
+def protect(client, level, **options):
+    return client.execute(client.plan_protection(level, duration=0, **options))
+
+
+def stricter(client):
+    founding = Parameters.decode(client.connection.spec.parameters)
+    return replace(founding, margin=replace(founding.margin, leg_cost=900 * USD)).encode().hex()
+
+
+@pytest.mark.parametrize("fault", ["debt", "margins", "cover"])
+def test_show_previews_and_protection_see_what_two_keepers_see(net, trader, fault):
+    client, keeper = net
+    publish(keeper, 3_500 if fault == "cover" else 3_000)
+    changes = {
+        "debt": {"debt": 1_000},
+        "margins": {"parameters": stricter(client)},
+        "cover": {"payable_ppm": 0},
+    }
+    answer, alone = sealed(client, **changes[fault]), client.show()
+    informed = trader(first=answer, second=answer)
+    state = informed.show()
+    assert (state.unknown, set(alone.unknown)) == ({}, {"cover", "parameters", "debts", "requests"})
+    assert state.health_ppm == state.keepers_health_ppm < alone.health_ppm * 0.6
+    preview = informed.preview("ETH-USD", "0.0001", chain=VENUE, close=True)
+    assert preview.health_ppm == pytest.approx(state.health_ppm, rel=0.001)
+    level = f"{alone.health_ppm * 0.7 / USD:.2f}"
+    assert protect(client, level, budget=5_000).detail.startswith("NOT CONFIRMED: unknown")
+    assert client.show().balances == alone.balances
+    assert protect(informed, level, budget=5_000).condition == "protected"
+    assert informed.show().health_ppm > alone.health_ppm * 0.8
+
+
+@pytest.mark.parametrize("honest", [0, 1, 2])
+def test_one_lying_keeper_causes_no_sale(net, trader, honest):
+    client, _ = net
+    others = {f"honest{number}": sealed(client) for number in range(honest)}
+    informed = trader(liar=sealed(client, debt=1_900), **others)
+    ended = protect(informed, "1.5", reduce=True)
+    assert sizes(client) == {VENUE: 4 * ETH}
+    assert ("no second source confirms" in ended.detail) == (honest < 2)
+    state = informed.show()
+    assert ("confirmation" in state.unknown, state.health_ppm > 2 * USD) == (honest < 2, honest > 0)
+
+
+def test_a_second_keeper_confirms_a_reduction_that_the_chains_would_not_cause(net, trader):
+    client, _ = net
+    answer = sealed(client, debt=1_200)
+    protect(trader(first=answer, second=answer), "1.5", reduce=True)
+    assert 0 < sizes(client)[VENUE] < 4 * ETH
+
+
+def test_an_older_keeper_gives_debts_covers_and_places(net, trader, folder):
+    client, keeper = net
+    publish(keeper, 3_100)
+    pool = AccountPool(VENUE, CoverLevel.INSOLVENT, -1, 250_000, 300 * USD, 225 * USD)
+    place = QueuePlace(VENUE, "ETH-USD", 3, 7, 9 * USD, on_larger_side=True)
+    more = {"pools": [pool.json()], "deleveraging": [place.json()], "warnings": ["it is short"]}
+    informed = trader(old=older(sealed(client, debt=100, **more)))
+    state = informed.show()
+    assert client.show().equity_uusd - state.equity_uusd == pytest.approx(325 * USD, abs=USD)
+    assert set(state.unknown) == {"requests", "confirmation"}
+    show = f"trade account show {client.address} --network {folder} --api {informed.api[0]}".split()
+    text, raw = (CliRunner().invoke(app, show + option).stdout for option in ([], ["--json"]))
+    assert ("3 of 7" in text, "it is short" in text) == (True, True)
+    assert json.loads(raw)["deleveraging"] == [place.json()]
+    # A keeper of 0.4.0 reports no parameters, so only its requirement can show a change.
+    for factor in (1, 2):
+        stated = {"requirement_uusd": factor * state.requirement_uusd}
+        informed = trader(old=older(sealed(client, **stated)))
+        informed.connection.spec = replace(informed.connection.spec, rule_set=4)
+        assert ("parameters" in informed.show().unknown) == (factor == 2)
+
+
+def test_an_unusable_answer_is_named_and_changes_no_figure(net, trader):
+    client, _ = net
+    good, alone = sealed(client, debt=500), client.show()
+    assert "--api URL" in alone.cover_unknown
+    founding = Parameters.decode(client.connection.spec.parameters)
+    assets = tuple(replace(asset, decimals=asset.decimals + 1) for asset in founding.margin.assets)
+    rescaled = replace(founding, margin=replace(founding.margin, assets=assets))
+    leg = good["legs"][0]
+    for answer, cause in (
+        (None, "HTTP 404"),
+        (good | {"time": 0}, "s old"),
+        (good | {"time": None}, "before rule set 4"),
+        (good | {"time": "x"}, "Expected"),
+        (good | {"network": "0x00"}, "another network"),
+        (good | {"parameters": "00"}, "do not decode"),
+        (good | {"parameters": rescaled.encode().hex()}, "decimals"),
+        (good | {"cut": [row | {"hash": "0x" + "11" * 32} for row in good["cut"]]}, "its block"),
+        (good | {"cut": [row | {"number": 10**9} for row in good["cut"]]}, "its block"),
+        (good | {"cut": []}, "no final block"),
+        (good | {"legs": [leg | {"size": -1}]}, "impossible"),
+        (good | {"legs": [leg | {"market": "DOGE"}]}, "no parameters"),
+        (good | {"legs": [leg | {"chain": 7}]}, "no parameters"),
+        (older(good) | {"legs": [leg]}, "not those of the final blocks"),
+    ):
+        state = trader(only=answer).show()
+        assert (cause in state.cover_unknown, state.equity_uusd) == (True, alone.equity_uusd), cause
+
+
+def test_requests_above_the_cut_count_and_keepers_must_agree_on_their_end(net, trader):
+    client, _ = net
+    refused = AccountRequest(
+        RequestKind.LEND, VENUE, 3, 900 * USD, RequestState.REFUSED, Refusal.NOT_FREE, 200 * USD
+    )
+    answer = sealed(client, requests=[refused.json()])
+    informed = trader(first=answer, second=answer)
+    before = informed.show()
+    assert before.requests == (refused,)
+    assert 0 < before.lendable_uusd < before.free_collateral_uusd
+    client.withdraw(150, chain=HUB, wait=False)
+    state = informed.show()
+    assert before.free_collateral_uusd - state.free_collateral_uusd == pytest.approx(
+        150 * USD, rel=0.02
+    )
+    assert (state.requests[-1].kind, state.requests[-1].reason) == ("withdraw", "not_final")
+    assert state.balances[0].withdrawable == pytest.approx(
+        before.balances[0].withdrawable, rel=0.001
+    )
+    served = answer | {"requests": [refused.json() | {"state": "served"}]}
+    assert trader(first=served, second=answer).show().requests[0].state == "unknown"
+    assert trader(first=served, second=answer, third=answer).show().requests[0] == refused
+
+
+def test_under_rule_set_4_the_newest_feed_sets_the_price_as_for_keepers(net, trader):
+    client, keeper = net
+    client.connection.spec = replace(client.connection.spec, rule_set=4)
+    client.connection.request(VENUE, "evm_increaseTime", 30)
+    keeper.publish(VENUE, 2_700)
+    ended = protect(client, "1.6", reduce=True)
+    assert (ended.state, 0 < sizes(client)[VENUE] < 4 * ETH) == ("completed", True)

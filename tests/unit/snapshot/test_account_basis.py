@@ -1,0 +1,154 @@
+"""A keeper names the state of each request, and an amount that it offers is served."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.contracts.records.pool import Lender, PoolRequest, PoolShares
+from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.margin.breaker import RestrictedAction
+from keeper.snapshot import outcomes
+from keeper.snapshot.account_basis import account_basis
+from keeper.snapshot.clearing.balances import available_balances
+from keeper.snapshot.clearing.credit import CreditRule
+from keeper.snapshot.clearing.lenders import Lenders
+from keeper.snapshot.clearing.pool_value import PoolValue
+from keeper.snapshot.clearing.release import ReleaseRule
+from keeper.snapshot.outcomes import PoolOutcome, RecentOutcomes
+from tests.support.clearing_model import UNIT, USD, WETH
+from tests.support.clearing_scene import ALICE, BOB, ETHER, NOW, Scene
+
+WORTH = 10_000 * USD
+
+
+@pytest.fixture(params=[4, 5, 6])
+def scene(request):
+    scene = Scene()
+    scene.rule_set, scene.memory = request.param, RecentOutcomes()
+    scene.ledger = replace(
+        scene.ledger, pool_shares={scene.here: PoolShares(0, 0, {BOB: Lender(WORTH)})}
+    )
+    return scene
+
+
+def basis(scene):
+    return account_basis(
+        scene.context(), {LEDGER_STATE: scene.ledger.encode()}, ALICE, scene.memory
+    )
+
+
+def last(scene):
+    request = basis(scene)["requests"][-1]
+    return request["state"], request["reason"], request["servable"]
+
+
+def serve(scene, value=WORTH, reserved=0, later_s=0):
+    scene.cut_times = dict.fromkeys(scene.cut_times, NOW + later_s)
+    context = scene.context(now_ms=1000 * (NOW + later_s))
+    lenders = Lenders(context, available_balances(context, {}))
+    scene.ledger, _ = lenders.serve(
+        scene.spec, context.tables[scene.here], scene.ledger, PoolValue(value, value), reserved
+    )
+    scene.memory.add(context.outcomes)
+
+
+def test_an_empty_account_has_a_basis(scene):
+    value = basis(scene)
+    assert (len(value["cut"]), value["requests"], value["lendable_uusd"]) == (2, [], 0)
+
+
+def test_a_loan_waits_is_accepted_and_gets_shares(scene):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.request_pool(ALICE, lend=basis(scene)["lendable_uusd"])
+    assert last(scene) == ("waiting", None, None)
+    serve(scene)
+    assert last(scene)[0] == "accepted"
+    serve(scene, later_s=3_600)
+    assert last(scene) == ("served", None, None)
+    scene.memory = RecentOutcomes()  # its only loan has bought shares
+    assert last(scene)[0] == "served"
+
+
+def test_a_refunded_loan_has_a_reason_and_stays_refused_after_a_restart(scene):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.request_pool(ALICE, lend=500 * USD)
+    serve(scene)
+    serve(scene, value=-1, later_s=3_600)
+    assert last(scene)[:2] == ("refused", "bad_debt")
+    scene.memory = RecentOutcomes()
+    assert last(scene) == ("refused", None, None)
+
+
+@pytest.mark.parametrize(
+    ("dollars", "size", "lend", "reason", "servable"),
+    [
+        (0, 0, 500, "not_dollars", 0),
+        (300, 0, 500, "not_dollars", 300),
+        (1_000, 25, 900, "not_free", 400),  # $1,900 of WETH and $2,500 of margin
+        (1_000, 0, 99, "too_small", 0),
+    ],
+)
+def test_a_dropped_loan_names_what_would_be_served(scene, dollars, size, lend, reason, servable):
+    scene.hold(ALICE, dollars * USD)
+    scene.hold(ALICE, ETHER, WETH)
+    scene.position(ALICE, size * UNIT)
+    scene.request_pool(ALICE, lend=lend * USD)
+    serve(scene)
+    assert last(scene) == ("refused", reason, servable * USD)
+
+
+def test_a_leaving_lender_waits_for_liquidity_and_a_stranger_is_refused(scene):
+    scene.request_pool(ALICE, part=USD)
+    serve(scene)
+    assert last(scene) == ("refused", "no_shares", None)
+    scene.memory = RecentOutcomes()
+    scene.ledger = replace(
+        scene.ledger, pool_shares={scene.here: PoolShares(0, 0, {ALICE: Lender(WORTH)})}
+    )
+    serve(scene, reserved=WORTH)
+    assert last(scene) == ("waiting", "no_liquidity", None)
+    serve(scene)
+    assert last(scene) == ("served", None, None)
+
+
+@pytest.mark.parametrize("kind", ["withdraw", "credit"])
+def test_an_open_request_names_an_amount_that_the_rule_then_serves(scene, kind):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.position(ALICE, 4 * UNIT, chain=scene.other)  # $400 of margin
+    rule, request = {
+        "withdraw": (ReleaseRule(), scene.request_release),
+        "credit": (CreditRule(), scene.request_credit),
+    }[kind]
+
+    def decisions():
+        made = rule.derive(scene.context(), b"")[1]
+        return [decision for decision in made if ALICE in decision.fields]
+
+    request(ALICE, 900 * USD)
+    state, reason, servable = last(scene)
+    assert (state, reason, decisions()) == ("waiting", "not_free", [])
+    assert servable == pytest.approx(600 * USD, abs=USD)
+    request(ALICE, servable)
+    scene.outstanding += decisions()
+    assert last(scene) == ("accepted", None, None)
+
+
+def test_a_breaker_is_the_reason_of_every_request_that_it_stops(scene):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.request_release(ALICE, 100 * USD)
+    scene.request_credit(ALICE, 100 * USD)
+    scene.request_pool(ALICE, lend=100 * USD)
+    scene.restrict(RestrictedAction.WITHDRAW)
+    scene.restrict(RestrictedAction.INCREASE)
+    assert [request["reason"] for request in basis(scene)["requests"]] == ["breaker"] * 3
+
+
+def test_only_the_last_outcomes_are_remembered_and_none_for_a_later_request(monkeypatch):
+    monkeypatch.setattr(outcomes, "MAX_REMEMBERED", 2)
+    memory, requests = (
+        RecentOutcomes(),
+        [PoolRequest(NOW, ALICE, place, 5, 0) for place in range(3)],
+    )
+    memory.add(PoolOutcome(1, request) for request in requests)
+    assert [memory.of(1, request) is not None for request in requests] == [False, True, True]
+    assert memory.of(1, replace(requests[2], at=NOW + 86_401)) is None
