@@ -11,9 +11,10 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 
 import trio
+from msgspec import structs
 
 from keeper.common.units import PPM
-from keeper.guard.known_loan import CHANGED, KnownLoan
+from keeper.guard.known_loan import CHANGED, REPAID, KnownLoan
 from keeper.guard.loans.trigger import MARGIN_PPM
 from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import FundingSource
@@ -22,6 +23,8 @@ from keeper.guard.store import GuardStore, OrderKey
 
 GAP_S, GAP_BLOCKS = 30, 2
 """Between readings that are further apart in both, a loan may have been replaced by another."""
+REPAID_S = 15
+"""A loan has ended once blocks this far apart show no debt. One such answer may be wrong."""
 MIN_STOP_HEALTH_PPM = PPM + MARGIN_PPM
 """A stop loss protects a loan that still has this health factor at the stop price."""
 
@@ -94,6 +97,8 @@ class StopLoans:
         self._store: GuardStore | None = None
         self._stored, self._known = dict[OrderKey, KnownLoan](), dict[OrderKey, KnownLoan]()
         self._last: dict[OrderKey, StopReading] = {}
+        self._repaid_at: dict[OrderKey, int] = {}
+        """The timestamp of the first of the latest readings without a debt."""
 
     def load(self, store: GuardStore) -> None:
         """Take the loans that a command has stored or removed."""
@@ -119,6 +124,11 @@ class StopLoans:
         else:
             self._known[key] = known.with_shares(KnownLoan.of(position, token).shares)
             self._last[key] = reading
+        if doubt != REPAID:
+            self._repaid_at.pop(key, None)
+        elif reading.timestamp >= self._repaid_at.setdefault(key, reading.timestamp) + REPAID_S:
+            # A later loan of the same amount can have exactly the same shares.
+            self._known[key] = structs.replace(self._known.get(key, known), shares=0)
         return doubt
 
     async def save(self) -> None:
