@@ -189,6 +189,33 @@ def test_a_timeout_names_the_way_to_the_reason(net):
         net.client.withdraw(100, chain=HUB)
 
 
+def test_show_gives_the_reason_of_an_unpaid_request(net):
+    def request(dollars):  # as an older client does, without reading the limits
+        link, chain = net.client.connection, net.client.connection.chain(HUB)
+        arguments = 0, chain.tokens[0].address, dollars * USD, link.owner
+        data = encode_call("Vault", "request_withdraw", *arguments)
+        link.send(HUB, [ContractCall(chain.vault, data)], "")
+        (withdrawal,) = net.client.show().withdrawals
+        assert withdrawal.amount == dollars * USD
+        return withdrawal
+
+    net.keeper.fund_pools()
+    net.deposit(400_000)
+    net.skip(HOUR_S)
+    assert "has only 400,000 USDC" in request(500_000).reason
+    assert "at most 120,000 USDC" in request(400_000).reason
+    assert "can never be paid" in " ".join(net.command("account show").stdout.split())
+    net.client.withdraw(100_000, chain=HUB, wait=False)
+    assert not net.client.show().withdrawals[0].is_delayed
+    net.client.cancel_withdrawal(chain=HUB)
+    assert net.client.show().withdrawals == ()
+
+    request(5)
+    net.skip(2 * HOUR_S)
+    net.client.connection.request(HUB, "anvil_mine", hex(100))
+    assert "no sign of the keepers" in net.client.show().withdrawals[0].reason
+
+
 def test_an_exit_pays_every_chain_without_keepers_and_can_be_repeated(net):
     net.deposit(400_000)
     net.client.deposit(30, chain=VENUE)

@@ -18,7 +18,8 @@ protection.py, price_exits.py   the step that protects an account
 liquidation_watch.py, position_watch.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal
 withdrawal_parts.py, withdrawal_payment.py   a withdrawal in parts, and the wait for each
-vault_exit.py   the withdrawal without keepers
+vault_exit.py, keeper_silence.py   the withdrawal without keepers, and when to offer it
+unpaid_withdrawals.py   why a withdrawal is not paid
 cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
 transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
@@ -28,7 +29,12 @@ An intent is an outcome that the trader asks for, such as holding a position or 
 another chain. The client plans the steps and runs them.
 """
 
-from keeper.flows.client.account import MarginAccountState, PerpPosition, UnfinalEvent
+from keeper.flows.client.account import (
+    MarginAccountState,
+    PerpPosition,
+    UnfinalEvent,
+    UnpaidWithdrawal,
+)
 from keeper.flows.client.client import Client
 from keeper.flows.client.credit import Credit
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
@@ -65,6 +71,7 @@ __all__ = [
     "TradeQuote",
     "TraderIntent",
     "UnfinalEvent",
+    "UnpaidWithdrawal",
     "VaultExit",
     "Withdrawal",
 ]

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
@@ -95,6 +96,26 @@ class UnfinalEvent:
 
 
 @dataclass(frozen=True, slots=True)
+class UnpaidWithdrawal:
+    """An open request, and the reason why it is not paid. `amount` is None if it is unknown.
+
+    Without `is_delayed`, it is expected to be paid in the usual time.
+    """
+
+    chain: ChainId
+    vault: str
+    token: str
+    decimals: int
+    amount: int | None = None
+    reason: str = ""
+    is_delayed: bool = False
+
+    def __str__(self) -> str:
+        amount = "" if self.amount is None else f"{format_units(self.amount, self.decimals)} "
+        return f"the withdrawal of {amount}{self.token} on chain {self.chain} waits: {self.reason}"
+
+
+@dataclass(frozen=True, slots=True)
 class VenueState:
     """An account's unexpired credit and pending orders at one venue."""
 
@@ -111,6 +132,7 @@ class MarginAccountState:
     `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
     counts each unexpired credit as fully used, and open `requests` as served. `lendable_uusd` is
     the largest loan, after a move of the prices by 1 %. `coins` are on Bitcoin-family chains.
+    `withdrawals` are the unpaid ones, and a delayed one is also among the `warnings`.
 
     `unknown` gives the cause of each part that the figures lack: "coins", "cover" (also in
     `cover_unknown`), "parameters", "debts", "requests", "confirmation" by a second keeper, or the
@@ -143,6 +165,7 @@ class MarginAccountState:
     coin_payments: tuple[CoinPayment, ...] = ()
     loans: tuple[AccountLoan, ...] = ()
     requests: tuple[AccountRequest, ...] = ()
+    withdrawals: tuple[UnpaidWithdrawal, ...] = ()
 
     def json(self) -> dict[str, Any]:
         """Return the values of `keeper trade account show --json`, apart from its history."""

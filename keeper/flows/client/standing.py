@@ -22,6 +22,7 @@ from keeper.flows.client.account import (
     MarginAccountState,
     PerpPosition,
     UnfinalEvent,
+    UnpaidWithdrawal,
     token_balance,
 )
 from keeper.flows.client.connection import Connection, hex_of
@@ -32,6 +33,7 @@ from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.order_queue import read_queue
 from keeper.flows.client.reader import find_token
 from keeper.flows.client.statement import Missing, Statement
+from keeper.flows.client.unpaid_withdrawals import unpaid_withdrawals
 from keeper.flows.client.vault import amount_text
 from keeper.flows.client.waits import final_in_s, waits_on
 from keeper.margin.engine import FUNDING_UNIT, Engine
@@ -56,16 +58,20 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
         warning = f"collateral on chain {chain_id} counts only in part for credit and withdrawals"
         state = replace(state, warnings=(*state.warnings, warning))
     events, unknown = list[UnfinalEvent](), []
+    withdrawals = list[UnpaidWithdrawal]()
     busy = {venue.chain for venue in state.venues if venue.pending_orders}
     for chain in connection.chains:
         try:
             if chain.id in busy and (cause := read_queue(connection, chain).cause):
                 state = replace(state, warnings=(*state.warnings, cause))
+            withdrawals.extend(unpaid_withdrawals(history.logs, statement, chain))
             events.extend(_in_flight(history, chain, statement) if chain.vault else ())
         except FlowkeeperError as error:
             unknown.append(str(error))
     return replace(
         state,
+        warnings=(*state.warnings, *(str(one) for one in withdrawals if one.is_delayed)),
+        withdrawals=tuple(withdrawals),
         balances=tuple(_with_withdrawable(statement, balance) for balance in state.balances),
         coins=tuple(_with_withdrawable(statement, row) for row in _coins(connection, statement)),
         lendable_uusd=statement.lendable_uusd,

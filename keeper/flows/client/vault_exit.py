@@ -23,7 +23,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.account import pending_orders, read_venue, vaults
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.credit import lower_credit
-from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import amount_text, delay_s
 from keeper.settings.network import ChainSpec, Token
@@ -360,3 +360,19 @@ def _amount(token: Token, amount: int) -> ExitAmount:
 def _failed(one: VaultExit, error: FlowkeeperError) -> VaultExit:
     state: ExitState = "blocked" if isinstance(error, RefusedError) else "unknown"
     return replace(one, state=state, reason=str(error))
+
+
+def advance_chain(connection: Connection, folder: Path, chain: ChainSpec) -> str:
+    """Start or pay the exits on one chain for the owner, and return the outcome.
+
+    Raises:
+        RefusedError: an exit is blocked.
+        StillPendingError: its state is unknown.
+    """
+    result = Exits(connection, folder, [chain]).advance(connection.owner, restart=True)
+    outcome = "; ".join(map(str, result.vaults)) or f"nothing is left on chain {chain.id}"
+    if result.state == "blocked":
+        raise RefusedError(outcome)
+    if result.state == "unknown":
+        raise StillPendingError(outcome)
+    return outcome
