@@ -26,6 +26,7 @@ from keeper.snapshot.clearing.outflow import token_scope
 
 MAX_LISTED_PARTS = 16
 """A longer schedule is shown without its middle."""
+DUST = "keepers pay no account whose balances are all below about $1"
 STOPPED = "the keepers or the governor have stopped withdrawals of this token for now"
 
 

@@ -7,6 +7,7 @@ last final view, and the vaults' logs give the payments since.
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from itertools import product
 from typing import Any, TypeVar
@@ -19,7 +20,7 @@ from keeper.chain.port import BlockRef, Call, Header, Log
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import utc_time
+from keeper.common.formatting import title, utc_time
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol, symbol_text
@@ -34,7 +35,7 @@ from keeper.contracts.records.positions import (
     system_account,
 )
 from keeper.flows.client.account import MAX_VAULTS
-from keeper.flows.vault_limits import read_limits, too_large_text
+from keeper.flows.vault_limits import DUST, read_limits, too_large_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.network.claims import ClaimKind, KeeperClaim
 from keeper.network.live.income import POOLS
@@ -49,6 +50,7 @@ from keeper.settings.config import Config
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import expected_waits
+from keeper.snapshot import dust
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.payout import refunds_owed
 from keeper.snapshot.decision_fields import TransferFields, fields_of
@@ -81,6 +83,7 @@ async def read_claims(
                     claims += [claim async for claim in step(chain)]
             except RemoteFault as fault:
                 errors[chain.id] = fault.detail or str(fault)
+    claims = claims if errors else reader.with_dust_named(claims)
     claims += reader.transfers()
     owned = [claim for claim in claims if claim.units > 0 or claim.kind is ClaimKind.POSITIONS]
     return sorted(owned, key=lambda claim: list(ClaimKind).index(claim.kind)), errors
@@ -332,6 +335,18 @@ class _Reader:
                 token = _token(chain, bytes.fromhex(lock[1][2:]))
                 remedy = f"`keeper run` collects it once the fill is final. Then run {WITHDRAW}."
                 yield KeeperClaim(ClaimKind.STANDBY, "guard", chain.id, token, units, remedy)
+
+    def with_dust_named(self, claims: list[KeeperClaim]) -> list[KeeperClaim]:
+        """Return the claims. If the margin account holds only dust, none of it can be requested."""
+        least = dust.decode(self._rule(dust.STATE_KEY)).tokens
+        own = [claim for claim in claims if claim.kind is ClaimKind.MARGIN and claim.contract]
+        if any(claim.units >= least.get(symbol(claim.token.symbol), 1) for claim in own):
+            return claims
+        remedy = f"{title(DUST)}. {EXPORT}, and use `keeper trade account exit`."
+        return [
+            replace(claim, remedy=remedy, contract=b"", request=None) if claim in own else claim
+            for claim in claims
+        ]
 
     def _rewards(self) -> int:
         """Return the µUSD of the decided payouts and the owed gas refunds that have not arrived."""

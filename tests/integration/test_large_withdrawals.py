@@ -3,15 +3,19 @@
 import json
 import time
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.common.errors import UnreachableError
 from keeper.contracts import encode_call
-from keeper.flows.client import Client, RefusedError, StillPendingError
+from keeper.flows.client import Client, RefusedError, StillPendingError, vault
 from keeper.flows.client.connection import ContractCall
+from keeper.network.deploy.contracts import deploy_chain
+from tests.support import trader_chains
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
@@ -32,8 +36,10 @@ HOUR_S, EXIT_S = 3_600, 120
 @pytest.fixture(scope="module")
 def folder(anvil_binary, tmp_path_factory):
     folder = tmp_path_factory.mktemp("net")
-    with running_chains(anvil_binary, folder, (HUB, VENUE)):
-        yield folder
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trader_chains, "deploy_chain", partial(deploy_chain, hourly=800_000 * USD))
+        with running_chains(anvil_binary, folder, (HUB, VENUE)):
+            yield folder
 
 
 class Net(SimpleNamespace):
@@ -154,6 +160,23 @@ def test_a_request_whose_answer_was_lost_is_not_repeated(net, monkeypatch):
     assert net.cash() == 50_000 * USD
 
 
+def test_an_outage_during_a_request_neither_ends_the_schedule_nor_repeats_it(net, monkeypatch):
+    net.deposit(150_000)
+    net.skip(HOUR_S)
+    failures, real = [UnreachableError("no endpoint answered")], vault.request_withdrawal
+
+    def request(*arguments, check):
+        withdrawal = real(*arguments, check=check)
+        if failures:
+            raise failures.pop()
+        return withdrawal
+
+    monkeypatch.setattr(vault, "request_withdrawal", request)
+    done = net.client.execute(net.client.plan_withdrawal(50_000, chain=HUB, to=PAYEE))
+    assert (done.state, done.steps[0].result["nonce"]) == ("completed", 2)
+    assert net.cash() == 50_000 * USD
+
+
 def test_a_part_that_another_lender_has_made_unpayable_is_sized_again(net):
     other, others_keeper = net.other_trader()
     net.deposit(200_000)
@@ -179,7 +202,31 @@ def test_a_move_to_another_chain_takes_its_tokens_out_in_parts(net):
     plan = net.client.plan_withdrawal(50_000, chain=VENUE, fee=100)
     assert [step.action for step in plan.steps] == ["withdraw", "order"]
     assert len(plan.steps[0].terms["schedule"]) == 2
+    assert "fill at most $100,000" in str(net.client.plan_withdrawal(120_000, chain=VENUE))
     assert net.client.execute(plan, wait=False).state == "waiting"
+
+
+def test_dust_is_referred_to_the_exit(net):
+    net.client.deposit("0.4", chain=HUB)
+    with pytest.raises(RefusedError, match=r"below about \$1; `keeper trade account exit`"):
+        net.client.withdraw("all", chain=HUB)
+
+
+def test_a_queued_part_that_can_never_leave_is_taken_back_and_sized_again(net):
+    other, _ = net.other_trader()
+    net.deposit(2_000_000)
+    net.deposit(1_500_000, other)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal(900_000, chain=HUB, to=PAYEE)
+    net.client.execute(plan, wait=False)
+    net.keeper.work()
+    assert (net.cash(), net.client.show().balances[0].deposited) == (0, 1_100_000 * USD)
+    other.exit()
+    net.skip(EXIT_S)
+    other.exit()
+    net.skip(HOUR_S)
+    assert "540,000 USDC is requested" in net.client.execute(plan.id, wait=False).detail
+    assert net.client.show().balances[0].deposited == 2_000_000 * USD
 
 
 def test_a_timeout_names_the_way_to_the_reason(net):
@@ -220,6 +267,7 @@ def test_an_exit_pays_every_chain_without_keepers_and_can_be_repeated(net):
     net.deposit(400_000)
     net.client.deposit(30, chain=VENUE)
     net.client.credit(50)
+    net.client.withdraw(5, chain=HUB, wait=False)
     assert json.loads(net.command("account exit --dry --json").stdout)["state"] == "not started"
     assert "400,000 USDC is waiting" in net.command("account exit").stdout
     assert not net.client.show().venues[0].credit_uusd
@@ -233,7 +281,7 @@ def test_an_exit_pays_every_chain_without_keepers_and_can_be_repeated(net):
     ]
     assert (net.cash(), net.cash(chain=VENUE)) == (400_000 * USD, 30 * USD)
     assert not net.client.contract(HUB, "Vault").functions.exit_at(net.client.account).call()
-    assert net.client.exit().state == "empty"
+    assert (net.client.exit().state, net.client.show().withdrawals) == ("empty", ())
 
 
 def test_an_expired_exit_and_a_later_deposit_get_a_new_exit(net):

@@ -49,7 +49,12 @@ from keeper.flows.client.steps import (
 )
 from keeper.flows.client.transfers.choice import BEST, KEEPERS, RouteOption
 from keeper.flows.client.transfers.lanes import TransferPricer
-from keeper.flows.client.transfers.routing import PricedRoute, RoutePreference, TransferRouter
+from keeper.flows.client.transfers.routing import (
+    MAX_FILL_UUSD,
+    PricedRoute,
+    RoutePreference,
+    TransferRouter,
+)
 from keeper.flows.client.waits import deadline_warning, waits_on
 from keeper.flows.client.withdrawal_parts import plan_withdrawal
 from keeper.flows.migration import collateral_shortfall
@@ -311,6 +316,11 @@ class Planner:
             origin = connection.chain(route.origin)
             parts.append(self._add_withdrawal(origin, name, route.max_input, connection.owner))
             self._add_transfer(router, route, part)
+            if not route.bridge and self._pricer.value(part, output_token) > MAX_FILL_UUSD:
+                self.warn(
+                    f"by default, keepers fill at most {dollars(MAX_FILL_UUSD)}, so the order may"
+                    f" be refunded to your wallet on chain {origin.id}; try --via best"
+                )
         if (covered := local + sum(part for _, part in transfers)) < units:
             if causes:
                 raise RefusedError("; ".join(causes))

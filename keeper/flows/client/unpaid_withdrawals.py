@@ -19,7 +19,7 @@ from keeper.flows.client.connection import hex_of
 from keeper.flows.client.keeper_silence import silence_text
 from keeper.flows.client.statement import Statement
 from keeper.flows.client.waits import waits_on
-from keeper.flows.vault_limits import delay_text
+from keeper.flows.vault_limits import DUST, delay_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
@@ -103,6 +103,8 @@ class _OpenRequest:
         held = sum(leg.size for leg in self._statement.legs if leg.key[:3] == place)
         if held < amount:
             return f"the account has only {vault.amount_text(held, token)} there; request less"
+        if vault.holds_only_dust(self._statement):
+            return f"{DUST}; `keeper trade account exit` pays any amount"
         limits = vault.limits_of(connection, chain, self._vault, token)
         largest = largest_payment(limits, 0)
         if largest is not None and amount > largest:

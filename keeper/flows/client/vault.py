@@ -19,12 +19,13 @@ from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.credit import lower_credit, without_unused
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.statement import read_statement
+from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.flows.client.waits import waits_on
+from keeper.flows.vault_limits import DUST, delay_text, read_limits, too_large_text
 from keeper.flows.vault_limits import amount_text as amount_text
-from keeper.flows.vault_limits import delay_text, read_limits, too_large_text
 from keeper.margin.withdrawal_limits import VaultLimits, largest_payment
 from keeper.settings.network import ChainSpec, Token
+from keeper.snapshot.dust import DUST_UUSD
 
 
 class BalanceTooLowError(RefusedError):
@@ -113,17 +114,29 @@ def whole_balance(connection: Connection, chain: ChainSpec, token: Token) -> int
     return balances[0]
 
 
+def holds_only_dust(statement: Statement) -> bool:
+    """Return whether the rules ignore the account, because each of its balances is too small."""
+    if not statement.rules.omits_dust or Missing.COINS in statement.unknown:
+        return False
+    values = [balance.value_uusd for balance in statement.state.balances if balance.deposited]
+    has_only_balances = len(values) == len(statement.legs) > 0
+    least = DUST_UUSD * 99 // 100  # a dollar token's price varies a little
+    return has_only_balances and all(value is not None and value < least for value in values)
+
+
 def credits_to_lower(
     connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]], *, check: bool
 ) -> dict[ChainId, int]:
     """Return the lower credit limits that withdrawals need; keepers count a credit as fully used.
 
     Raises:
-        RefusedError: with `check`, the positions need the collateral even then.
+        RefusedError: with `check`, the positions need the collateral even then, or it is dust.
     """
     # `inputs.credits` maps (chain, venue) to a credit limit, and `shortfall` returns the µUSD of
     # collateral that such limits lack.
     inputs = read_statement(connection)
+    if check and holds_only_dust(inputs):
+        raise RefusedError(DUST, remedy="`keeper trade account exit` pays any amount")
     for chain, token, amount in parts:
         vault = largest_balance(connection, chain, token)[1]
         inputs = inputs.without(chain.id, vault, token.asset, amount)

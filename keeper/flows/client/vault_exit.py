@@ -24,6 +24,7 @@ from keeper.flows.client.account import pending_orders, read_venue, vaults
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.credit import lower_credit
 from keeper.flows.client.errors import RefusedError, StillPendingError
+from keeper.flows.client.vault import cancel_withdrawal, has_open_request
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import amount_text, delay_s
 from keeper.settings.network import ChainSpec, Token
@@ -129,7 +130,7 @@ class Exits:
         """Advance until nothing is waiting, and return every payment that was made meanwhile."""
         result = self.advance(to)
         while waits := [one.ready_in_s for one in result.vaults if one.state == "waiting"]:
-            if result.state in ("blocked", "challenged"):
+            if any(one.state == "challenged" for one in result.vaults):
                 break
             self._wait_for_change(result, min(waits))
             result = self._joined(result, self.advance(to))
@@ -277,6 +278,9 @@ class Exits:
             return _failed(one, failure)
         try:
             if not rest:
+                for token in chain.tokens:  # such a request would take the next deposit
+                    if has_open_request(self._connection, chain, address, token):
+                        cancel_withdrawal(self._connection, chain, token, address)
                 self._cancel(chain, address)
                 return one
             started = self._start(chain, address)

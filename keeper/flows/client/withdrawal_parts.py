@@ -27,11 +27,12 @@ from keeper.flows.client.steps import (
 )
 from keeper.flows.client.withdrawal_payment import payment_time
 from keeper.flows.vault_limits import STOPPED, schedule_lines
-from keeper.margin.withdrawal_limits import PaidPart, VaultLimits, next_part, schedule
+from keeper.margin.withdrawal_limits import HOUR_S, PaidPart, VaultLimits, next_part, schedule
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
 
 EXIT_REMEDY = "`keeper trade account exit` pays any amount after the vault's exit delay"
+_RESUME = "`keeper trade intent resume` continues the withdrawal"
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,11 +185,26 @@ class PartRequests:
             self._record(vault.withdrawal_of(chain, self._token, amount, self._to, receipt))
 
     def _request(self, amount: int) -> None:
+        """Request a part. An outage must not end a schedule of hours, so one is waited out."""
+
+        def attempt() -> bool:
+            self._find_interrupted_request()
+            if self._progress.request is None:
+                self._send(amount)
+            return True
+
+        self._progress.request = None
+        self._progress.from_block = None
+        self._progress.next_at = None
+        if self._step.terms.schedule:
+            self._connection.wait("the endpoints", attempt, _RESUME)
+        else:
+            self._send(amount)
+
+    def _send(self, amount: int) -> None:
         connection, progress = self._connection, self._progress
-        progress.request = None
-        progress.next_at = None
-        progress.part = Units(amount)
         progress.from_block = connection.head(self._chain.id).number + 1
+        progress.part = Units(amount)
         self._save()
         with suppress(vault.AboveLimitError):  # the limit has just fallen, and is read again
             self._record(
@@ -207,8 +223,10 @@ class PartRequests:
     def _follow(self, request: vault.Withdrawal, *, wait: bool) -> bool:
         """Record the end of a request, and return whether it has ended."""
         connection, progress = self._connection, self._progress
+        # Others' withdrawals can fill a window, or make the keepers stop payments for its length.
+        extra_s = HOUR_S if self._step.terms.schedule else 0
         try:
-            paid_at = payment_time(connection, request, wait=wait)
+            paid_at = payment_time(connection, request, wait=wait, extra_s=extra_s)
         except (vault.AboveLimitError, vault.BalanceTooLowError) as error:
             progress.request = None
             self._save()
@@ -269,7 +287,7 @@ class PartRequests:
         connection.wait(
             "room in the circuit breaker's limit",
             lambda: connection.head(self._chain.id).timestamp >= due_at or None,
-            "`keeper trade intent resume` continues the withdrawal",
+            _RESUME,
             extra_s=due_at - now,
             expected_s=due_at - now,
         )

@@ -38,9 +38,11 @@ def wait_for_payment(connection: Connection, withdrawal: vault.Withdrawal) -> va
     return replace(withdrawal, state="paid")
 
 
-def payment_time(connection: Connection, withdrawal: vault.Withdrawal, *, wait: bool) -> int | None:
+def payment_time(
+    connection: Connection, withdrawal: vault.Withdrawal, *, wait: bool, extra_s: int
+) -> int | None:
     """Like `wait_for_payment`, but return the chain's time. Without `wait`, it may be None."""
-    payment = _PaymentWatch(connection, withdrawal, wait=wait).payment()
+    payment = _PaymentWatch(connection, withdrawal, wait=wait).payment(extra_s)
     if payment is None:
         return None
     return connection.wait(
@@ -61,8 +63,8 @@ class _PaymentWatch:
         self._obstacles = 0
         self._delay = ""
 
-    def payment(self) -> Log | None:
-        """Return the log of the payment."""
+    def payment(self, extra_s: int = 0) -> Log | None:
+        """Return the log of the payment. The wait for the release gets `extra_s` more time."""
         connection, chain = self._connection, self._chain.id
         event = topic("Vault", "WithdrawRequested")
         topics = event, connection.account, word(self._token.address)
@@ -72,6 +74,7 @@ class _PaymentWatch:
             lambda: self._release(requests()),
             "the request stays open until keepers can approve it; `keeper trade account show` gives"
             " the reason, and `keeper trade account withdraw --cancel` cancels it",
+            extra_s=extra_s,
             expected_s=waits_on(connection, chain).decision_s,
         )
         if release is None:
