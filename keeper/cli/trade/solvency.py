@@ -45,7 +45,7 @@ from keeper.common.units import PPM
 from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
-from keeper.flows.standing.statement import Statement, typed_data
+from keeper.flows.standing.statement import SolvencyStatement, typed_data
 from keeper.guard.setup.page_server import answer_of_length, ask_in_browser
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.margin.engine import HEALTH_LIMIT
@@ -102,7 +102,7 @@ def ask(
         table = parse_table(json.dumps(body))
         sealed = table.sealed
         percent = round(health * 100)
-        claim = Statement(
+        claim = SolvencyStatement(
             sealed.network,
             sealed.view,
             equity,
@@ -290,7 +290,7 @@ def _fault_on_hub(
     return files.fault(proof, key)
 
 
-def _missing_fields(claim: Statement) -> list[str]:
+def _missing_fields(claim: SolvencyStatement) -> list[str]:
     return [] if claim.is_named else ["holder", "challenge"]
 
 
@@ -350,8 +350,8 @@ def _read(file: Path) -> files.AccountStatement:
         raise ConfigError(str(error), where=str(file)) from error
 
 
-def _claim(message: dict[str, str]) -> Statement:
-    return Statement(
+def _claim(message: dict[str, str]) -> SolvencyStatement:
+    return SolvencyStatement(
         bytes.fromhex(message["network"][2:]),
         int(message["view"]),
         int(message["equityUsd"]),

@@ -25,7 +25,7 @@ _SPOT_PAIR, _SPOT_ASSET = "@0", 10_000
 _DEFAULT = {"type": "default"}
 
 
-class Refusal(Exception):
+class ActionRefusal(Exception):
     """An action is answered with the status "err"."""
 
 
@@ -62,7 +62,7 @@ class StandInExchange(ExchangeLedger, StandInBooks):
                 return 429, None
             self._weights.append((self.now_ms, weight))
             return 200, self._info(body) if kind else {"status": "ok", "response": self._act(body)}
-        except Refusal as refusal:
+        except ActionRefusal as refusal:
             return 200, {"status": "err", "response": str(refusal)}
         except (LookupError, TypeError, ValueError, ArithmeticError):
             return 422, "Failed to deserialize the JSON body into the target type"
@@ -173,7 +173,9 @@ class StandInExchange(ExchangeLedger, StandInBooks):
             if action["hyperliquidChain"] != "Testnet" or nonce != action.get(
                 "nonce", action.get("time")
             ):
-                raise Refusal("Mainnet and testnet require different signature, or nonce mismatch.")
+                raise ActionRefusal(
+                    "Mainnet and testnet require different signature, or nonce mismatch."
+                )
             digest = signing.user_digest({"agentName": "", **action})
         else:
             digest = signing.agent_digest(action, nonce, vault, expires, mainnet=False)
@@ -182,23 +184,23 @@ class StandInExchange(ExchangeLedger, StandInBooks):
         if not by_owner and signer in self.agents and self.agents[signer][2] > self.now_ms:
             user = self.agents[signer][0]
         if user not in self.traders:
-            raise Refusal(f"User or API Wallet {signer} does not exist.")
+            raise ActionRefusal(f"User or API Wallet {signer} does not exist.")
         if vault and self.traders.get(vault.lower(), ExchangeAccount()).master != user:
-            raise Refusal(f"Vault not registered: {vault}")
+            raise ActionRefusal(f"Vault not registered: {vault}")
         seen = self._nonces[signer]
         if nonce in seen or (len(seen) >= 100 and nonce < seen[0]):
-            raise Refusal(f"Invalid nonce: duplicate nonce {nonce}")
+            raise ActionRefusal(f"Invalid nonce: duplicate nonce {nonce}")
         if not self.now_ms - 2 * DAY_MS < nonce < self.now_ms + DAY_MS:
-            raise Refusal(f"Invalid nonce: {nonce} is too far from the current time")
+            raise ActionRefusal(f"Invalid nonce: {nonce} is too far from the current time")
         if expires is not None and expires < self.now_ms:
-            raise Refusal("Action already expired")
+            raise ActionRefusal("Action already expired")
         user = vault.lower() if vault else user
         trader = self.traders[user]
         if (
             trader.actions >= 10_000 + trader.volume
             and self.now_ms < trader.last_action_ms + 10_000
         ):
-            raise Refusal("Too many cumulative requests sent for cumulative volume traded.")
+            raise ActionRefusal("Too many cumulative requests sent for cumulative volume traded.")
         trader.actions, trader.last_action_ms = trader.actions + 1, self.now_ms
         self._nonces[signer] = sorted([*seen, nonce])[-100:]
         return str(user)
@@ -217,7 +219,7 @@ class StandInExchange(ExchangeLedger, StandInBooks):
             "withdraw3",
             "approveAgent",
         ):
-            raise Refusal(f"The stand-in does not implement {action['type']}.")
+            raise ActionRefusal(f"The stand-in does not implement {action['type']}.")
         user = self._authorize(body)
         trader = self.traders[user]
         match action["type"]:
@@ -229,12 +231,12 @@ class StandInExchange(ExchangeLedger, StandInBooks):
                 coin, amount = self._coin(action["asset"]), Decimal(action["ntli"]).scaleb(-6)
                 position = trader.positions.get(coin)
                 if position is None or position.margin is None:
-                    raise Refusal("Cannot update margin for empty position.")
+                    raise ActionRefusal("Cannot update margin for empty position.")
                 self._debit(trader, dex_of(coin), amount)
                 position.margin += amount
             case "sendAsset":
                 if action["token"] != f"USDC:{USDC_ID}":
-                    raise Refusal("Unknown token.")
+                    raise ActionRefusal("Unknown token.")
                 amount, to = Decimal(action["amount"]), action["destination"].lower()
                 self._debit(trader, action["sourceDex"], amount)
                 # A pool is the balance that backs a dex: its own, or the shared spot balance.
@@ -265,7 +267,7 @@ class StandInExchange(ExchangeLedger, StandInBooks):
                 name, _, until = (action.get("agentName") or "").partition(" valid_until ")
                 end = int(until or self.now_ms + 90 * DAY_MS)
                 if end > self.now_ms + 180 * DAY_MS:
-                    raise Refusal("An approval lasts at most 180 days.")
+                    raise ActionRefusal("An approval lasts at most 180 days.")
                 self.agents = {
                     address: row for address, row in self.agents.items() if row[:2] != (user, name)
                 }
@@ -276,7 +278,7 @@ class StandInExchange(ExchangeLedger, StandInBooks):
     def _debit(self, trader: ExchangeAccount, dex: str, amount: Decimal) -> None:
         pool = self.pool(trader, dex)
         if amount > self.withdrawable(trader, pool):
-            raise Refusal("Insufficient balance for token transfer.")
+            raise ActionRefusal("Insufficient balance for token transfer.")
         trader.cash[pool] -= amount
 
     def _order(self, user: str, order: Mapping[str, Any]) -> dict[str, Any]:

@@ -31,7 +31,7 @@ from keeper.flows.standing.margin_table import (
     watch_root,
 )
 from keeper.flows.standing.ring import RingProof
-from keeper.flows.standing.statement import Statement
+from keeper.flows.standing.statement import SolvencyStatement
 from keeper.margin.proof import SealedFact, dumps, loads
 from keeper.settings.network import NetworkSpec
 
@@ -70,7 +70,7 @@ class AccountStatement:
             and one response per key (`answers`).
     """
 
-    statement: Statement
+    statement: SolvencyStatement
     sealed: SealedFact
     accounts: int
     candidates: tuple[RingCandidate, ...]
@@ -84,7 +84,10 @@ class AccountStatement:
 
 
 def prove(
-    table: MarginTable, statement: Statement, signature: bytes, random_below: Callable[[int], int]
+    table: MarginTable,
+    statement: SolvencyStatement,
+    signature: bytes,
+    random_below: Callable[[int], int],
 ) -> AccountStatement:
     """Return a proof of a statement that does not reveal its signer.
 
@@ -220,7 +223,7 @@ def read_file(text: str) -> AccountStatement:
             raise ValueError("the number of accounts is out of range")
         claim = body["statement"]
         return AccountStatement(
-            Statement(
+            SolvencyStatement(
                 bytes.fromhex(claim["network"]),
                 claim["view"],
                 claim["equity_usd"],

@@ -1,7 +1,7 @@
 """Serialise and verify the table of all accounts' margins in one view, with the owners' keys.
 
 `keeper trade solvency` proves with a ring signature that its signer has an account with a minimum
-equity and health factor (the `Statement`, or claim). It picks from this table the accounts
+equity and health factor (the `SolvencyStatement`). It picks from this table the accounts
 (candidates) among which the proof hides its signer.
 
 A node serves the whole table at `/margins`, so that a request does not reveal an account. The table
@@ -20,7 +20,7 @@ from typing import Any
 from keeper.common.files import parse_json
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
-from keeper.flows.standing.statement import Statement
+from keeper.flows.standing.statement import SolvencyStatement
 from keeper.margin.proof import SealedFact, Value, dumps, fault, loads
 from keeper.margin.tree import WATCH_TYPE, watch_leaf
 from keeper.settings.network import account_id
@@ -164,7 +164,7 @@ def watch_root(sealed: SealedFact) -> Value:
     return sealed.header.value("watch")
 
 
-def candidates(table: MarginTable, statement: Statement, signer: bytes) -> list[int]:
+def candidates(table: MarginTable, statement: SolvencyStatement, signer: bytes) -> list[int]:
     """Return the rows to hide among: one qualifying account per owner, the signer's included.
 
     Owners are grouped by the hash of their key, so every owner on the list would get the same list,

@@ -32,7 +32,7 @@ MAX_TEXT = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Statement:
+class SolvencyStatement:
     """A claim about one account at one view.
 
     Args:
@@ -122,7 +122,7 @@ def _digits(number: int) -> int:
     return number
 
 
-def typed_data(statement: Statement, secret: bytes) -> dict[str, Any]:
+def typed_data(statement: SolvencyStatement, secret: bytes) -> dict[str, Any]:
     """Return the JSON that `eth_signTypedData_v4` takes."""
 
     def fields(struct: str) -> list[dict[str, str]]:

@@ -23,16 +23,16 @@ from keeper.flows.standing.file import (
     read_file,
 )
 from keeper.flows.standing.margin_table import AccountOwner, candidates, parse_table, table_to_json
-from keeper.flows.standing.statement import Statement, typed_data
+from keeper.flows.standing.statement import SolvencyStatement, typed_data
 from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 SECRET = keccak(b"random bytes")
-CLAIM = Statement(NETWORK, VIEW, 250_000, 130, "A Lender", keccak(SECRET))
+CLAIM = SolvencyStatement(NETWORK, VIEW, 250_000, 130, "A Lender", keccak(SECRET))
 SHEET = sheet(60)
 
 
 @cache
-def signature(number: int, claim: Statement = CLAIM) -> bytes:
+def signature(number: int, claim: SolvencyStatement = CLAIM) -> bytes:
     """Sign as a wallet does: from the typed data alone, with another library."""
     message = encode_typed_data(full_message=typed_data(claim, SECRET))
     return bytes(Account.sign_message(message, trader(number).secret).signature)
