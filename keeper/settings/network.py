@@ -417,6 +417,19 @@ def load(path: Path) -> NetworkSpec:
     return from_json(value, str(path))
 
 
+def listed_api(path: Path) -> list[str]:
+    """Return the keepers' URLs in a descriptor file.
+
+    Raises:
+        ConfigError: the file is invalid, or they are no list of texts.
+    """
+    load(path)
+    urls = parse_json(read_text(path), finite_number).get("api", [])
+    if not isinstance(urls, list) or not all(isinstance(url, str) for url in urls):
+        raise ConfigError('"api" must be a list of URLs', where=str(path))
+    return urls
+
+
 @lru_cache(maxsize=256)  # every view names the pools and the other system accounts
 def account_id(network: bytes, owner: bytes, index: int = 0) -> bytes:
     """Return the id of an owner's account."""

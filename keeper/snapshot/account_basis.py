@@ -40,7 +40,7 @@ def account_basis(
         memory: the outcomes of recent requests to pools.
     """
     budget, ledger = Budget(context, context.outstanding), decode(states.get(LEDGER_STATE, b""))
-    cut, loans = [], []
+    cut, loans, limits = [], [], budget.limits.get(account, {})
     requests = list(account_requests.withdrawal_requests(budget, account))
     for spec, records in context.chains_at_cut():
         block, cover = context.cut[spec.id], context.covers.get(spec.id)
@@ -52,6 +52,7 @@ def account_basis(
                 block.timestamp,
                 realised_uusd=perps.realised_of(spec, records, account),
                 payable_ppm=cover.payable_ppm if cover else PPM,
+                credit_uusd=limits.get((spec.id, spec.contract("Perps") or b""), 0),
             )
         )
         if spec.contract("Perps") is None:
@@ -70,7 +71,7 @@ def account_basis(
         time=context.now_ms // 1000,
         cut=[chain.json() for chain in cut],
         balances=[row.json() for row in _balances(context, account)],
-        free_uusd=budget.free(account, legs, budget.limits.get(account, {})),
+        free_uusd=budget.free(account, legs, limits),
         lendable_uusd=max(0, lenders.limit(account, ledger)[0]),
         loans=[loan.json() for loan in loans],
         requests=[request.json() for request in requests],

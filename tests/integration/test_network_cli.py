@@ -39,6 +39,7 @@ from keeper.network.verify.contracts import (
 from keeper.network.verify.founder import key_text
 from keeper.settings import network
 from keeper.settings.keys import address_of
+from keeper.settings.network import listed_api, load
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
 from p2p.identity import peer_id_text
@@ -364,7 +365,13 @@ async def test_a_network_is_deployed_from_one_file(
         assert "keepers start at the genesis block" in verified
         assert "USDC $1, ETH-USD $4,000" in verified
         assert "USDC has the symbol 'USDC' and 6 decimals" in verified
-        assert "WARNING" not in verified
+        assert verified.count("WARNING") == 1
+        assert "WARNING: the description lists none" in verified
+        file.write_text(text.replace("# api = [", 'api = ["http://127.0.0.1:1"]\n# ['))
+        assert "lists the plan's api" in await invoke("deploy", str(file), "--key", str(key))
+        assert listed_api(file.with_suffix(".json")) == ["http://127.0.0.1:1"]
+        assert load(file.with_suffix(".json")).digest() == spec.digest()
+        file.write_text(text)
         await looser_limits_are_named(hub, spec)
         await a_founders_own_committee_is_refused(venue, spec, str(file))
         await the_founders_other_choices_are_named(hub, spec, str(file), monkeypatch)

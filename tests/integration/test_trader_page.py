@@ -420,7 +420,7 @@ def test_a_devnet_gets_its_own_funded_key_and_ctrl_c_names_what_it_ends(
 
 
 def test_the_chart_gets_the_newest_valid_rounds_within_a_budget(client, keeper, monkeypatch):
-    monkeypatch.setattr(prices, "MAX_ROUNDS", 4)
+    monkeypatch.setattr("keeper.flows.client.feed_rounds.MAX_ROUNDS", 4)
     monkeypatch.setattr(prices, "MAX_ROUND_CALLS", 2)
     for price in (3_001, 3_002, 0, 3_004):
         keeper.publish(VENUE, price)

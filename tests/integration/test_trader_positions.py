@@ -12,6 +12,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.contracts import encode_call
 from keeper.devnet.chains import free_port
@@ -21,6 +22,7 @@ from keeper.flows.client import (
     connection,
     final_state,
     order_queue,
+    perps,
     protection,
 )
 from keeper.node.api.status import StatusRoutes
@@ -416,7 +418,7 @@ def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):
     for venue in (VENUE, OTHER_VENUE):
         keeper.publish(venue, 20_000)
     with pytest.raises(RefusedError, match="liquidate the other side"):
-        client.plan_position("ETH-USD", 0)
+        client.plan_position("ETH-USD", 4)
 
     def protect():
         detail = client.execute(client.plan_protection(9, duration=0, reduce=True)).detail
@@ -435,6 +437,80 @@ def test_a_hedge_is_closed_only_in_steps_that_one_side_alone_can_bear(net):
     assert "liquidate the other side" in lines[0]
 
 
+def test_hold_closes_a_hedge_in_rounds_that_keepers_see_as_healthy(net, monkeypatch):
+    client, keeper = net
+    client.deposit(500, chain=HUB)
+    client.order("ETH-USD", 4, chain=VENUE)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    publish(keeper, 11_000)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    plan, work, place, healths = (
+        client.plan_position("ETH-USD", 0),
+        keeper.work,
+        perps.place_order,
+        [],
+    )
+
+    def previewed(link, market, size, **terms):
+        preview = client.preview("ETH-USD", f"{size / ETH:.8f}", chain=market.chain.id, close=True)
+        healths.append(preview.health_ppm)
+        return place(link, market, size, **terms)
+
+    assert client.preview("ETH-USD", 4, chain=VENUE, close=True).health_ppm < USD
+    monkeypatch.setattr(perps, "place_order", previewed)
+    monkeypatch.setattr(keeper, "work", lambda: (finalize(client, VENUE, OTHER_VENUE), work()))
+    with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+        patch.setattr(perps, "wait_for_fill", Mock(side_effect=KeyboardInterrupt))
+        client.execute(plan)
+    (step,) = client.execute(plan.id).steps
+    assert (step.state, sizes(client)) == ("done", {})
+    assert step.result["rounds"] == step.terms["rounds"] == len(healths) // 2 > 1
+    assert min(healths) > USD
+
+
+def test_a_credit_stays_while_positions_use_it_and_ends_with_the_last_close(net):
+    client, _ = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    assert client.credit(0, chain=VENUE).limit_uusd == 315 * USD  # 5 % of $6,000, and 5 % of that
+    venue = client.connection.address(client.connection.chain(VENUE), "Perps")
+    with pytest.raises(RefusedError, match="within its credit"):
+        client.connection.call(
+            VENUE, venue, encode_call("Perps", "flag", client.connection.account)
+        )
+    client.order("ETH-USD", 1, chain=VENUE, close=True)
+    assert client.show().venues[0].credit_uusd == 315 * USD
+    client.execute(client.plan_position("ETH-USD", 0))
+    assert client.show().venues[0].credit_uusd == 0
+
+
+@pytest.mark.parametrize(
+    ("lowest", "title", "outcome", "state"),
+    [
+        (2_900, "Gap in the watch", "the price reached no limit meanwhile", "completed"),
+        (2_750, "Price limit missed", "stop loss of $2,800.00 meanwhile: $2,750.00", "failed"),
+    ],
+)
+def test_a_protection_reports_its_sleep_and_a_stop_that_it_missed(
+    net, monkeypatch, lowest, title, outcome, state
+):
+    (client, keeper), notices, slept = net, [], []
+    client.order("ETH-USD", 2, chain=VENUE)
+    plan, unix = client.plan_protection(stop=2_800, duration=100), CLOCK.unix
+    monkeypatch.setattr(CLOCK, "unix", lambda: unix() + sum(slept))
+    monkeypatch.setattr(protection, "STALE_S", 600)
+
+    def suspend():
+        publish(keeper, lowest)
+        publish(keeper, 3_000)
+        slept.append(80)
+
+    between_rounds(monkeypatch, suspend, lambda: slept.append(20))
+    ended = client.execute(plan, notify=lambda *notice: notices.append(notice))
+    assert [sent for sent, _ in notices] == [title]
+    assert (outcome in notices[0][1], outcome in ended.detail) == (True, True)
+    assert (ended.state, ended.condition, sizes(client)) == (state, "unconfirmed", {VENUE: 2 * ETH})
+
+
 def test_a_close_counts_only_on_final_deposits_and_trades(net):
     client, keeper = net
     client.deposit(500, chain=HUB)
@@ -444,8 +520,7 @@ def test_a_close_counts_only_on_final_deposits_and_trades(net):
         keeper.publish(venue, 20_000)
     finalize(client, HUB, VENUE, OTHER_VENUE)
     client.deposit(7_000, chain=HUB)
-    with pytest.raises(RefusedError, match=r"liquidate the other side; wait until"):
-        client.plan_position("ETH-USD", 0)
+    assert [step.action for step in client.plan_position("ETH-USD", 0).steps] == ["unwind"]
     finalize(client, HUB)
     assert len(client.plan_position("ETH-USD", 0).steps) == 2
     for venue in (VENUE, OTHER_VENUE):

@@ -9,7 +9,7 @@ from keeper.common.units import symbol_text
 from keeper.flows.client.account import MarginAccountState, Newest, PerpPosition
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.recent import Events
-from keeper.flows.client.sealed import Sealed, balance_key
+from keeper.flows.client.sealed import SealedState, balance_key
 from keeper.flows.client.statement import Statement, continued
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
@@ -83,7 +83,7 @@ def statement_of(
     )
     legs = tuple(newest if final is None else final)
     balances = {balance_key(leg): leg.size for leg in legs if leg.kind is LegKind.COLLATERAL}
-    source = replace(Sealed("", {A: 10, B: 10}, legs, balances, {B: 0}, parameters), **sealed)
+    source = replace(SealedState("", {A: 10, B: 10}, legs, balances, {B: 0}, parameters), **sealed)
     return continued(
         connection_to(version),
         heads,

@@ -103,10 +103,11 @@ def test_only_the_settings_compare_a_rule_set_or_a_contract_version_with_a_numbe
 
 
 def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:
-    """A question about all accounts goes to the book's columns."""
+    """A question about all accounts goes to the book's columns. A client has only one account."""
     holder = r"\b(?:context|snapshot|newest|sealed|parent|book)\.(?:margins|legs)"
     loop = rf"{holder}\.(?:items|values|keys)\(|for \w+ in (?:\w+\.)*{holder}(?![\w.(\[])"
     looping = {module for module, text in _sources().items() if re.search(loop, text)}
+    looping = {module for module in looping if not module.startswith("keeper.flows.client.")}
     assert looping == {"keeper.devnet.drill.network"}  # a drill prepares each account of its fork
 
 

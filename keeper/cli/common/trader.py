@@ -23,6 +23,7 @@ from keeper.flows.client import Client
 from keeper.flows.client.connection import Connection, Wallet
 from keeper.guard.chain_names import chain_names
 from keeper.settings import config
+from keeper.settings.network import listed_api
 
 Network = Annotated[
     Path | None,
@@ -125,7 +126,8 @@ def open_client(
         network, state_dir = settings.network_file, settings.home / "trader"
         pending, sections = pending_transactions_of(settings), settings.bridges or None
         endpoints |= {int(chain): tuple(urls) for chain, urls in settings.endpoints.items()}
-        api = api or [dashboard_url(settings.http.host, settings.http.port).removesuffix("/")]
+        own = dashboard_url(settings.http.host, settings.http.port).removesuffix("/")
+        api = api or list(dict.fromkeys([own, *listed_api(network)]))
     if rpc:
         from keeper.cli.init import parse_endpoints
 

@@ -44,6 +44,7 @@ from keeper.network.verify.deployed import (
     needs_record,
 )
 from keeper.network.verify.founder import ASK_FOR_RECORD, unadmitted_members
+from keeper.network.verify.keepers_api import api_rows
 from keeper.network.verify.plan import (
     check_pins,
     check_plan,
@@ -160,6 +161,7 @@ async def verify(
         if record is None and deployment.record_file(path).exists():
             record = deployment.record_file(path)
         rows |= await deployed_rows(session, plan, timings, parameters, deployed, record)
+        rows |= await api_rows(deployed.id, descriptor.listed_api(written), plan.api)
     warning = plan_parameters.bond_value_warning(plan, timings)
     warning = f"{plan_parameters.free_coins_warning(plan)} {warning}".strip()
     if as_json:
@@ -201,8 +203,12 @@ async def deploy(
     session = _session(path, plan)
     if descriptor_file.exists():
         spec = descriptor.load(descriptor_file)
+        if is_copied := deployment.copy_api(path, plan):
+            typer.echo(f"{descriptor_file}: it lists the plan's api now; give it to traders")
         if await deployment.repair(session, path, spec, read_secret(key)):
             typer.echo(f"{descriptor_file}: its missing parts are deployed again")
+            return
+        if is_copied:
             return
         raise ConfigError(
             "the network is already deployed",

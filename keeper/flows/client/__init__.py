@@ -13,9 +13,10 @@ preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, steps.py, planning.py, execution.py   intents: their records, types, plans and runs
-feed_prices.py, feed_checks.py   prices, and closes while feeds disagree
+feed_prices.py, feed_rounds.py, feed_checks.py   prices, and closes while feeds disagree
+closing.py, unwinding.py   closes of a hedge that keepers could take for one side alone
 protection.py, price_exits.py   the step that protects an account
-liquidation_watch.py, position_watch.py, protection_gas.py   the checks of that step
+liquidation_watch.py, position_watch.py, watch_gaps.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal
 withdrawal_parts.py, withdrawal_payment.py   a withdrawal in parts, and the wait for each
 vault_exit.py, keeper_silence.py   the withdrawal without keepers, and when to offer it

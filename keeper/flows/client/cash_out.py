@@ -11,6 +11,7 @@ from keeper.flows.client import vault
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import unseen_loss
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.figures import RESERVE_MOVE_PPM, TOKEN_MOVE_PPM
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.margin.marks import Unpriced
@@ -19,9 +20,6 @@ from keeper.snapshot.clearing.balances import CARRIED_LOSS
 
 RESERVE_PPM = 1_000
 """The share of the balance that stays after a recent trade, for its last borrowing fee."""
-DOLLAR_MOVE_PPM, TOKEN_MOVE_PPM = 10_000, 150_000
-"""The fall in price until keepers collect a loss that the kept tokens allow for: of a dollar
-token, and of any other token. After a larger fall, the request is repeated or paid later."""
 MAX_REQUESTS = 3
 """The request is renewed if keepers collect a loss that was already final, which takes seconds."""
 
@@ -74,17 +72,18 @@ def withdrawable(connection: Connection, chain: ChainSpec, token: Token) -> tupl
 
 def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, balance: int) -> int:
     """Return the amount of a balance that must stay for unsettled losses and fees."""
-    inputs = read_statement(connection)
-    results = {leg.chain: leg.quote for leg in inputs.legs if not leg.size}
-    recent = sum(
-        max(unseen_loss(connection, connection.chain(venue)), -results.get(venue, 0))
+    inputs = read_statement(connection, with_requests=False)
+    debts = {leg.chain: -leg.quote for leg in inputs.legs if not leg.size and leg.quote < 0}
+    recent = {
+        venue: max(unseen_loss(connection, connection.chain(venue)), -inputs.recent_result(venue))
         for venue in inputs.traded
-    )
-    if not recent:
-        return 0
+    }
+    owed = sum(max(recent.get(venue, 0), debts.get(venue, 0)) for venue in {*recent, *debts})
+    if not any(recent.values()):  # a final debt cannot grow, and may be too small to collect
+        return _tokens_for(inputs, chain, token, owed) if owed else 0
     # Keepers collect a smaller loss only once the account has no position.
     minimum = max(terms.transfer_minimum for terms in inputs.engine.parameters.chains)
-    owed = recent + (max(minimum, CARRIED_LOSS) if minimum else 0)
+    owed += max(minimum, CARRIED_LOSS) if minimum else 0
     return _tokens_for(inputs, chain, token, owed) + ppm_ceil(balance, RESERVE_PPM)
 
 
@@ -97,7 +96,7 @@ def _tokens_for(inputs: Statement, chain: ChainSpec, token: Token, owed_uusd: in
     except Unpriced:  # keepers collect no token that has no price
         return 0
     is_dollar = symbol_text(token.asset) in DOLLAR_TOKENS
-    kept_ppm = PPM - (DOLLAR_MOVE_PPM if is_dollar else TOKEN_MOVE_PPM)
+    kept_ppm = PPM - (RESERVE_MOVE_PPM if is_dollar else TOKEN_MOVE_PPM)
     return ceil_div(
         owed_uusd * PPM * PPM * rate.divisor, kept_ppm * (rate.weight or PPM) * rate.price
     )

@@ -26,7 +26,7 @@ from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.cash_out import withdraw_all
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
-from keeper.flows.client.credit import Credit, set_credit
+from keeper.flows.client.credit import Credit, release_after_close, set_credit
 from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.flows.client.intent import IntentStore, TraderIntent
@@ -109,7 +109,7 @@ class Client:
             index,
             progress or (lambda _: None),
             arguments.seconds(timeout),
-            api=api or _listed_api(network),
+            api=api or descriptor.listed_api(_network_file(network)),
         )
         if secret is not None:
             self.connection.signer, self.connection.wallet = Signer(secret), None
@@ -240,7 +240,11 @@ class Client:
             self.connection, listed, units, close=close,
             worst_e8=limit, check=self._check, renew=wait,
         )  # fmt: skip
-        return perps.wait_for_fill(self.connection, trade) if wait else trade
+        if wait:
+            trade = perps.wait_for_fill(self.connection, trade)
+            if close:
+                release_after_close(self.connection, listed.chain)
+        return trade
 
     def _warn_of_liquidation(self, market: perps.Market, size: int) -> None:
         try:
@@ -528,14 +532,6 @@ def load_network(
 def _network_file(network: str | Path) -> Path:
     path = Path(network).expanduser()
     return path / "network.json" if path.is_dir() else path
-
-
-def _listed_api(network: str | Path) -> list[str]:
-    path = _network_file(network)
-    urls = parse_json(read_text(path), finite_number).get("api", [])
-    if not isinstance(urls, list) or not all(isinstance(url, str) for url in urls):
-        raise ConfigError('"api" must be a list of URLs', where=str(path))
-    return urls
 
 
 def _endpoints(configured: Any, source: str) -> dict[ChainId, tuple[str, ...]]:

@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
-from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
-from keeper.flows.client.account import needed_credit, read_venue
+from keeper.flows.client.account import needed_credit, pending_orders, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.final_state import FinalValues
@@ -125,7 +125,7 @@ def _as_counted(
     The estimate assumes that no other account uses the allowance.
     """
     view, marks = inputs.view, inputs.engine.marks
-    final = replace(inputs, legs=tuple(view.final))
+    final = replace(inputs, legs=tuple(view.final), least_credits=inputs.sealed.credits)
     yield final, waits.credit_s
     advances, confirmed_s = [], 0
     rooms = {terms.chain: terms.allowance for terms in marks.parameters.chains}
@@ -142,7 +142,8 @@ def _as_counted(
         replace(final, legs=answered_legs(marks, view.final, advances)),
         waits.credit_s + confirmed_s,
     )
-    finality = (waits_on(connection, chain).decision_s for chain in inputs.lagging_chains)
+    lagging = {*inputs.lagging_chains, *(chain for chain, _ in inputs.sealed.credits)}
+    finality = (waits_on(connection, chain).decision_s for chain in lagging)
     yield inputs, max([waits.credit_s, *finality])
 
 
@@ -157,7 +158,17 @@ def refuse_uncovered(chain: ChainSpec, limit: int, missing: int) -> None:
 
 
 def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: bool) -> Credit:
-    """Set the limit that the owner names, and leave the credits at other venues as they are."""
+    """Set the limit that the owner names, and leave the credits at other venues as they are.
+
+    With `check`, the part that positions use stays. Without it, anyone could liquidate them during
+    an outage of the keepers, whatever the account's collateral.
+    """
+    if check and limit < (kept := _kept_credit(connection, chain)):
+        connection.progress(
+            f"{dollars(kept)} of the credit stays, because open positions use it; without it,"
+            " anyone could liquidate them while keepers are down"
+        )
+        return lower_credit(connection, chain, kept)
     if not limit:
         return lower_credit(connection, chain, 0)
     if not check:
@@ -167,6 +178,41 @@ def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: b
     return request_credit(
         connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s
     )
+
+
+def _kept_credit(connection: Connection, chain: ChainSpec) -> int:
+    """Return the part of a credit that positions need. An older venue keeps it by itself."""
+    if not connection.spec.contracts_on(chain.id).lowers_credit_freely:
+        return 0
+    wait_for_orders(connection, chain)
+    ((granted, _, _, held),) = read_venue(connection, chain, "credit", connection.account)
+    try:
+        return min(int(granted), needed_credit(connection, chain)) if held else 0
+    except RefusedError:  # the feed is stale
+        return int(granted)
+
+
+def release_after_close(connection: Connection, chain: ChainSpec) -> None:
+    """Give back the credit of a venue whose last position is closed. A failure is only reported.
+
+    Keepers count a credit until its end is final, which would delay an order at another venue. A
+    wallet's owner is not asked for a second signature, and nor is a credit given back that would
+    take a finality period to get again.
+    """
+    if connection.signer is None or len(connection.venues) < 2:
+        return
+    try:
+        ((limit, nonce, expiry, held),) = read_venue(
+            connection, chain, "credit", connection.account
+        )
+        if held or not limit or not waits_on(connection, chain.id).counts_reports:
+            return
+        (requested,) = read_venue(connection, chain, "request_nonce", connection.account)
+        is_wanted = requested > nonce or pending_orders(connection, chain)
+        if not is_wanted and connection.clock(chain.id) <= expiry:
+            lower_credit(connection, chain, 0)
+    except FlowkeeperError as error:
+        connection.progress(f"the unused credit on chain {chain.id} stays: {error}")
 
 
 def lower_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit:

@@ -18,6 +18,7 @@ from keeper.contracts import topic
 from keeper.contracts.order import decode_order
 from keeper.flows.client import account_steps, perps, protection, settler, vault
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
+from keeper.flows.client.credit import release_after_close
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, Condition, IntentStore, TraderIntent
 from keeper.flows.client.steps import (
@@ -32,12 +33,14 @@ from keeper.flows.client.steps import (
     TradeStep,
     TransferStep,
     TypedStep,
+    UnwindStep,
     WithdrawalStep,
     read_step,
 )
 from keeper.flows.client.transfers import bridging
 from keeper.flows.client.transfers.lanes import NamedBridge
 from keeper.flows.client.transfers.payment import StepPayment
+from keeper.flows.client.unwinding import unwind
 from keeper.flows.client.waits import waits_on
 from keeper.flows.client.withdrawal_parts import PartRequests, progress_text
 
@@ -160,6 +163,8 @@ class IntentExecution:
                 return
             case TradeStep():
                 self._trade(step)
+            case UnwindStep():
+                unwind(self.connection, step, partial(self._save, "running"))
             case DepositStep() | PoolStep():
                 self._request(step)
             case MonitorStep():
@@ -233,6 +238,9 @@ class IntentExecution:
         progress.request = trade = perps.wait_for_fill(connection, progress.request)
         price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
         progress.outcome = f"traded on chain {chain.id}{price}"
+        later = self._steps[self._steps.index(step) + 1 :]
+        if terms.close and not any(other.record.chain == chain.id for other in later):
+            release_after_close(connection, chain)
 
     def _order(self, step: DeliveryStep, *, wait: bool) -> None:
         connection, progress = self.connection, step.progress

@@ -1,5 +1,6 @@
 """Compute an account's health, and what is free, lendable and withdrawable. Nothing is read."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -10,7 +11,7 @@ from keeper.flows.client.connection import hex_of
 from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.reader import Head
 from keeper.flows.client.recent import Events
-from keeper.flows.client.sealed import Missing, Sealed, balance_key
+from keeper.flows.client.sealed import Missing, SealedState, balance_key
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Engine
 from keeper.margin.feeds import FeedComparison
 from keeper.margin.marks import Unpriced
@@ -23,6 +24,8 @@ from keeper.snapshot.reports.answers import is_priced
 
 RESERVE_MOVE_PPM = 10_000
 """An offered amount stays free after this move of the prices, because keepers judge it later."""
+TOKEN_MOVE_PPM = 150_000
+"""Tokens other than dollars that stay for a debt still pay it after this fall of their price."""
 FEE_DIVISOR = 10
 """A tenth of that move, on the positions' value, also stays for borrowing fees."""
 ALL_KINDS = frozenset(RequestKind)
@@ -46,11 +49,12 @@ class Statement:
         events: the account's events on the chains on which they were read.
         readings: the readings that count, if they are not this one alone.
         is_confirmed: whether this reading alone may cause a sale.
+        least_credits: limits that count whichever credits a caller names.
     """
 
     state: MarginAccountState
     newest: Newest
-    sealed: Sealed
+    sealed: SealedState
     legs: tuple[Leg, ...]
     credits: Mapping[Place, int]
     engine: Engine
@@ -60,6 +64,7 @@ class Statement:
     events: Events = field(default_factory=dict)
     readings: tuple["Statement", ...] = ()
     is_confirmed: bool = False
+    least_credits: Mapping[Place, int] = field(default_factory=dict)
 
     @property
     def rules(self) -> Rules:
@@ -97,6 +102,11 @@ class Statement:
     def loans(self) -> Mapping[ChainId, AccountLoan]:
         """The account's part of each pool in which it has one."""
         return {ChainId(loan.chain): loan for loan in self.sealed.loans}
+
+    def recent_result(self, chain: ChainId) -> int:
+        """Return the µUSD that the account has realised above a chain's cut; 0 if unknown."""
+        total = self.newest.realised.get(chain, 0)
+        return total - self.sealed.realised.get(chain, total)
 
     def request(
         self, kind: RequestKind, chain: int, number: int, time: int = 0
@@ -253,7 +263,7 @@ class Statement:
             else leg
             for leg in self.legs
         ]
-        nonzero = {place: limit for place, limit in limits.items() if limit}
+        nonzero = Counter(limits) | Counter(self.least_credits)
         results = [
             free_collateral(_moved(self.engine, move), legs, nonzero, rules=self.rules)
             for move in {move_ppm, -move_ppm}
@@ -289,8 +299,7 @@ class Statement:
             return sum(abs(size) * rate.price // rate.divisor for rate, size, _, _ in rows)
 
         # A position that was opened and closed above the cut shows only in its result.
-        totals = self.newest.realised.items()
-        has_traded = any(self.sealed.realised.get(chain, 0) != total for chain, total in totals)
+        has_traded = any(map(self.recent_result, self.traded))
         equity = self.state.equity_uusd or 0
         value = max(notional(self.legs), notional(self.sealed.legs), equity if has_traded else 0)
         return ceil_div(value * move_ppm, FEE_DIVISOR * PPM)
@@ -300,10 +309,12 @@ class Statement:
         owed = self._owed() + fees
         if balance.market not in self.sealed.parameters.clearing.settlement_assets:
             owed -= self._dollar_balances()
+            move_ppm = TOKEN_MOVE_PPM if move_ppm else 0
         if owed <= 0 or not is_priced(self.engine.live.marks, balance):
             return 0
         rate = self.engine.live.marks.rate(balance)
-        return ceil_div(owed * (PPM + move_ppm) * rate.divisor, (rate.weight or PPM) * rate.price)
+        value = (PPM - move_ppm) * (rate.weight or PPM) * rate.price
+        return ceil_div(owed * PPM * PPM * rate.divisor, value)
 
 
 def _health(statement: Statement) -> int:

@@ -21,7 +21,7 @@ from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.account import Newest, parameters, read_venue
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.reader import LOG_SPAN
-from keeper.flows.client.sealed import Missing, Sealed, balance_key
+from keeper.flows.client.sealed import Missing, SealedState, balance_key
 from keeper.settings.network import ChainSpec
 
 MAX_QUERIES = 24
@@ -110,7 +110,7 @@ _ChainState = tuple[frozenset[Leg], int]
 
 
 @dataclass
-class _Memory:
+class _FinalMemory:
     """(account, chain) → its newest state, the final block, and its state there, as last read."""
 
     readings: dict[tuple[bytes, ChainId], tuple[_ChainState, int, _ChainState]] = field(
@@ -118,10 +118,10 @@ class _Memory:
     )
 
 
-def read_final(connection: Connection, newest: Newest) -> Sealed:
+def read_final(connection: Connection, newest: Newest) -> SealedState:
     """Return the account at the final blocks. Where that is unknown, it has the newest legs."""
     cut, legs, realised, causes = {}, list[Leg](), {}, []
-    readings = connection.memory(_Memory).readings
+    readings = connection.memory(_FinalMemory).readings
     for chain in connection.chains:
         held = frozenset(leg for leg in newest.legs if leg.chain == chain.id)
         now = held, newest.realised.get(chain.id, 0)
@@ -137,7 +137,7 @@ def read_final(connection: Connection, newest: Newest) -> Sealed:
         except FlowkeeperError as error:
             causes.append(str(error))
         legs += held
-    return Sealed(
+    return SealedState(
         keeper="",
         cut=cut,
         legs=tuple(sorted(legs, key=lambda leg: leg.key)),

@@ -20,7 +20,9 @@ from keeper.flows.client.transfers.choice import RouteOption
 from keeper.settings.waits import wait_text
 
 FINAL_STATES = ("completed", "refunded", "failed")
-StepAction = Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge"]
+StepAction = Literal[
+    "withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge", "unwind"
+]
 Condition = Literal[
     "",
     "protected",  # a protection's last check found no problem
@@ -48,7 +50,9 @@ class IntentStep(msgspec.Struct):
         expected_s: the step's usual duration, or 0 if it is unknown.
     """
 
-    action: Literal["withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge"]
+    action: Literal[
+        "withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge", "unwind"
+    ]
     chain: int
     text: str
     terms: dict[str, Any]

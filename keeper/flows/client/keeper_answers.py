@@ -19,7 +19,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.flows.client.account import Newest, parameters
 from keeper.flows.client.connection import Connection, hex_of
-from keeper.flows.client.sealed import BalanceKey, Missing, Sealed, balance_key
+from keeper.flows.client.sealed import BalanceKey, Missing, SealedState, balance_key
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
@@ -97,7 +97,7 @@ Reply = tuple[str, _Answer] | str
 
 
 @dataclass
-class _Memory:
+class _KeeperMemory:
     """A connection's last replies by account and URL, its slow keepers, and the hashes of cuts."""
 
     replies: dict[tuple[bytes, str], Reply] = field(default_factory=dict)
@@ -105,10 +105,15 @@ class _Memory:
     hashes: dict[tuple[ChainId, int], bytes] = field(default_factory=dict)
 
 
+def distinct_keepers(urls: Sequence[str]) -> list[str]:
+    """Return the URLs that are asked. One that is listed twice must not confirm itself."""
+    return list(dict.fromkeys(url.rstrip("/") for url in urls))[:MAX_KEEPERS]
+
+
 def ask_keepers(connection: Connection, *, ask: bool = True) -> Sequence[Reply]:
     """Return the last reply of each listed keeper. With `ask`, request new ones first."""
-    memory, account = connection.memory(_Memory), connection.account
-    urls = list(dict.fromkeys(url.rstrip("/") for url in connection.api))[:MAX_KEEPERS]
+    memory, account = connection.memory(_KeeperMemory), connection.account
+    urls = distinct_keepers(connection.api)
 
     async def ask_all() -> None:
         async with trio.open_nursery() as nursery:
@@ -122,7 +127,7 @@ def ask_keepers(connection: Connection, *, ask: bool = True) -> Sequence[Reply]:
     ]
 
 
-async def _renew(memory: _Memory, url: str, account: bytes) -> None:
+async def _renew(memory: _KeeperMemory, url: str, account: bytes) -> None:
     """Ask one keeper. Its last answer outlasts a failed request for as long as it is fresh."""
     began, last = CLOCK.unix(), memory.replies.get((account, url))
     if last and 0 <= began - memory.timed_out_at.get(url, 0) < RETRY_S:
@@ -157,8 +162,8 @@ async def _ask(url: str, account: bytes) -> Reply:
 
 
 def sealed_by(
-    connection: Connection, newest: Newest, reply: Reply, final: Callable[[], Sealed]
-) -> Sealed | str:
+    connection: Connection, newest: Newest, reply: Reply, final: Callable[[], SealedState]
+) -> SealedState | str:
     """Return the account as a keeper has sealed it, or why its reply is not used.
 
     `final` reads the chains' final blocks, which stand in for the cut of an older keeper.
@@ -186,17 +191,17 @@ def sealed_by(
     return sealed
 
 
-def _marks(newest: Newest, sealed: Sealed) -> Marks:
+def _marks(newest: Newest, sealed: SealedState) -> Marks:
     ages = {**sealed.ages, **newest.ages}
     return Marks(newest.prices, {}, sealed.parameters.margin, ages, newest.rules.fixed_latency)
 
 
-def _common_part(connection: Connection, origin: str, answer: _Answer) -> Sealed:
+def _common_part(connection: Connection, origin: str, answer: _Answer) -> SealedState:
     """Return what keepers of every release report."""
     legs = [row.leg() for row in answer.legs if row.chain not in connection.skipped]
     if len({leg.key for leg in legs}) < len(legs):
         raise ValueError("it lists a balance or a position twice")
-    return Sealed(
+    return SealedState(
         keeper=origin,
         cut={},
         legs=tuple(sorted(legs, key=lambda leg: leg.key)),
@@ -232,7 +237,7 @@ def _decimals(table: Parameters) -> Mapping[tuple[LegKind, bytes], int]:
     return assets | {(LegKind.PERP, row.symbol): row.decimals for row in table.margin.markets}
 
 
-def _with_basis(connection: Connection, sealed: Sealed, answer: _Answer) -> Sealed:
+def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) -> SealedState:
     """Add the keys of `AccountBasis`."""
     if answer.network != hex_of(connection.spec.id):
         raise ValueError("it belongs to another network")
@@ -240,8 +245,8 @@ def _with_basis(connection: Connection, sealed: Sealed, answer: _Answer) -> Seal
     for spec in connection.spec.chains:
         if spec.id not in blocks:
             raise ValueError(f"it has no final block of chain {spec.id}")
-        if abs(blocks[spec.id].realised_uusd) > MAX_LEG:
-            raise ValueError("a result is impossible")
+        if max(abs(blocks[spec.id].realised_uusd), abs(blocks[spec.id].credit_uusd)) > MAX_LEG:
+            raise ValueError("a result or a credit is impossible")
     for chain in connection.chains:
         _check_block(connection, blocks[chain.id])
     rows: dict[BalanceKey, CutBalance] = {
@@ -257,6 +262,11 @@ def _with_basis(connection: Connection, sealed: Sealed, answer: _Answer) -> Seal
         realised={chain.id: blocks[chain.id].realised_uusd for chain in connection.chains},
         ages={chain: max(0, CLOCK.unix_s() - blocks[chain].time) for chain in sealed.ages},
         payable=_payable(answer.cut),
+        credits={
+            (chain.id, connection.address(chain, "Perps")): blocks[chain.id].credit_uusd
+            for chain in connection.venues
+            if blocks[chain.id].credit_uusd
+        },
         unreliable={key: row.unreliable for key, row in rows.items() if row.unreliable > 0},
         requests=tuple(row for row in answer.requests if row.chain in blocks),
         loans=answer.loans,
@@ -265,7 +275,7 @@ def _with_basis(connection: Connection, sealed: Sealed, answer: _Answer) -> Seal
 
 
 def _check_block(connection: Connection, block: CutChain) -> None:
-    hashes, key = connection.memory(_Memory).hashes, (ChainId(block.chain), block.number)
+    hashes, key = connection.memory(_KeeperMemory).hashes, (ChainId(block.chain), block.number)
     claimed = read_bytes(block.hash, 32)
     if hashes.get(key) == claimed:
         return
@@ -278,10 +288,10 @@ def _check_block(connection: Connection, block: CutChain) -> None:
     hashes[key] = claimed
 
 
-def _at_final_blocks(sealed: Sealed, final: Sealed) -> Sealed:
+def _at_final_blocks(sealed: SealedState, final: SealedState) -> SealedState:
     """Complete an older keeper's answer, whose cut must be the final blocks."""
 
-    def positions(source: Sealed) -> set[Leg]:
+    def positions(source: SealedState) -> set[Leg]:
         legs = (leg for leg in source.legs if leg.chain in final.cut)
         return {leg for leg in legs if leg.kind is LegKind.PERP and leg.size}
 
@@ -293,7 +303,7 @@ def _at_final_blocks(sealed: Sealed, final: Sealed) -> Sealed:
     return replace(sealed, cut=final.cut, realised=final.realised, unknown=unknown)
 
 
-def _without_proof_of_margins(sealed: Sealed, engine: Engine, requirement: int) -> Sealed:
+def _without_proof_of_margins(sealed: SealedState, engine: Engine, requirement: int) -> SealedState:
     """Doubt the margins unless they give the keeper's requirement. 0.4.0 reports no change."""
     own = engine.margin(engine.rows(sealed.legs)).requirement
     if abs(own - requirement) * PPM <= own * REQUIREMENT_TOLERANCE_PPM:

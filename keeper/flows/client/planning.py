@@ -6,7 +6,7 @@ Planning reads the chains and sends nothing. In a cross-chain order, the trader 
 account's maintenance margin in µUSD.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -20,7 +20,8 @@ from keeper.common.amounts import (
     without_dollar_sign,
 )
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
+from keeper.common.formatting import count
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, closing, perps, rates, settler, vault
@@ -43,6 +44,7 @@ from keeper.flows.client.steps import (
     PaymentTerms,
     TradeTerms,
     Units,
+    UnwindTerms,
     WithdrawalTerms,
     planned_step,
     read_step,
@@ -55,7 +57,8 @@ from keeper.flows.client.transfers.routing import (
     RoutePreference,
     TransferRouter,
 )
-from keeper.flows.client.waits import deadline_warning, waits_on
+from keeper.flows.client.unwinding import Orders, planned_rounds
+from keeper.flows.client.waits import deadline_warning, fill_s, slowest_decision_s, waits_on
 from keeper.flows.client.withdrawal_parts import plan_withdrawal
 from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import ChainSpec, Token
@@ -144,7 +147,8 @@ class Planner:
                 chain = self.connection.chain(step.chain)
                 parts = typed.terms.schedule if isinstance(typed.terms, WithdrawalTerms) else None
                 cost = settler.gas_cost(self.connection, chain, step.action, self.prices)
-                gas += cost * (len(parts) if parts else 1)
+                rounds = typed.terms.rounds if isinstance(typed.terms, UnwindTerms) else 1
+                gas += cost * (len(parts) if parts else rounds)
                 if not self.connection.gas_balance(chain.id):
                     raise RefusedError(
                         "the wallet has no native token to pay for gas",
@@ -383,16 +387,17 @@ class Planner:
                 closed = min(closed, max(0, retained - abs(target)))
                 retained -= closed
             if closed:
-                self._add_trade(market, closed, slippage_ppm, buys=position < 0, close=True)
                 closes.append((market, closed))
-        if warning := closing.liquidation_warning(self.connection, inputs, closes):
-            if self.check:
-                raise RefusedError(
-                    warning,
-                    remedy="deposit collateral and wait until it is final, or first reduce in"
-                    " steps with `keeper trade intent protect --reduce`",
-                )
+        warning = closing.liquidation_warning(self.connection, inputs, closes)
+        if warning and self.check:
+            if not (rounds := planned_rounds(inputs.confirmed() or inputs, closes)):
+                raise RefusedError(warning, remedy="deposit collateral and wait until it is final")
+            self._add_unwinding(closes, size_by_chain, slippage_ppm, rounds)
+        else:
             self.warn(warning)
+            for market, closed in closes:
+                buys = size_by_chain[market.chain.id] < 0
+                self._add_trade(market, closed, slippage_ppm, buys=buys, close=True)
         if retained < abs(target):
             more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
@@ -401,6 +406,32 @@ class Planner:
                 perps.check_collateral(self.connection, market.chain, limit)
             self._add_trade(market, more, slippage_ppm, buys=more > 0, close=False)
         return self._finish("hold", f"hold {format_units(target, decimals)} {name}")
+
+    def _add_unwinding(
+        self, closes: Orders, held: Mapping[ChainId, int], slippage_ppm: int, rounds: int
+    ) -> None:
+        """Add the closes of a hedge as one step of several rounds."""
+        sizes, parts = {}, []
+        for market, closed in closes:
+            size = held[market.chain.id]
+            sizes[str(market.chain.id)] = (
+                Units(size),
+                Units(size - closed if size > 0 else size + closed),
+            )
+            parts.append(f"{market.describe(closed, close=True)} on chain {market.chain.id}")
+            self.fees_uusd += market.fees(closed) + (rounds - 1) * (market.fill_fee or 0)
+        first = closes[0][0]
+        terms = UnwindTerms(
+            market=first.name, sizes=sizes, slippage_ppm=slippage_ppm, rounds=rounds
+        )
+        text = f"{' and '.join(parts)}, in {count(rounds, 'round')} at the present price"
+        self.steps.append(step := planned_step("unwind", first.chain.id, text, terms))
+        waits = max(1, rounds - 1) * slowest_decision_s(self.connection)
+        step.expected_s = waits + rounds * fill_s(self.connection, first.chain)
+        self.warn(
+            "closing this hedge at once could make keepers liquidate one side, so each round waits"
+            " until they see the account's earlier trades. Keep the command running"
+        )
 
     def _markets(self, name: str) -> list[perps.Market]:
         markets, errors = [], []

@@ -38,16 +38,17 @@ class PriceExits:
 
     def reached(self, state: MarginAccountState) -> str:
         """Return the limit that the price has reached, or an empty text."""
-        return self._reached_by(next((position.price_e8 for position in self.positions(state)), 0))
+        return self.reached_at(next((position.price_e8 for position in self.positions(state)), 0))
 
-    def _reached_by(self, price: int) -> str:
+    def reached_at(self, price: int) -> str:
+        """Return the limit that a price in 10**-8 USD reaches, or an empty text."""
         limits = self._limits(lambda limit, direction: (price - limit) * direction >= 0)
         return limits[0] if price and limits else ""
 
     def confirmed(self, inputs: Statement) -> str:
         """Return the limit that is `reached`: by both feeds, if two disagree."""
         limit, feeds = self.reached(inputs.state), inputs.doubted.get(symbol(self.market))
-        return limit if feeds is None or limit == self._reached_by(feeds.other.price_e8) else ""
+        return limit if feeds is None or limit == self.reached_at(feeds.other.price_e8) else ""
 
     def warnings(self, state: MarginAccountState) -> list[str]:
         """Return a warning if keepers would liquidate the position before its stop loss."""

@@ -34,6 +34,7 @@ from keeper.flows.client.protection_gas import gas_warning
 from keeper.flows.client.sealed import Missing, unknown_text
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.steps import MonitorProgress, MonitorStep
+from keeper.flows.client.watch_gaps import GapWatch
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
 from keeper.margin.marks import Unpriced
@@ -66,7 +67,7 @@ def monitor(
 
     Raises:
         RefusedError: the account was liquidated. Or at the end the health was below the floor or
-            unknown, a close was still due, or keepers could still liquidate the account.
+            unknown, a close was still due or had been missed, or keepers could still liquidate it.
     """
     terms, progress = step.terms, step.progress
     if progress.until is None:
@@ -76,18 +77,25 @@ def monitor(
     read = partial(read_statement, connection, logs, with_requests=False)
     notices = _Notices(notify or (lambda *_: None), progress)
     began, position = CLOCK.unix_s(), PositionWatch(logs, step)
-    held_back = ""
+    held_back, gaps = "", GapWatch(connection, step)
     inputs: Statement | None = None
+
+    def act(condition: Condition, detail: str) -> None:
+        gaps.acted()
+        report(condition, detail)
+
     while True:
         doubt = unknown = ""
+        checked_at = CLOCK.unix_s()
         is_last = CLOCK.unix() >= progress.until
         had_exit = bool(progress.exit)
         try:
             watch.begin(inputs := read())
+            gaps.saw(checked_at, POLL_S)
             exit_error = held_back = position.check(inputs)
             if not held_back:
-                exit_error, inputs = _exit(connection, step, inputs, report)
-            health_error, inputs = _round(connection, step, inputs, report)
+                exit_error, inputs = _exit(connection, step, inputs, act)
+            health_error, inputs = _round(connection, step, inputs, act)
             problems = (
                 _problem("exit", exit_error)
                 or _problem(_health_cause(inputs), health_error)
@@ -114,15 +122,20 @@ def monitor(
         error = "; ".join(problems.values())
         progress.unprotected_checks += bool(error)
         lost = "".join(f"LIQUIDATED ({text}); " for text in watch.liquidations.values())
-        doubts = "; ".join(filter(None, (doubt, unknown)))
+        gap_title = gaps.judge(is_last=is_last)
+        missed = "" if progress.exit else progress.missed or ""
+        gap = missed or (progress.gap or "" if gaps.is_recent and not progress.exit else "")
+        doubts = "; ".join(filter(None, (gap, doubt, unknown)))
         summary = _summary(progress, error, doubts)
         detail = summary if doubts else f"the health is above the level; {summary}"
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
         detail += f"; {progress.exit}" if error and progress.exit else ""
         report(_condition(error, lost, doubts), detail)
         notices.send(detail, problems, doubt)
+        if gap_title and notify:
+            notify(gap_title, progress.gap or "")
         if is_last:
-            if error or lost:
+            if error or lost or missed:
                 raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
             return summary
         time.sleep(min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
@@ -160,6 +173,7 @@ def _summary(progress: MonitorProgress, error: str, doubt: str) -> str:
     parts = [f"NOT CONFIRMED: {doubt}"] if doubt else []
     parts += [progress.exit] if progress.exit else []
     parts.append(f"deposited {dollars(progress.deposited_uusd)}; reductions: {progress.reductions}")
+    parts += [progress.gap] if progress.gap and progress.gap not in doubt else []
     if progress.unprotected_checks and not error:
         parts.append(f"unprotected at {progress.unprotected_checks} earlier checks")
     return "; ".join(parts)
@@ -311,7 +325,7 @@ def _round(
     inputs = read_statement(connection, with_requests=False)
     confirmed = inputs.confirmed() if terms.reduce else None
     if confirmed and _is_below(confirmed := at_best_feeds(confirmed), floor):
-        problems += _reduce_unless_busy(connection, step, confirmed, is_unmined=is_unmined)
+        problems += _reduce_unless_busy(connection, step, confirmed, report, is_unmined=is_unmined)
         inputs = read_statement(connection, with_requests=False)
     elif terms.reduce:
         problems.append("nothing is reduced, because no second source confirms that health")
@@ -326,7 +340,12 @@ def _round(
 
 
 def _reduce_unless_busy(
-    connection: Connection, step: MonitorStep, inputs: Statement, *, is_unmined: bool
+    connection: Connection,
+    step: MonitorStep,
+    inputs: Statement,
+    report: Report,
+    *,
+    is_unmined: bool,
 ) -> list[str]:
     """Reduce unless an earlier order may still be filled, and return the problems."""
     busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
@@ -337,7 +356,7 @@ def _reduce_unless_busy(
     if is_unmined or counts != [len(queue.stalled) for queue in queues]:
         problems.append(_PENDING)
     else:
-        problems += _reduce(connection, step, inputs, queues)
+        problems += _reduce(connection, step, inputs, queues, report)
     for chain in () if is_unmined else busy:
         fill_if_unpaid(connection, chain)
     return problems
@@ -404,7 +423,11 @@ def _has_unmined_order(connection: Connection, inputs: Statement) -> bool:
 
 
 def _reduce(
-    connection: Connection, step: MonitorStep, inputs: Statement, queues: Sequence[OrderQueue]
+    connection: Connection,
+    step: MonitorStep,
+    inputs: Statement,
+    queues: Sequence[OrderQueue],
+    report: Report,
 ) -> list[str]:
     """Execute the next step of a reduction, and return what keeps it from reaching the target.
 
@@ -431,6 +454,7 @@ def _reduce(
     orders = [(markets[leg], size) for leg, size in reduction.closes]
     if not is_final and (warning := liquidation_warning(connection, inputs, orders)):
         return [warning]
+    report("acting", f"the health is {reduction.before.health_ppm / PPM:.2f}; reducing positions")
     errors = _close(connection, orders)
     step.progress.reductions += len(orders) - len(errors)
     return problems + errors

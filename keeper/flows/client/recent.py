@@ -20,7 +20,7 @@ from keeper.flows.client.account import Newest
 from keeper.flows.client.account_logs import ChainLogs
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.reader import find_token
-from keeper.flows.client.sealed import Sealed, balance_key
+from keeper.flows.client.sealed import SealedState, balance_key
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.balances import PAR_E8, payment_discount
 from keeper.snapshot.objects import AccountRequest
@@ -45,7 +45,7 @@ class BalanceChanges:
 
 
 def balance_changes(
-    chains: Sequence[ChainSpec], newest: Newest, sealed: Sealed, events: Events
+    chains: Sequence[ChainSpec], newest: Newest, sealed: SealedState, events: Events
 ) -> BalanceChanges:
     """Return how the sealed balances have become the newest ones."""
     changes = BalanceChanges()
@@ -89,7 +89,7 @@ def _follow(changes: BalanceChanges, sealed: Leg, newest: int, logs: Sequence[Lo
         changes.deposits.append(replace(sealed, size=size))
 
 
-def unsettled_legs(newest: Newest, sealed: Sealed, changes: BalanceChanges) -> list[Leg]:
+def unsettled_legs(newest: Newest, sealed: SealedState, changes: BalanceChanges) -> list[Leg]:
     """Return the sealed results that no transfer has settled since. None changes its sign."""
     values = [
         _settled_value(newest, sealed, asset, amount)
@@ -106,7 +106,7 @@ def unsettled_legs(newest: Newest, sealed: Sealed, changes: BalanceChanges) -> l
     return [leg for leg in legs if leg.quote]
 
 
-def _settled_value(newest: Newest, sealed: Sealed, asset: bytes, amount: int) -> int:
+def _settled_value(newest: Newest, sealed: SealedState, asset: bytes, amount: int) -> int:
     """Return the signed µUSD that a transfer of tokens has settled."""
     terms = sealed.parameters.margin.asset_of.get(asset)
     if terms is None:
@@ -121,7 +121,7 @@ def _settled_value(newest: Newest, sealed: Sealed, asset: bytes, amount: int) ->
 
 
 def requests_of(
-    chains: Sequence[ChainSpec], newest: Newest, sealed: Sealed, events: Events
+    chains: Sequence[ChainSpec], newest: Newest, sealed: SealedState, events: Events
 ) -> tuple[AccountRequest, ...]:
     """Return the sealed requests and the later ones, without those that a contract has ended."""
     requests = {_slot(request): request for request in sealed.requests or ()}

@@ -10,6 +10,7 @@ from enum import StrEnum
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.objects import (
     AccountLoan,
     AccountPool,
@@ -53,7 +54,7 @@ _NAMES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed:
+class SealedState:
     """An account at the cut.
 
     Args:
@@ -66,6 +67,7 @@ class Sealed:
         unknown: the cause of each part that this source lacks.
         ages: the age of each chain's block in seconds, where the source knows it.
         payable: the ppm of a gain that each insolvent pool can pay.
+        credits: the limits that keepers count, also if they have ended above the cut.
         unreliable: the part of each balance that secures no new credit.
         requests: None if the source does not list them.
     """
@@ -79,6 +81,7 @@ class Sealed:
     unknown: Mapping[Missing, str] = field(default_factory=dict)
     ages: Mapping[ChainId, int] = field(default_factory=dict)
     payable: Mapping[ChainId, int] = field(default_factory=dict)
+    credits: Mapping[Place, int] = field(default_factory=dict)
     unreliable: Mapping[BalanceKey, int] = field(default_factory=dict)
     requests: tuple[AccountRequest, ...] | None = None
     loans: tuple[AccountLoan, ...] = ()
@@ -93,9 +96,14 @@ def balance_key(leg: Leg) -> BalanceKey:
     return leg.chain, leg.venue, leg.market
 
 
-def unknown_text(unknown: Mapping[str, str] | Mapping[Missing, str]) -> str:
-    """Return the unknown parts with their causes as one clause, or no text."""
+def unknown_parts(unknown: Mapping[str, str] | Mapping[Missing, str]) -> list[str]:
+    """Return each cause with the names of the parts that it leaves unknown."""
     by_cause: dict[str, list[str]] = {}
     for part, cause in unknown.items():
         by_cause.setdefault(cause, []).append(_NAMES[Missing(part)])
-    return "; ".join(f"unknown: {', '.join(names)} ({cause})" for cause, names in by_cause.items())
+    return [f"{', '.join(names)} ({cause})" for cause, names in by_cause.items()]
+
+
+def unknown_text(unknown: Mapping[str, str] | Mapping[Missing, str]) -> str:
+    """Return the same as one clause, or no text."""
+    return f"unknown: {'; '.join(unknown_parts(unknown))}" if unknown else ""

@@ -31,6 +31,7 @@ _CALLS = {
     "withdraw": (CallKind.WITHDRAWAL_REQUEST,),
     "order": (CallKind.APPROVAL, CallKind.OPEN_ORDER),
     "trade": (CallKind.CREDIT_REQUEST, CallKind.TRADE),
+    "unwind": (CallKind.TRADE, CallKind.TRADE),  # one round
     "deposit": (CallKind.APPROVAL, CallKind.OPEN_ORDER),  # both lock tokens in a contract
     "lend": (CallKind.CREDIT_REQUEST,),  # each of these requests writes one word and one event
     "leave": (CallKind.CREDIT_REQUEST,),

@@ -1,8 +1,8 @@
 """Read the statement of an account, which every command of the client uses.
 
-    keepers' answers, or else the final blocks ─▶ Sealed ─┐
-    the chains' heads ──────────────────────────▶ Newest ─┼─▶ one reading for each source
-    the account's events above the cut ───────────────────┘
+    keepers' answers, or else the final blocks ─▶ SealedState ─┐
+    the chains' heads ──────────────────────────▶ Newest ──────┼─▶ one reading for each source
+    the account's events above the cut ────────────────────────┘
 
 The keepers' own functions judge each reading, under the rule set in force. Two keepers that agree
 decide. Otherwise the chains' own reading is compared too, and `unknown` says so. A sale needs the
@@ -31,7 +31,7 @@ from keeper.flows.client.keepers_view import KeepersView, venue_change
 from keeper.flows.client.reader import LOG_SPAN
 from keeper.flows.client.recent import Events, balance_changes, requests_of, unsettled_legs
 from keeper.flows.client.sealed import Missing as Missing
-from keeper.flows.client.sealed import Sealed, balance_key
+from keeper.flows.client.sealed import SealedState, balance_key
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import ChainSpec
@@ -61,7 +61,7 @@ def read_statement(
     replies, newest = ask_keepers(connection, ask=ask), read_newest(connection)
     final = cache(partial(read_final, connection, newest))
     answers = [sealed_by(connection, newest, reply, final) for reply in replies]
-    sources = [answer for answer in answers if isinstance(answer, Sealed)]
+    sources = [answer for answer in answers if isinstance(answer, SealedState)]
     cause = "; ".join(dict.fromkeys(answer for answer in answers if isinstance(answer, str)))
     events = _read_events(
         logs or AccountLogs(connection), newest, sources or [final()], with_requests=with_requests
@@ -93,7 +93,9 @@ def read_statement(
     return _completed(statement, readings=counted, keepers=readings)
 
 
-def _without_keepers(connection: Connection, newest: Newest, final: Sealed, cause: str) -> Sealed:
+def _without_keepers(
+    connection: Connection, newest: Newest, final: SealedState, cause: str
+) -> SealedState:
     """Return the chains' reading with the parts that only keepers know."""
     parts = [Missing.COINS] if connection.spec.has_bitcoin_chain else []
     parts += [Missing.COVER] if newest.traded and newest.rules.counts_payable_gains else []
@@ -102,7 +104,7 @@ def _without_keepers(connection: Connection, newest: Newest, final: Sealed, caus
 
 
 def _read_events(
-    logs: AccountLogs, newest: Newest, sources: Sequence[Sealed], *, with_requests: bool
+    logs: AccountLogs, newest: Newest, sources: Sequence[SealedState], *, with_requests: bool
 ) -> Events:
     """Return the events that the sources need. A chain whose logs fail is left out."""
     events: dict[ChainId, ChainLogs] = {}
@@ -120,7 +122,7 @@ def _read_events(
     return events
 
 
-def _has_moved(chain: ChainSpec, newest: Newest, source: Sealed) -> bool:
+def _has_moved(chain: ChainSpec, newest: Newest, source: SealedState) -> bool:
     """Return whether a keeper's balances on a chain are not the newest ones."""
     legs = (leg for leg in newest.legs if leg.chain == chain.id and leg.kind is LegKind.COLLATERAL)
     sealed = {key: size for key, size in source.balances.items() if key[0] == chain.id and size}
@@ -133,7 +135,12 @@ def _has_ever_withdrawn(connection: Connection, newest: Newest, chain: ChainSpec
 
 
 def continued(
-    connection: Connection, newest: Newest, sealed: Sealed, *, events: Events, with_requests: bool
+    connection: Connection,
+    newest: Newest,
+    sealed: SealedState,
+    *,
+    events: Events,
+    with_requests: bool,
 ) -> Statement:
     """Return the statement by one source. Nothing is read."""
     chains, unknown = connection.chains, dict(sealed.unknown)
@@ -179,13 +186,13 @@ def continued(
     ).estimated()
 
 
-def _is_unread(chain: ChainSpec, sealed: Sealed, events: Events) -> bool:
+def _is_unread(chain: ChainSpec, sealed: SealedState, events: Events) -> bool:
     if chain.id not in events or chain.id not in sealed.cut:
         return bool(chain.vault)
     return (events[chain.id].unread or 0) > sealed.cut[chain.id]
 
 
-def _marks(newest: Newest, sealed: Sealed) -> Marks:
+def _marks(newest: Newest, sealed: SealedState) -> Marks:
     # A position that is closed at the head has no newest funding index.
     positions = (leg for leg in sealed.legs if leg.size and leg.kind is LegKind.PERP)
     funding = {(leg.chain, leg.venue, leg.market): leg.funding for leg in positions}

@@ -125,6 +125,21 @@ class TradeProgress(CallProgress, kw_only=True):
     request: Trade | None = None
 
 
+class UnwindTerms(Terms, frozen=True, kw_only=True):
+    """Closes in about so many `rounds`. `sizes` has each chain's position before and afterwards."""
+
+    market: str
+    sizes: dict[str, tuple[Units, Units]]
+    slippage_ppm: int
+    rounds: int
+
+
+class UnwindProgress(Progress, kw_only=True):
+    """The rounds that have begun."""
+
+    rounds: int = 0
+
+
 class DeliveryTerms(Terms, frozen=True, kw_only=True):
     """A cross-chain order. `order` is its encoding in hex."""
 
@@ -207,6 +222,8 @@ class MonitorProgress(Progress, kw_only=True):
         reached: the limit that the price has reached.
         is_filled: whether the close at that limit was filled.
         exit: how the position has ended.
+        watched_at: the unix time of the last reading of the account.
+        gap, missed: the last time without readings, and the last one with a limit in it.
     """
 
     until: int | None = None
@@ -220,6 +237,9 @@ class MonitorProgress(Progress, kw_only=True):
     reached: str | None = None
     is_filled: bool | None = None
     exit: str | None = None
+    watched_at: int | None = None
+    gap: str | None = None
+    missed: str | None = None
 
 
 T_co = TypeVar("T_co", bound=Terms, covariant=True)
@@ -263,6 +283,10 @@ class TradeStep(TypedStep[TradeTerms, TradeProgress]):
     """The action "trade"."""
 
 
+class UnwindStep(TypedStep[UnwindTerms, UnwindProgress]):
+    """The action "unwind"."""
+
+
 class DeliveryStep(TypedStep[DeliveryTerms, DeliveryProgress]):
     """The action "order"."""
 
@@ -289,6 +313,7 @@ Step = (
     | PoolStep
     | WithdrawalStep
     | TradeStep
+    | UnwindStep
     | DeliveryStep
     | TransferStep
     | BridgedDepositStep
@@ -334,6 +359,8 @@ def read_step(record: IntentStep) -> Step:
             return TransferStep(
                 record, _struct(terms, BridgeTerms), _struct(result, PaymentProgress)
             )
+        case "unwind":
+            return UnwindStep(record, _struct(terms, UnwindTerms), _struct(result, UnwindProgress))
         case "monitor":
             return MonitorStep(
                 record, _struct(terms, MonitorTerms), _struct(result, MonitorProgress)

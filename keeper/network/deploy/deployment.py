@@ -17,7 +17,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.files import replace_file
+from keeper.common.files import read_text, replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -104,6 +104,7 @@ def plan_digest(plan: NetworkPlan, version: int = CURRENT_VERSION) -> str:
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
     rows = tuple(map(_hashed_fields, chains))
     values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
+    del values["api"]
     for newer in ("members", "slow_window_ppm"):
         if not values[newer]:
             del values[newer]
@@ -174,8 +175,19 @@ async def deploy(
     for chain in plan.chains:
         await _complete(SessionDeployer(session, chain.id, secret), spec)
     descriptor_file(path).write_text(json.dumps(spec.to_json(), indent=2) + "\n")
+    copy_api(path, plan)
     progress.unlink()
     forget_notes(path)
+
+
+def copy_api(path: Path, plan: NetworkPlan) -> bool:
+    """Write a plan's `api`, if it has one, into its descriptor. Return whether that changed it."""
+    file = descriptor_file(path)
+    written = json.loads(read_text(file))
+    if not plan.api or written.get("api") == list(plan.api):
+        return False
+    file.write_text(json.dumps(written | {"api": list(plan.api)}, indent=2) + "\n")
+    return True
 
 
 async def repair(session: Session, path: Path, spec: NetworkSpec, secret: bytes) -> bool:

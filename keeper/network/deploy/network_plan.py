@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_toml, read_text
@@ -41,7 +42,15 @@ DAY_S = 86_400
 MAX_POOL_USD = 10**11
 MIN_ALLOWANCE_USD = 100
 """Keepers advance no less, because it would back no credit."""
-_OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd", "members", "slow_window_ppm"}
+_OPTIONAL = {
+    "api",
+    "min_bond",
+    "payout_s",
+    "timelock_s",
+    "native_usd",
+    "members",
+    "slow_window_ppm",
+}
 
 TEMPLATE = """\
 # The plan of a Flowkeeper network. `keeper network verify` checks it against the chains.
@@ -58,6 +67,9 @@ committee_size = 4
 # Recommended. The operator addresses that may have seats; the governor can change the list. Without
 # it, anyone can buy a quorum with refundable bonds. Every bonded keeper may bid either way.
 {members}
+# Recommended. The public URLs of two to four keepers of different operators, at which traders read
+# their accounts. You can add them later, and run `keeper network deploy` again.
+# api = ["https://one.example", "https://two.example"]
 # The chain that holds the keepers' bonds. Perpetuals are traded on the other chains.
 hub = {hub}
 # Optional. The minimum bond, in the hub's native token.
@@ -226,6 +238,8 @@ class NetworkPlan:
     """The admitted operators, sorted; empty if the plan has no list."""
     slow_window_ppm: int = 0
     """Replaces the set's parameter of this name, unless it is 0."""
+    api: tuple[str, ...] = ()
+    """The keepers' URLs for traders. No digest covers them."""
 
     def ledger_feeds(self, chain: ChainId) -> list[Feed]:
         """Return the feeds on a chain that price the coins of the Bitcoin chains."""
@@ -358,6 +372,18 @@ def _slow_window_ppm(raw: Mapping[str, Any]) -> int:
     return share
 
 
+def _api(listed: object) -> tuple[str, ...]:
+    """Return the keepers' URLs. The description is public, so they must hold no password."""
+    if not isinstance(listed, list) or not all(isinstance(url, str) for url in listed):
+        raise ValueError("api must be a list of URLs")
+    for parts in map(urlsplit, listed):
+        if parts.scheme not in ("http", "https") or not parts.hostname:
+            raise ValueError("each URL in api must begin with https:// or http:// and a host")
+        if "@" in parts.netloc or parts.query:
+            raise ValueError("a URL in api is published, so it can have no password or query")
+    return tuple(listed)
+
+
 def read_members(listed: object, committee_size: int = 4) -> tuple[bytes, ...]:
     """Return a list of operator addresses in order, or raise ValueError."""
     if not isinstance(listed, list) or not committee_size <= len(listed) <= MAX_ROWS:
@@ -409,6 +435,7 @@ def read(path: Path) -> NetworkPlan:
             ledgers,
             read_members(raw["members"], int(raw["committee_size"])) if "members" in raw else (),
             _slow_window_ppm(raw),
+            _api(raw.get("api", [])),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError(

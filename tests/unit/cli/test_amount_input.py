@@ -26,7 +26,9 @@ def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
         read=lambda _chain, index, *_: (balances[index],),
     )
     monkeypatch.setattr(vault, "vaults", lambda *_: range(len(balances)))
-    monkeypatch.setattr(cash_out, "read_statement", lambda _: SimpleNamespace(legs=(), traded=()))
+    monkeypatch.setattr(
+        cash_out, "read_statement", lambda *_, **__: SimpleNamespace(legs=(), traded=())
+    )
     monkeypatch.setattr(vault, "request_withdrawal", lambda *arguments, check: arguments[3])
     return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)
 

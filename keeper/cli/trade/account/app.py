@@ -1,6 +1,6 @@
 """`keeper trade account`: trade with a margin account, and show its state.
 
-With `--network`, `show` reads the chains' heads and estimates the margin. With a keeper's home, it
+With `--network`, `show` prints the account's statement. With a keeper's home, it
 shows the certified state; `certified` is false if an endpoint's logs do not give the hash of
 contract state that the committee agreed on for that chain (`differing` lists such chains).
 `trace` lists the keepers' decisions from the home's archive.
@@ -30,7 +30,7 @@ from keeper.cli.common.output import (
 from keeper.cli.common.trader import Api, KeyFile, Network, Rpc, named_network, open_client
 from keeper.cli.trade.account import trade
 from keeper.cli.trade.account.exit import exit_
-from keeper.cli.trade.account.state_text import print_history, print_state
+from keeper.cli.trade.account.state_text import print_coin_payments, print_history, print_state
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
@@ -42,6 +42,7 @@ from keeper.flows.certified_state import CertifiedState, account_id, load_state,
 from keeper.flows.client.history import DEFAULT_ENTRIES, MAX_ENTRIES
 from keeper.margin.cover import cover_text
 from keeper.settings.keys import address_of
+from keeper.snapshot.account_basis import coin_payments
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.summary import margin_facts
 
@@ -192,6 +193,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     account = account_id(state.spec, name, index)
     legs = state.legs(account)
     margin = state.margin(legs)
+    payments = list(coin_payments(state.spec, state.agreed.rules, account))
     value: dict[str, Any] = {
         "account": account,
         "view": state.view.header.view,
@@ -202,6 +204,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         "legs": [_leg(leg) for leg in legs],
         "orders": _orders(state, account),
         "lent": _pool_shares(state, account),
+        "coin_payments": [payment.json() for payment in payments],
         "outstanding": [
             _decision_row(d) for d in state.agreed.outstanding if refers_to(d, account)
         ],
@@ -247,6 +250,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         )
     pending = [(r["kind"], r["chain"], format_expiry(r["expiry"])) for r in value["outstanding"]]
     print_table(("decision", "chain", "until"), pending, "Pending decisions")
+    print_coin_payments(payments)
 
 
 @app.command()

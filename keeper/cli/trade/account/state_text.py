@@ -1,10 +1,22 @@
 """Print the account that the client has read from the chains, and its history."""
 
+from collections.abc import Sequence
+
 from keeper.cli.common.output import format_expiry, print_rows, print_table
 from keeper.common.amounts import dollars, format_units
-from keeper.common.formatting import utc_time
+from keeper.common.clock import CLOCK
+from keeper.common.formatting import rate_text, utc_time
+from keeper.common.units import ChainId
 from keeper.flows.client import MarginAccountState, TradeHistory
+from keeper.flows.client.figures import OPEN_STATES
+from keeper.flows.client.sealed import unknown_parts
 from keeper.settings.waits import wait_text
+from keeper.snapshot.objects import AccountRequest, CoinPayment
+from keeper.snapshot.outcomes import RequestKind, RequestState
+
+REFUSED_S = 7 * 86_400
+"""The time for which a refused request is listed."""
+COIN_DECIMALS = 8
 
 
 def _usd(uusd: int | None) -> str:
@@ -31,10 +43,12 @@ def print_state(state: MarginAccountState) -> None:
         ("equity", usd(state.equity_uusd)),
         ("margin requirement", usd(state.requirement_uusd)),
         ("free collateral", usd(state.free_collateral_uusd)),
+        ("lendable", dollars(state.lendable_uusd)),
         ("health (liquidation below 1)", unknown or _health(state.keepers_health_ppm)),
     ]
     if state.health_ppm != state.keepers_health_ppm:
-        rows.append(("health once all is final", _health(state.health_ppm)))
+        label = "health without bitcoin" if "coins" in state.unknown else "health once all is final"
+        rows.append((label, _health(state.health_ppm)))
     rows += (
         [("in flight", f"unknown: {state.in_flight_unknown}")] if state.in_flight_unknown else []
     )
@@ -42,21 +56,21 @@ def print_state(state: MarginAccountState) -> None:
         ("not counted", f"recently realised results on chain {chain}: cannot read its final state")
         for chain in state.unread_chains
     ]
-    if state.cover_unknown:
-        rows.append(("pools' cover", f"unknown: {state.cover_unknown}"))
-        rows.append(("margins", "the founding ones; no keeper has confirmed that they still apply"))
+    rows += [("unknown", part) for part in unknown_parts(state.unknown)]
     rows += [("warning", text) for text in state.warnings]
-    print_rows("Account, as this client estimates it", rows)
+    print_rows("Account", rows)
     balances = [
         (
             balance.chain,
             balance.token,
             format_units(balance.deposited, balance.decimals),
-            format_units(balance.wallet, balance.decimals),
+            "-" if balance in state.coins else format_units(balance.wallet, balance.decimals),
+            format_units(balance.withdrawable, balance.decimals),
         )
-        for balance in state.balances
+        for balance in (*state.balances, *state.coins)
     ]
-    print_table(("chain", "token", "deposited", "in the wallet"), balances, "Balances")
+    columns: Sequence[str] = "chain", "token", "deposited", "in the wallet", "withdrawable"
+    print_table(columns, balances, "Balances")
     positions = [
         (
             position.chain,
@@ -87,6 +101,52 @@ def print_state(state: MarginAccountState) -> None:
     events = [(event.chain, event.text, wait_text(event.final_in_s)) for event in state.in_flight]
     if events:
         print_table(("chain", "event", "final in"), events, "In flight")
+    loans = [
+        (loan.chain, *map(dollars, (loan.yours_uusd, loan.leaving_uusd, loan.joining_uusd)))
+        for loan in state.loans
+    ]
+    if loans:
+        print_table(("chain", "your share", "leaving", "joining"), loans, "Liquidity pools")
+    _print_requests(state)
+    print_coin_payments(state.coin_payments)
+
+
+def _print_requests(state: MarginAccountState) -> None:
+    """Print the open requests, and those that keepers have refused recently."""
+    decimals = {(row.chain, row.token): row.decimals for row in (*state.balances, *state.coins)}
+
+    def amount(request: AccountRequest, units: int) -> str:
+        if request.kind is RequestKind.WITHDRAW:
+            places = decimals.get((ChainId(request.chain), request.token), 0)
+            return f"{format_units(units, places)} {request.token}"
+        return rate_text(units) if request.kind is RequestKind.LEAVE else dollars(units)
+
+    rows = [
+        (
+            request.chain,
+            f"{request.kind} {amount(request, request.amount)}",
+            f"{request.state}: {request.reason.text}" if request.reason else request.state,
+            "-" if request.servable is None else amount(request, request.servable),
+        )
+        for request in state.requests
+        if request.state in OPEN_STATES
+        or (request.state is RequestState.REFUSED and CLOCK.unix_s() < request.time + REFUSED_S)
+    ]
+    if rows:
+        print_table(("chain", "request", "state", "would be served"), rows, "Requests")
+
+
+def print_coin_payments(payments: Sequence[CoinPayment]) -> None:
+    """Print each transaction in full, with which its payee can follow it or pay for it."""
+    for payment in payments:
+        raised = f"; keepers raise it if block {payment.raise_at} is final without it"
+        rate = f"{format_units(payment.fee_rate, 3)} sat/vB{raised if payment.raise_at else ''}"
+        rows = [
+            ("amount", format_units(payment.amount, COIN_DECIMALS)),
+            ("transaction", payment.transaction),
+            ("fee rate", rate),
+        ]
+        print_rows(f"Payment on chain {payment.chain} that is not final", rows)
 
 
 def print_history(history: TradeHistory) -> None:

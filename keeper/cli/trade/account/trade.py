@@ -68,7 +68,9 @@ def deposit(
 @with_client(index=0, timeout="1h", check=True)
 def credit(
     client: Client,
-    amount: Annotated[str, typer.Argument(help="The new limit in dollars; 0 releases the credit.")],
+    amount: Annotated[
+        str, typer.Argument(help="The new limit in dollars; 0 releases the unused part.")
+    ],
     chain: VenueChain = None,
     as_json: JsonFlag = False,
 ) -> None:

@@ -11,7 +11,7 @@ from tests.support.statements import connection_to, ether, statement_of
 def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
     requests = Mock()
     payments = Mock(side_effect=[vault.BalanceTooLowError("the balance fell"), "paid"])
-    monkeypatch.setattr(cash_out, "read_statement", lambda _: Mock(legs=(), traded=()))
+    monkeypatch.setattr(cash_out, "read_statement", lambda *_, **__: Mock(legs=(), traded=()))
     monkeypatch.setattr(vault, "whole_balance", Mock(side_effect=[1_000, 900]))
     monkeypatch.setattr(vault, "request_withdrawal", requests)
     monkeypatch.setattr(cash_out, "wait_for_payment", payments)
@@ -22,7 +22,7 @@ def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
 def test_the_kept_ether_still_pays_a_loss_after_a_fall_of_a_tenth(monkeypatch):
     statement = statement_of([ether(10)], realised=-4_000)
     connection = connection_to()
-    monkeypatch.setattr(cash_out, "read_statement", lambda _: statement)
+    monkeypatch.setattr(cash_out, "read_statement", lambda *_, **__: statement)
     monkeypatch.setattr(cash_out, "unseen_loss", lambda *_: 0)
     token = Token(WETH, bytes(20), 18)
     kept = cash_out.kept_for_losses(connection, connection.chain(A), token, 10 * 10**18)
