@@ -35,7 +35,7 @@ def open_position(user: PageUser) -> None:
 def lend_and_withdraw(user: PageUser) -> None:
     """Take collateral out in both ways, and wait until nothing is in flight."""
     user.fill("lend", amount=1_000)
-    user.complete("Ask to lend $1,000.00")
+    user.complete("Lend $1,000.00")
     user.sees("#map", "lent to the pool")
     user.fill("withdraw", chain=31502, amount=500, within="5m")
     user.sees("#preview", "Best route")

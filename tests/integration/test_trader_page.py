@@ -146,15 +146,24 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.click("#unfinished [value=discard]")
         user.sees("#ended", "Discarded")
 
+        user.sees("#positions [data-name=Leverage]", "1.20×")
+        user.sees("#unknown", "loans and requests")
+        user.click("#positions .chip:nth-child(2)")
+        user.sees("#confirm", "Reverse to a short of 2 ETH-USD")
         user.click("#positions .chip:last-child")
+        user.sees("#preview", "No limit")
         user.click("#trade [value='25%']")
         user.complete("Close 0.5 ETH-USD")
         rows = csv.DictReader(page_request(tab, "export", {})["csv"].splitlines())
         assert {float(row["size"]): float(row["fee_usd"]) for row in rows} == {-0.5: 0.85, 2: 3.1}
         user.fill("withdraw", amount="100,5")
         user.complete("Withdraw 100.5 USDC")
+        user.fill("lend", amount=1_000)
+        user.confirm("Lend $1,000.00")
+        user.sees("#unfinished [data-progress=waiting]", "not confirmed")
         browser.look(360)
         browser.wait("return document.documentElement.scrollWidth === 360")
+        assert browser.run("return document.querySelector('#tables').offsetTop") < 500
     assert deposited(client) == 4_899_500_000
 
 
@@ -394,7 +403,7 @@ def test_a_form_is_refused_with_its_cause(client, keeper):
             (ORDER | {"size": "1"}, "more collateral"),
             (ORDER | {"size": "2x"}, "deposit first"),
             (ORDER | {"size": "50%", "side": "close"}, "no position"),
-            (pool | {"amount": "5000"}, "$0.00 of free collateral"),
+            (pool | {"amount": "5000"}, "$0.00 of free dollars"),
             (pool | {"amount": "50", "side": "leave"}, "such as 50%"),
             ({"form": "protect", "health": "1.5"}, "Allow deposits"),
         ):
@@ -444,10 +453,10 @@ def test_a_step_that_is_interrupted_at_any_write_is_sent_once(client, monkeypatc
         save(store, intent)
 
     monkeypatch.setattr(IntentStore, "save", failing_save)
-    monkeypatch.setattr(type(connection), "final_head", type(connection).head)
-    for lost in range(5):
+    state, saves = ("completed", 5) if action == "deposit" else ("waiting", 4)
+    for lost in range(saves):
         writes = iter(range(20))
         intent = getattr(AccountPlanner(connection, check=False), action)(chain, *terms)
         with pytest.raises(KeyboardInterrupt):
             client.execute(intent)
-        assert (client.execute(intent).state, len(events())) == ("completed", lost + 1)
+        assert (client.execute(intent).state, len(events())) == (state, lost + 1)

@@ -178,6 +178,10 @@ class ApprovingKeeper:
         """Never fill the orders that are pending now."""
         self._new(self.link.chain(chain_id), "Perps", "Ordered")
 
+    def skip_credits(self, chain_id: ChainId) -> None:
+        """Never grant the credits that are requested now."""
+        self._new(self.link.chain(chain_id), "Perps", "CreditRequested")
+
     def work(self) -> None:
         """Answer everything that is pending. Tests put this in the place of the client's sleep."""
         account = self.account

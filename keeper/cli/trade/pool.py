@@ -5,9 +5,10 @@ advanced past its time. `show` reads each pool's value and your share from the n
 The code calls a liquidity provider a lender. `index` selects one of an owner's margin accounts.
 """
 
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -28,12 +29,11 @@ from keeper.cli.common.trader import (
     Key,
     NetworkFile,
     Rpc,
-    connect,
     network_of,
     open_client,
 )
 from keeper.common.amounts import without_dollar_sign
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
 from keeper.common.formatting import rate_text
 from keeper.common.units import PPM, QUOTE_DECIMALS, ChainId
 from keeper.contracts import encode_call
@@ -42,10 +42,15 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_account
 from keeper.flows.certified_state import account_id, load_state
+from keeper.flows.client import Client, RefusedError
+from keeper.flows.client.account_plans import check_loan, leaving_warning, sent_request
 from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.statement import read_statement
+from keeper.flows.client.steps import PoolAction
 from keeper.margin.book import Book
 from keeper.margin.cover import cover_text
 from keeper.network.status.pools import pool_status
+from keeper.settings.network import ChainSpec
 from keeper.snapshot.account_basis import lender_share
 from keeper.snapshot.clearing.pool_value import pool_holdings, pool_value
 from keeper.snapshot.clearing.share_price import book_at, share_value
@@ -56,6 +61,12 @@ app = typer.Typer(
     no_args_is_help=True, help="Deposit into or withdraw from a venue's liquidity pool."
 )
 
+WAIT_TIMEOUT = "2h"
+"""A request takes two finality periods, and positions can hold up a payment for longer."""
+
+Wait = Annotated[
+    bool, typer.Option(help="Wait for the shares or the payment. Exit with 1 if keepers refuse.")
+]
 Chain = Annotated[int, chain_option("The venue's chain.")]
 Name = Annotated[
     str, typer.Argument(help="The provider's account id (32 bytes) or owner address (20), in hex.")
@@ -179,22 +190,80 @@ def _dollars(key: str, value: int | str | None) -> str:
     return f"{int(value) / PPM:,.2f}" if key.endswith("_uusd") else str(value)
 
 
-def _request(connection: Connection, chain: int, function: str, *args: int) -> dict[str, Any]:
+def _open(
+    network: Path | None,
+    home: Path,
+    rpc: list[str] | None,
+    key: Path,
+    index: int,
+    api: list[str] | None,
+    wait: bool,
+) -> Client:
+    timeout = WAIT_TIMEOUT if wait else "0"
+    return open_client(
+        network_of(network, home), home, rpc, key, api=api, index=index, timeout=timeout
+    )
+
+
+def _venue(connection: Connection, chain: int) -> ChainSpec:
     chain_spec = {chain.id: chain for chain in connection.chains}.get(ChainId(chain))
     if chain_spec is None or chain_spec.contract("Perps") is None:
         raise ConfigError(f"there is no venue on chain {chain}", where="--chain")
-    pool = chain_spec.contract("House")
-    if pool is None:  # `Perps` is the venue's contract, and `House` takes the pool's requests
+    if chain_spec.contract("House") is None:  # it takes the requests of the pool of `Perps`
         raise ConfigError(
             f"the venue on chain {chain} is of release 0.1.0: its pool accepts no deposits",
             where="--chain",
         )
-    call = ContractCall(pool, encode_call("House", function, *args))
-    (sent,) = connection.transact(chain_spec.id, [call], f"{function} at the liquidity pool")
-    return {
+    return chain_spec
+
+
+def _warn_of_refusal(
+    connection: Connection, venue: ChainSpec, action: PoolAction, amount: int
+) -> None:
+    """The request is sent anyway, because the account may change before keepers judge it."""
+    with suppress(FlowkeeperError):  # another chain's outage must not prevent the request
+        statement = read_statement(connection)
+        warning = leaving_warning(statement, venue) if action == "leave" else ""
+        try:
+            if action == "lend":
+                check_loan(statement, amount)
+        except RefusedError as error:
+            warning = f"keepers will probably refuse this: {error.what}"
+        if warning:
+            typer.echo(f"warning: {warning}", err=True)
+
+
+def _request(
+    client: Client, chain: int, action: PoolAction, amount: int, *, wait: bool, as_json: bool
+) -> None:
+    """Send a request, and store the intent that follows it to its outcome."""
+    connection = client.connection
+    venue = _venue(connection, chain)
+    _warn_of_refusal(connection, venue, action, amount)
+    data = encode_call("House", action, connection.index, amount)
+    call = ContractCall(connection.address(venue, "House"), data)
+    (sent,) = connection.transact(venue.id, [call], f"{action} at the liquidity pool")
+    shown = {
         "transaction": sent,
         "state": "requested: processed once every chain has advanced past it",
     }
+    intent = sent_request(action, venue, amount, sent, connection.index)
+    try:
+        client.execute(intent, wait=wait)
+    except (LocalError, OSError) as error:
+        typer.echo(f"warning: the request is sent, but cannot be followed: {error}", err=True)
+    else:
+        shown["intent"] = intent.id
+        if wait:
+            shown |= {"state": intent.state, "detail": intent.detail}
+        if intent.state == "waiting":
+            typer.echo(
+                f"`keeper trade intent status {intent.id}` with the same --key shows the outcome",
+                err=True,
+            )
+    print_value("Liquidity pool", shown, as_json=as_json)
+    if intent.state == "failed":
+        raise typer.Exit(1)
 
 
 @app.command()
@@ -206,6 +275,8 @@ def lend(
     rpc: Rpc = None,
     home: Home = Path(),
     index: Index = 0,
+    api: Api = None,
+    wait: Wait = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Deposit into a pool and share its profits and losses. The request cannot be cancelled."""
@@ -215,11 +286,8 @@ def lend(
     if value < MIN_CAPITAL_UUSD:
         least = MIN_CAPITAL_UUSD // PPM
         typer.echo(f"warning: from rule set 3 on, keepers drop a deposit below ${least}", err=True)
-    print_value(
-        "Liquidity pool",
-        _request(connect(network, home, rpc, key), chain, "lend", index, value),
-        as_json=as_json,
-    )
+    client = _open(network, home, rpc, key, index, api, wait)
+    _request(client, chain, "lend", value, wait=wait, as_json=as_json)
 
 
 @app.command()
@@ -231,6 +299,8 @@ def leave(
     rpc: Rpc = None,
     home: Home = Path(),
     index: Index = 0,
+    api: Api = None,
+    wait: Wait = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Withdraw from a pool once open positions allow it. The request cannot be cancelled."""
@@ -240,8 +310,5 @@ def leave(
         raise ConfigError(
             f"{part!r} is not a valid part", where="PART", remedy="use all, or a value like 50%"
         )
-    print_value(
-        "Liquidity pool",
-        _request(connect(network, home, rpc, key), chain, "leave", index, share),
-        as_json=as_json,
-    )
+    client = _open(network, home, rpc, key, index, api, wait)
+    _request(client, chain, "leave", share, wait=wait, as_json=as_json)

@@ -2,7 +2,7 @@
 
 client.py       `Client`, the public interface
 reader.py       reads of chains and contracts
-connection.py   endpoints, transactions and waits
+connection.py, wallet_nonce.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
 statement.py, figures.py   the account's statement, which all commands read, and its figures
 account.py, recent.py   the account at the chains' heads, and its changes above the cut
@@ -17,7 +17,9 @@ feed_prices.py, feed_rounds.py, feed_checks.py   prices, and closes while feeds 
 closing.py, unwinding.py   closes of a hedge that keepers could take for one side alone
 protection.py, price_exits.py   the step that protects an account
 liquidation_watch.py, position_watch.py, watch_gaps.py, protection_gas.py   the checks of that step
-open_withdrawals.py   orders that need the collateral of a withdrawal
+open_withdrawals.py   orders that need the collateral of a withdrawal or a loan
+largest_order.py   the largest opening that the collateral and the pool allow
+pool_steps.py, request_delays.py   the outcome of a loan, and why other requests stay open
 withdrawal_parts.py, withdrawal_payment.py   a withdrawal in parts, and the wait for each
 vault_exit.py, keeper_silence.py   the withdrawal without keepers, and when to offer it
 unpaid_withdrawals.py   why a withdrawal is not paid

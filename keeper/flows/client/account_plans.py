@@ -1,23 +1,33 @@
 """Plan one deposit, order or request to a pool as an intent, so that it can be resumed."""
 
-from typing import Literal
+from contextlib import suppress
 
-from keeper.common.amounts import dollars
+from keeper.common.amounts import dollars, format_units
+from keeper.common.errors import UnreachableError
 from keeper.common.formatting import chain_name, rate_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.intent import TraderIntent
+from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.planning import Planner
-from keeper.flows.client.statement import read_statement
-from keeper.flows.client.steps import DepositTerms, PoolTerms, Units, planned_step
+from keeper.flows.client.statement import Missing, Statement, read_statement
+from keeper.flows.client.steps import (
+    DepositTerms,
+    PoolAction,
+    PoolProgress,
+    PoolStep,
+    PoolTerms,
+    Units,
+    planned_step,
+)
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
+from keeper.snapshot.outcomes import RequestKind, RequestState
 
 
 class AccountPlanner(Planner):
-    """Builds an intent of one step. Each method raises `RefusedError` if that step would fail."""
+    """Builds the intent of one form. Each method raises `RefusedError` if it would fail."""
 
     def deposit(self, chain: ChainSpec, token: Token, amount: int) -> TraderIntent:
         """Plan a deposit from the wallet."""
@@ -42,38 +52,96 @@ class AccountPlanner(Planner):
         goal = f"{market.describe(size, close)} on {chain_name(market.chain.id)}"
         return self._finish("trade", goal)
 
+    def reverse(
+        self, market: perps.Market, held: int, size: int, slippages: tuple[int | None, int | None]
+    ) -> TraderIntent:
+        """Plan to close the signed size `held`, and then to open a positive size on the other side.
+
+        `slippages` are the limits of the two orders. A venue opens only once the close is filled.
+        """
+        buys = held < 0
+        opened = size if buys else -size
+        self._check_opening(market, opened)
+        self._add_trade(market, abs(held), slippages[0], buys=buys, close=True)
+        self._add_trade(market, opened, slippages[1], buys=buys, close=False, closed=abs(held))
+        self.notes.append("the two orders are filled in turn, each at its own price")
+        goal = (
+            f"reverse to a {'long' if buys else 'short'} of {format_units(size, market.decimals)}"
+            f" {market.name} on {chain_name(market.chain.id)}"
+        )
+        return self._finish("trade", goal)
+
     def lend(self, chain: ChainSpec, amount_uusd: int) -> TraderIntent:
         """Plan to move dollars from the margin account into a venue's pool."""
         if amount_uusd < MIN_CAPITAL_UUSD:
             raise RefusedError(f"a pool accepts no less than {dollars(MIN_CAPITAL_UUSD)}")
-        free = read_statement(self.connection).state.free_collateral_uusd
-        if self.check and free is not None and amount_uusd > free:
-            raise RefusedError(
-                f"the account has only {dollars(max(0, free))} of free collateral",
-                remedy="deposit first, or lend less",
-            )
-        goal = f"lend {dollars(amount_uusd)} to the pool on {chain_name(chain.id)}"
-        self._add_request("lend", chain, goal, amount_uusd)
+        statement = read_statement(self.connection)
+        if self.check:
+            check_loan(statement, amount_uusd)
+        self._add_request("lend", chain, amount_uusd)
         self.notes.append("you share the pool's profits and losses, and it secures no position")
-        self.notes.append(
-            "keepers drop the request if the amount is not free, or a withdrawal is open"
-        )
-        return self._finish("lend", f"ask to {goal}")
+        if cause := statement.unknown.get(Missing.REQUESTS):
+            self.warn(f"the loan cannot be confirmed: {cause}")
+        return self._finish("lend", self.steps[0].text)
 
     def leave(self, chain: ChainSpec, part_ppm: int) -> TraderIntent:
         """Plan to move a part of the account's share of a pool back into the account."""
-        goal = f"take {rate_text(part_ppm)} of your share out of the pool on {chain_name(chain.id)}"
-        self._add_request("leave", chain, goal, part_ppm)
+        with suppress(UnreachableError):  # another chain's outage must not prevent leaving
+            self.warn(leaving_warning(read_statement(self.connection), chain))
+        self._add_request("leave", chain, part_ppm)
         self.notes.append("the pool pays as far as open positions allow, and the rest later")
-        return self._finish("leave", f"ask to {goal}")
+        return self._finish("leave", self.steps[0].text)
 
-    def _add_request(
-        self, action: Literal["lend", "leave"], chain: ChainSpec, text: str, amount: int
-    ) -> None:
+    def _add_request(self, action: PoolAction, chain: ChainSpec, amount: int) -> None:
         self.connection.address(chain, "House")  # a venue of the first release has none
-        step = planned_step(action, chain.id, text, PoolTerms(amount=Units(amount)))
+        step = _pool_step(action, chain, amount)
         # Keepers accept a request once every chain is final, and price it one such wait later.
         step.expected_s = 2 * max(
             waits_on(self.connection, other.id).decision_s for other in self.connection.chains
         )
         self.steps.append(step)
+
+
+def check_loan(statement: Statement, amount_uusd: int) -> None:
+    """Raise `RefusedError` if keepers would refuse a loan at the present prices."""
+    if statement.state.equity_uusd is None or amount_uusd <= statement.lendable(move_ppm=0):
+        return
+    offered = statement.lendable_uusd
+    raise RefusedError(
+        f"the account has only {dollars(offered)} of free dollars, and lends no other token",
+        remedy="deposit dollars" + (", or lend less" if offered >= MIN_CAPITAL_UUSD else ""),
+    )
+
+
+def leaving_warning(statement: Statement, chain: ChainSpec) -> str:
+    """Return a warning if keepers report no loan to a pool. Before rule set 4, they list none."""
+    if Missing.REQUESTS in statement.unknown or not statement.rules.counts_payable_gains:
+        return ""
+    is_joining = any(
+        (request.kind, request.chain) == (RequestKind.LEND, chain.id)
+        and request.state in (RequestState.WAITING, RequestState.ACCEPTED)
+        for request in statement.requests
+    )
+    if not is_joining and chain.id not in statement.loans:
+        return f"keepers report no share of the pool on {chain_name(chain.id)}"
+    return ""
+
+
+def sent_request(
+    action: PoolAction, chain: ChainSpec, amount: int, transaction: str, index: int
+) -> TraderIntent:
+    """Return the intent that follows a request which a transaction has already made."""
+    record = _pool_step(action, chain, amount)
+    record.state = "sent"
+    terms = PoolTerms(amount=Units(amount))
+    PoolStep(record, terms, PoolProgress(transaction=transaction)).store()
+    return TraderIntent(action, record.text, [record], index=index)
+
+
+def _pool_step(action: PoolAction, chain: ChainSpec, amount: int) -> IntentStep:
+    pool = f"the pool on {chain_name(chain.id)}"
+    if action == "lend":
+        text = f"lend {dollars(amount)} to {pool}"
+    else:
+        text = f"take {rate_text(amount)} of your share out of {pool}"
+    return planned_step(action, chain.id, text, PoolTerms(amount=Units(amount)))

@@ -32,13 +32,3 @@ def send(connection: Connection, step: DepositStep | PoolStep) -> str:
     return connection.send(
         chain.id, possible_calls(connection, step)[0], step.record.text
     ).transaction
-
-
-def wait_until_final(connection: Connection, step: PoolStep) -> None:
-    """Wait until keepers can see a step's transaction."""
-    chain = connection.chain(step.record.chain).id
-    assert step.progress.transaction is not None
-    block = connection.receipt(chain, step.progress.transaction).block
-    connection.wait(
-        "the request to become final", lambda: connection.final_head(chain).number >= block or None
-    )

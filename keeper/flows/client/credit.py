@@ -20,12 +20,14 @@ from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.final_state import FinalValues
 from keeper.flows.client.order_queue import OwnFills, wait_for_orders
+from keeper.flows.client.request_delays import RequestDelay
 from keeper.flows.client.sealed import Missing
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec
 from keeper.settings.waits import Waits
 from keeper.snapshot.clearing.outstanding import Place
+from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.snapshot.reports.answers import answered_legs, is_priced
 
 
@@ -176,7 +178,7 @@ def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: b
     inputs, place = read_statement(connection), (chain.id, connection.address(chain, "Perps"))
     refuse_uncovered(chain, limit, inputs.missing({**inputs.credits, place: limit}))
     return request_credit(
-        connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s
+        connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s, check=True
     )
 
 
@@ -235,14 +237,25 @@ def lower_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit
 
 
 def request_credit(
-    connection: Connection, chain: ChainSpec, limit: int, expected_s: int = 0
+    connection: Connection,
+    chain: ChainSpec,
+    limit: int,
+    expected_s: int = 0,
+    *,
+    check: bool = False,
 ) -> Credit:
-    """Request a credit limit in µUSD, and wait until the keepers have granted it."""
+    """Request a credit limit in µUSD, and wait until the keepers have granted it.
+
+    Raises:
+        RefusedError: it was replaced, or with `check`, the collateral no longer covers it.
+    """
     venue, account = connection.address(chain, "Perps"), connection.account
     call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
     receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
     nonce = unsigned(receipt.log(topic("Perps", "CreditRequested")).data, 1)
     own_fills = OwnFills(connection, chain)
+    expected_s = expected_s or waits_on(connection, chain.id).credit_s
+    delay = RequestDelay(connection, (RequestKind.CREDIT, chain.id, nonce), expected_s, dollars)
 
     def granted() -> Credit | None:
         own_fills.try_if_due()  # anyone can queue a trigger's order, which holds up the credit
@@ -257,16 +270,26 @@ def request_credit(
             )
         if granted_nonce >= nonce or (not limit and connection.clock(chain.id) > expiry):
             return Credit(chain.id, limit, expiry, receipt.transaction)
+        delay.check_if_due()
+        if check and delay.is_uncovered:
+            error = RefusedError(
+                f"a credit of {dollars(limit)} was not granted; {delay.text}",
+                where=f"chain {chain.id}",
+                remedy="deposit, or ask for less; a new request replaces this one",
+            )
+            error.reason = Refusal.NOT_FREE.value
+            raise error
         return (
             Credit(chain.id, 0, expiry, receipt.transaction)
             if not limit and not granted_limit
             else None
         )
 
-    return connection.wait(
-        "the keepers to grant the credit",
-        granted,
-        "the request stays open; keepers grant it once the deposit is final, the collateral"
-        " covers it, prices are fresh, and no exit or circuit breaker is active",
-        expected_s=expected_s or waits_on(connection, chain.id).credit_s,
-    )
+    with delay.explaining():
+        return connection.wait(
+            "the keepers to grant the credit",
+            granted,
+            "the request stays open; keepers grant it once the deposit is final, the collateral"
+            " covers it, prices are fresh, and no exit or circuit breaker is active",
+            expected_s=expected_s,
+        )

@@ -16,7 +16,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
-from keeper.flows.client import account_steps, perps, protection, settler, vault
+from keeper.flows.client import account_steps, perps, pool_steps, protection, settler, vault
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.credit import release_after_close
 from keeper.flows.client.errors import RefusedError
@@ -29,7 +29,7 @@ from keeper.flows.client.steps import (
     MonitorStep,
     PoolStep,
     Step,
-    Terms,
+    StepTerms,
     TradeStep,
     TransferStep,
     TypedStep,
@@ -72,7 +72,7 @@ class IntentExecution:
         self.store.save(self.intent)
 
     def run(self, *, wait: bool) -> None:
-        """Run the remaining steps. Without `wait`, a last order or transfer is only sent."""
+        """Run the remaining steps. Without `wait`, a last request to others is only sent."""
         intent = self.intent
         if intent.state == "completed":
             for step in self._steps:
@@ -107,6 +107,8 @@ class IntentExecution:
                     self._observe_order(step)
             elif isinstance(step, TransferStep) and state == "sent":
                 self._bridge(step).observe()
+            elif isinstance(step, PoolStep) and state == "sent":
+                pool_steps.observe(self.connection, step)
         self._conclude()
 
     def discard(self) -> None:
@@ -139,6 +141,8 @@ class IntentExecution:
             self._save("completed", detail, self.intent.condition)
         elif step.record.state == "refunded":
             self._save("refunded", step.progress.outcome or "")
+        elif step.record.state == "failed":
+            self._save("failed", step.progress.outcome or "", "refused")
         elif step is steps[-1] and (awaited := _awaited(step)):
             self._save("waiting", awaited)
         else:
@@ -155,6 +159,12 @@ class IntentExecution:
             case TransferStep():
                 self._bridge(step).run(wait=wait)
                 return
+            case PoolStep():
+                self._request(step)
+                if wait:
+                    text = step.record.text
+                    pool_steps.follow(self.connection, step, lambda: self._save("running", text))
+                return
             case BridgedDepositStep():
                 bridging.deposit(self._payment(step))
             case WithdrawalStep():
@@ -165,7 +175,7 @@ class IntentExecution:
                 self._trade(step)
             case UnwindStep():
                 unwind(self.connection, step, partial(self._save, "running"))
-            case DepositStep() | PoolStep():
+            case DepositStep():
                 self._request(step)
             case MonitorStep():
                 # This protects the account from liquidation until the step's end time.
@@ -189,7 +199,7 @@ class IntentExecution:
         self._save("running", detail, condition)
 
     def _earlier_attempt(
-        self, step: TypedStep[Terms, CallProgress], calls: list[ContractCall], event: bytes
+        self, step: TypedStep[StepTerms, CallProgress], calls: list[ContractCall], event: bytes
     ) -> MinedTransaction | None:
         """Return the transaction of an interrupted attempt at a step, if it took effect.
 
@@ -216,8 +226,6 @@ class IntentExecution:
                 earlier.transaction if earlier else account_steps.send(self.connection, step)
             )
             self._sent(step)
-        if isinstance(step, PoolStep):  # the account shows a deposit at once
-            account_steps.wait_until_final(self.connection, step)
 
     def _trade(self, step: TradeStep) -> None:
         connection, terms, progress = self.connection, step.terms, step.progress
@@ -322,6 +330,8 @@ def _awaited(step: Step) -> str:
         return ""
     if isinstance(step, DeliveryStep):
         return f"the order is {step.progress.state or 'open'}"
+    if isinstance(step, PoolStep):
+        return step.progress.delay or "the request is sent"
     if isinstance(step, TransferStep) and step.progress.max_claim_uusd is None:
         return step.progress.delay or "the bridge has not delivered yet"
     return ""

@@ -1,4 +1,4 @@
-"""Warn of a credit that needs the collateral of an unpaid withdrawal."""
+"""Warn of a credit that needs the collateral of an unpaid withdrawal or of a pending loan."""
 
 from collections.abc import Mapping
 
@@ -7,16 +7,24 @@ from keeper.flows.client.statement import Statement
 from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.outcomes import RequestKind
 
+_CONFLICTS = {
+    RequestKind.WITHDRAW: (
+        "A WITHDRAWAL IS OPEN",
+        "order less, or use `keeper trade account withdraw --cancel`",
+    ),
+    RequestKind.LEND: ("A LOAN IS PENDING", "order less to keep both"),
+}
 
-def withdrawal_warning(inputs: Statement, limits: Mapping[Place, int]) -> str:
-    """Return a warning if the collateral covers these credits only until withdrawals are paid."""
+
+def conflict_warning(inputs: Statement, limits: Mapping[Place, int]) -> str:
+    """Return a warning if the collateral covers these credits only until requests are served."""
     if inputs.shortfall(limits):
         return ""
-    inputs = inputs.after_requests({RequestKind.WITHDRAW})
-    if not (missing := inputs.missing(limits)):
-        return ""
-    return (
-        f"A WITHDRAWAL IS OPEN, and this order's credit needs about {dollars(missing)} of it, so"
-        " keepers grant only one of them; order less, or use"
-        " `keeper trade account withdraw --cancel`"
-    )
+    for kind, (conflict, remedy) in _CONFLICTS.items():
+        inputs = inputs.after_requests({kind})
+        if missing := inputs.missing(limits):
+            return (
+                f"{conflict}, and this order's credit needs about {dollars(missing)} of it, so"
+                f" keepers grant only one of them; {remedy}"
+            )
+    return ""

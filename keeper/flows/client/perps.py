@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError
-from keeper.common.units import ChainId, ceil_div, ppm_ceil, symbol, symbol_text
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
@@ -17,7 +17,7 @@ from keeper.flows.client.account import read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
 from keeper.flows.client.feed_checks import close_warning
-from keeper.flows.client.open_withdrawals import withdrawal_warning
+from keeper.flows.client.open_withdrawals import conflict_warning
 from keeper.flows.client.order_queue import OwnFills, stop_warning, wait_for_orders
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.waits import fill_s
@@ -61,6 +61,12 @@ class Market:
     def notional(self, size: int) -> int:
         """Return the value of a size in µUSD."""
         return ceil_div(abs(size) * self.price_e8, 10 ** (self.decimals + 2))
+
+    def size_for(self, value_uusd: int) -> int:
+        """Return the largest size that is worth at most a value, or 0 without a price."""
+        if self.price_e8 <= 0:
+            return 0
+        return int(value_uusd * 10 ** (self.decimals + 2) // self.price_e8)
 
     def fees(self, size: int) -> int:
         """Return the trading and fill fees of an order in µUSD."""
@@ -123,43 +129,59 @@ def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple
     return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])
 
 
-def credit_needed(connection: Connection, market: Market, size: int) -> int:
-    """Return the least credit to request for opening a size, in µUSD."""
-    return _credit_after(connection, market, size, SLACK_PPM) + credit.unseen_loss(
-        connection, market.chain
-    )
+@dataclass(frozen=True, slots=True)
+class CreditUse:
+    """The initial margin and the losses that use an account's credit at a venue, in µUSD."""
+
+    initial: int
+    losses: int
+
+    def after(self, market: Market, size: int, move_ppm: int) -> int:
+        """Return the credit that is used after an opening and a move of the price."""
+        initial = self.initial + ppm_ceil(market.notional(size), market.initial_ppm)
+        losses = self.losses + market.fees(size)
+        return initial + losses + ceil_div(initial * move_ppm, market.initial_ppm)
 
 
-def _credit_after(connection: Connection, market: Market, size: int, move_ppm: int) -> int:
-    """Return the credit that the positions and an opening use after a move of the price."""
+def read_credit_use(connection: Connection, market: Market, closed: int = 0) -> CreditUse:
+    """Return the use of the credit at a market's venue, once a size in that market is `closed`."""
     ((initial, _, unrealised),) = read_venue(
         connection, market.chain, "exposure", connection.account
     )
-    initial += ppm_ceil(market.notional(size), market.initial_ppm)
-    losses = max(0, -unrealised) + market.fees(size)
-    return int(initial + losses + ceil_div(initial * move_ppm, market.initial_ppm))
+    freed = market.notional(closed) * market.initial_ppm // PPM
+    fees = market.fees(closed) if closed else 0
+    return CreditUse(max(0, initial - freed), max(0, -unrealised) + fees)
+
+
+def credit_needed(connection: Connection, market: Market, size: int) -> int:
+    """Return the least credit to request for opening a size, in µUSD."""
+    needed = read_credit_use(connection, market).after(market, size, SLACK_PPM)
+    return needed + credit.unseen_loss(connection, market.chain)
 
 
 def credit_for(
-    connection: Connection, inputs: Statement, market: Market, size: int
+    connection: Connection, inputs: Statement, market: Market, size: int, closed: int = 0
 ) -> credit.CreditPlan | None:
-    """Return how an opening gets its credit, or None if the present credit suffices."""
-    if not _credit_is_tight(connection, market, size):
+    """Return how an opening gets its credit, or None if the present credit suffices.
+
+    `closed` is the size that a reversal closes first.
+    """
+    if not _credit_is_tight(connection, market, size, closed):
         return None
-    return _plan_credit(connection, inputs, market, size)
+    return _plan_credit(connection, inputs, market, size, closed)
 
 
 def _plan_credit(
-    connection: Connection, inputs: Statement, market: Market, size: int
+    connection: Connection, inputs: Statement, market: Market, size: int, closed: int = 0
 ) -> credit.CreditPlan:
-    needed, wanted = (
-        _credit_after(connection, market, size, move) for move in (SLACK_PPM, SPARE_PPM)
-    )
+    use = read_credit_use(connection, market, closed)
+    needed = use.after(market, size, SLACK_PPM)
+    wanted = use.after(market, size, SPARE_PPM)
     lost = credit.unseen_loss(connection, market.chain)
     plan = credit.plan_credit(connection, inputs, market.chain, needed + lost, wanted - needed)
     place = market.chain.id, connection.address(market.chain, "Perps")
     limits = {**inputs.credits, **plan.lowered, place: plan.limit}
-    return replace(plan, warning=withdrawal_warning(inputs, limits))
+    return replace(plan, warning=conflict_warning(inputs, limits))
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
@@ -181,7 +203,7 @@ def _obtain_credit(connection: Connection, market: Market, size: int, *, check: 
     for (other, _), limit in plan.lowered.items():
         connection.progress(f"unused credit on chain {other} blocks the order; lowering it")
         credit.lower_credit(connection, connection.chain(other), limit)
-    credit.request_credit(connection, chain, plan.limit, plan.wait_s)
+    credit.request_credit(connection, chain, plan.limit, plan.wait_s, check=True)
 
 
 def place_order(
@@ -245,10 +267,10 @@ def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
     return Trade(market.chain.id, market.name, receipt.transaction, receipt.block, number, state)
 
 
-def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
+def _credit_is_tight(connection: Connection, market: Market, size: int, closed: int = 0) -> bool:
     ((limit, _, expiry, _),) = read_venue(connection, market.chain, "credit", connection.account)
     # The credit suffices while at least half of its slack is left.
-    needed = _credit_after(connection, market, size, SLACK_PPM // 2)
+    needed = read_credit_use(connection, market, closed).after(market, size, SLACK_PPM // 2)
     needed += credit.unseen_loss(connection, market.chain, is_granted=True)
     if connection.spec.contracts_on(market.chain.id).delays_orders:
         expiry -= MIN_CREDIT_LEFT_S - CREDIT_LEFT_S // 2  # the rest allows for the order's mining

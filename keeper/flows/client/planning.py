@@ -23,13 +23,13 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import count
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import OrderTerms
-from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, closing, perps, rates, settler, vault
 from keeper.flows.client.cash_out import withdrawable
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.intent import IntentStep, TraderIntent
+from keeper.flows.client.largest_order import pool_room
 from keeper.flows.client.order_queue import stop_warning
 from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
@@ -445,9 +445,19 @@ class Planner:
         return markets
 
     def _add_trade(
-        self, market: perps.Market, size: int, slippage_ppm: int | None, *, buys: bool, close: bool
+        self,
+        market: perps.Market,
+        size: int,
+        slippage_ppm: int | None,
+        *,
+        buys: bool,
+        close: bool,
+        closed: int = 0,
     ) -> None:
-        """Add an order. Without `slippage_ppm`, it accepts any price."""
+        """Add an order. Without `slippage_ppm`, it accepts any price.
+
+        `closed` is the size that an earlier step closes in the same market.
+        """
         worst, limit = 0, "with no price limit"
         if slippage_ppm is not None:
             worst = market.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
@@ -465,7 +475,7 @@ class Planner:
             self.warn(stop_warning(self.connection, market.chain, market.name))
         if self.check and not close:
             inputs = read_statement(self.connection)
-            credit = perps.credit_for(self.connection, inputs, market, size)
+            credit = perps.credit_for(self.connection, inputs, market, size, closed)
             self.warn(credit.warning if credit else "")
         terms = TradeTerms(market=market.name, size=Units(size), close=close, worst_e8=worst)
         self.steps.append(planned_step("trade", market.chain.id, text, terms))
@@ -499,19 +509,13 @@ class Planner:
         if not connection.gas_balance(chain.id):
             raise RefusedError("the wallet has no native token to pay for gas")
         account.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
-        if market.fill_fee is not None:  # a venue of the first release has no such limit
-            # The pool's credit must cover its loss (`at_risk`) from a price jump of `gap_ppm`.
-            pool = pool_account(connection.spec, chain.id)
-            ((limit, _, expiry, _),) = account.read_venue(connection, chain, "credit", pool)
-            (at_risk,) = account.read_venue(connection, chain, "at_risk")
-            added = ppm_ceil(market.notional(size), market.gap_ppm)
-            (skew,) = account.read_venue(connection, chain, "skew", name)
-            is_exempt = (
-                connection.spec.contracts_on(chain.id).exempts_smaller_side
-                and (skew + size) * size <= 0
+        room = pool_room(connection, market, 1 if size > 0 else -1)
+        if room is not None and abs(size) > room:
+            most = f"{format_units(room, market.decimals)} {market.name}"
+            raise RefusedError(
+                "its liquidity pool cannot cover the position",
+                remedy=f"it covers at most {most}" if room else "",
             )
-            if expiry < connection.clock(chain.id) or (at_risk + added > limit and not is_exempt):
-                raise RefusedError("its liquidity pool cannot cover the position")
 
     def protect(
         self,

@@ -41,7 +41,7 @@ class OrderPreview:
         missing_collateral_uusd: if this is positive, the client refuses the order.
         wait_s: the expected time until the fill, including any wait for credit.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
-        warning: names a conflict with an open withdrawal, or a close's stopped market.
+        warning: names a conflict with an open withdrawal or loan, or a close's stopped market.
         unknown: that of `MarginAccountState`.
     """
 
@@ -81,6 +81,19 @@ def preview_order(
     Raises:
         RefusedError: the order does not fit the position.
     """
+    return _preview(connection, market, size, close=close)
+
+
+def preview_reversal(
+    connection: Connection, market: perps.Market, held: int, size: int
+) -> OrderPreview:
+    """Return the preview of a close of the signed size `held`, and then an opening of `size`."""
+    return _preview(connection, market, size, close=False, closed=held)
+
+
+def _preview(
+    connection: Connection, market: perps.Market, size: int, *, close: bool, closed: int = 0
+) -> OrderPreview:
     chain, name, inputs = market.chain, symbol(market.name), read_statement(connection)
     empty = Leg(chain.id, connection.address(chain, "Perps"), name, LegKind.PERP, 0)
     legs = {leg.key: leg for leg in inputs.after_requests({RequestKind.LEND}).legs}
@@ -89,29 +102,32 @@ def preview_order(
         if size > abs(held.size):
             raise refusal("perps: size exceeds position", chain.id)
         size = -size if held.size > 0 else size
-    elif held.size * size < 0:
+    elif (held.size - closed) * size < 0:
         raise refusal("perps: reduce first", chain.id)
     else:
         quote = quote_order(
             connection, market, size, read_pools(connection.spec.id, connection.api)
         )
-        credit = perps.credit_for(connection, inputs, market, size)
+        credit = perps.credit_for(connection, inputs, market, size, abs(closed))
     held = inputs.engine.with_funding(held) if held.size and inputs.margin() else held
-    cost = market.notional(size) * (1 if size > 0 else -1) + market.fees(size)
+    orders = [order for order in (-closed, size) if order]
+    fees = sum(map(market.fees, orders))
+    size = sum(orders)
+    cost = market.notional(size) * (1 if size > 0 else -1) + fees
     legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
     after = replace(inputs, legs=tuple(legs.values()))
     margin = None if Missing.COINS in after.unknown else after.margin()
     price = _liquidation_price(after, name) if held.size + size else None
-    stop = stop_warning(connection, chain, market.name) if close else ""
+    stop = stop_warning(connection, chain, market.name) if close or closed else ""
     return OrderPreview(
-        chain.id, market.name, size, market.price_e8, market.notional(size), market.fees(size),
+        chain.id, market.name, size, market.price_e8, market.notional(size), fees,
         rates=quote,
         health_ppm=margin.health_ppm if margin and margin.requirement else None,
         liquidation_price_e8=price,
         missing_collateral_uusd=credit.missing if credit else 0,
-        wait_s=fill_s(connection, chain) + (credit.wait_s if credit else 0),
+        wait_s=len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
-        warning=credit.warning if credit else stop,
+        warning=(credit.warning if credit else "") or stop,
         unknown=inputs.state.unknown,
     )  # fmt: skip
 

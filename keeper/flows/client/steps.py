@@ -15,17 +15,20 @@ from keeper.flows.client.intent import IntentStep, StepAction
 from keeper.flows.client.perps import Trade
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.vault import Withdrawal
+from keeper.snapshot.outcomes import RequestState
+
+PoolAction = Literal["lend", "leave"]
 
 
 class Units(int):
     """An amount in its smallest unit. It is stored as text, because JavaScript would round it."""
 
 
-class Terms(msgspec.Struct, frozen=True, kw_only=True):
+class StepTerms(msgspec.Struct, frozen=True, kw_only=True):
     """The inputs of a step."""
 
 
-class Progress(msgspec.Struct, kw_only=True):
+class StepProgress(msgspec.Struct, kw_only=True):
     """The observations of a step.
 
     Args:
@@ -37,13 +40,13 @@ class Progress(msgspec.Struct, kw_only=True):
     reason: str | None = None
 
 
-class CallProgress(Progress, kw_only=True):
+class CallProgress(StepProgress, kw_only=True):
     """`from_block` is the first block that can hold a call whose transaction is not known yet."""
 
     from_block: int | None = None
 
 
-class DepositTerms(Terms, frozen=True, kw_only=True):
+class DepositTerms(StepTerms, frozen=True, kw_only=True):
     """A deposit from the wallet. `token` is an address."""
 
     token: str
@@ -56,16 +59,25 @@ class DepositProgress(CallProgress, kw_only=True):
     transaction: str | None = None
 
 
-class PoolTerms(Terms, frozen=True, kw_only=True):
+class PoolTerms(StepTerms, frozen=True, kw_only=True):
     """`amount` is in µUSD for "lend", and in ppm of the account's share for "leave"."""
 
     amount: Units
 
 
 class PoolProgress(CallProgress, kw_only=True):
-    """A request to a liquidity pool."""
+    """A request to a liquidity pool.
+
+    Args:
+        state: its state, as a keeper last reported it.
+        delay: why it has not ended.
+        servable_uusd: the amount that keepers would have served instead of a refused loan.
+    """
 
     transaction: str | None = None
+    state: RequestState | None = None
+    delay: str | None = None
+    servable_uusd: int | None = None
 
 
 class ScheduledPart(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,7 +95,7 @@ class ReceivedPart(msgspec.Struct, frozen=True, kw_only=True):
     paid_at: int
 
 
-class WithdrawalTerms(Terms, frozen=True, kw_only=True):
+class WithdrawalTerms(StepTerms, frozen=True, kw_only=True):
     """A withdrawal from one vault to the address `to`.
 
     It has a `schedule` if the vault's limits split or delay it. With `all`, it shrinks to the
@@ -110,7 +122,7 @@ class WithdrawalProgress(CallProgress, kw_only=True):
     next_at: int | None = None
 
 
-class TradeTerms(Terms, frozen=True, kw_only=True):
+class TradeTerms(StepTerms, frozen=True, kw_only=True):
     """The arguments of `perps.place_order`."""
 
     market: str
@@ -125,7 +137,7 @@ class TradeProgress(CallProgress, kw_only=True):
     request: Trade | None = None
 
 
-class UnwindTerms(Terms, frozen=True, kw_only=True):
+class UnwindTerms(StepTerms, frozen=True, kw_only=True):
     """Closes in about so many `rounds`. `sizes` has each chain's position before and afterwards."""
 
     market: str
@@ -134,20 +146,20 @@ class UnwindTerms(Terms, frozen=True, kw_only=True):
     rounds: int
 
 
-class UnwindProgress(Progress, kw_only=True):
+class UnwindProgress(StepProgress, kw_only=True):
     """The rounds that have begun."""
 
     rounds: int = 0
 
 
-class DeliveryTerms(Terms, frozen=True, kw_only=True):
+class DeliveryTerms(StepTerms, frozen=True, kw_only=True):
     """A cross-chain order. `order` is its encoding in hex."""
 
     order: str
     within_s: int
 
 
-class DeliveryProgress(Progress, kw_only=True):
+class DeliveryProgress(StepProgress, kw_only=True):
     """`order` is the order's id, and `state` is its last known state in the settler."""
 
     order: str | None = None
@@ -157,7 +169,7 @@ class DeliveryProgress(Progress, kw_only=True):
     filler: str | None = None
 
 
-class PaymentTerms(Terms, frozen=True, kw_only=True):
+class PaymentTerms(StepTerms, frozen=True, kw_only=True):
     """A payment from the wallet, with the confirmed limits of its fee and gas."""
 
     token: str
@@ -179,7 +191,7 @@ class BridgeTerms(PaymentTerms, frozen=True, kw_only=True):
     section: dict[str, Any]
 
 
-class StoredCall(msgspec.Struct, frozen=True, kw_only=True):
+class PaymentCall(msgspec.Struct, frozen=True, kw_only=True):
     """A call that may have been sent, with the nonce that it was expected to get."""
 
     to: str
@@ -192,14 +204,14 @@ class PaymentProgress(CallProgress, kw_only=True):
     """`input` leaves the wallet. The last three fields apply only to a transfer over a bridge."""
 
     input: Units | None = None
-    call: StoredCall | None = None
+    call: PaymentCall | None = None
     transaction: str | None = None
     delay: str | None = None
     max_claim_uusd: int | None = None
     claim: str | None = None
 
 
-class MonitorTerms(Terms, frozen=True, kw_only=True):
+class MonitorTerms(StepTerms, frozen=True, kw_only=True):
     """A protection. A `floor_ppm` of 1,000,000 asks for no health level."""
 
     floor_ppm: int
@@ -210,7 +222,7 @@ class MonitorTerms(Terms, frozen=True, kw_only=True):
     exits: PriceExits | None = None
 
 
-class MonitorProgress(Progress, kw_only=True):
+class MonitorProgress(StepProgress, kw_only=True):
     """The progress of a protection. Chains are keys in decimal.
 
     Args:
@@ -242,8 +254,8 @@ class MonitorProgress(Progress, kw_only=True):
     missed: str | None = None
 
 
-T_co = TypeVar("T_co", bound=Terms, covariant=True)
-P_co = TypeVar("P_co", bound=Progress, covariant=True)
+T_co = TypeVar("T_co", bound=StepTerms, covariant=True)
+P_co = TypeVar("P_co", bound=StepProgress, covariant=True)
 S = TypeVar("S", bound=msgspec.Struct)
 
 
@@ -270,7 +282,7 @@ class PoolStep(TypedStep[PoolTerms, PoolProgress]):
     """The actions "lend" and "leave"."""
 
     @property
-    def action(self) -> Literal["lend", "leave"]:
+    def action(self) -> PoolAction:
         """The function of `House` that takes the request."""
         return "lend" if self.record.action == "lend" else "leave"
 
@@ -321,7 +333,7 @@ Step = (
 )
 
 
-def planned_step(action: StepAction, chain: int, text: str, terms: Terms) -> IntentStep:
+def planned_step(action: StepAction, chain: int, text: str, terms: StepTerms) -> IntentStep:
     """Return the record of a step that has not begun."""
     return IntentStep(action, chain, text, _dictionary(terms))
 

@@ -8,6 +8,7 @@ request ─┬─▶ release ─┬─▶ paid
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 from keeper.chain.port import Log
 from keeper.chain.web3_contracts import call_data
@@ -17,9 +18,11 @@ from keeper.contracts.records.events import unsigned
 from keeper.flows.client import vault
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.request_delays import RequestDelay
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import delay_text
 from keeper.margin.withdrawal_limits import largest_payment
+from keeper.snapshot.outcomes import RequestKind
 
 CONFIRMING_POLLS = 4
 """A request is ended after this many polls with an obstacle, because logs can lag behind state."""
@@ -69,14 +72,24 @@ class _PaymentWatch:
         event = topic("Vault", "WithdrawRequested")
         topics = event, connection.account, word(self._token.address)
         requests = connection.watch(chain, self._vault, topics, self._withdrawal.block)
-        release = self._until(
-            "the keepers to release the withdrawal",
-            lambda: self._release(requests()),
-            "the request stays open until keepers can approve it; `keeper trade account show` gives"
-            " the reason, and `keeper trade account withdraw --cancel` cancels it",
-            extra_s=extra_s,
-            expected_s=waits_on(connection, chain).decision_s,
-        )
+        expected_s = waits_on(connection, chain).decision_s
+        key = RequestKind.WITHDRAW, chain, self._withdrawal.nonce
+        amount_text = partial(vault.amount_text, token=self._token)
+        delay = RequestDelay(connection, key, expected_s, amount_text)
+
+        def released() -> Log | None:
+            delay.check_if_due()
+            return self._release(requests())
+
+        with delay.explaining():
+            release = self._until(
+                "the keepers to release the withdrawal",
+                released,
+                "the request stays open until keepers can approve it;"
+                " `keeper trade account withdraw --cancel` cancels it",
+                extra_s=extra_s,
+                expected_s=expected_s,
+            )
         if release is None:
             return None
         for log in connection.receipt(chain, hex_of(release.transaction)).logs:

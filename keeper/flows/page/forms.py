@@ -21,11 +21,18 @@ from keeper.flows.client.account import read_venue
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.cash_out import kept_for_losses
 from keeper.flows.client.closing import liquidation_warning
-from keeper.flows.client.preview import OrderPreview, preview_order, withdrawal_effect
+from keeper.flows.client.largest_order import largest_opening, pool_room
+from keeper.flows.client.preview import (
+    OrderPreview,
+    preview_order,
+    preview_reversal,
+    withdrawal_effect,
+)
 from keeper.flows.client.statement import read_statement
 
 Planned = tuple[TraderIntent, OrderPreview | None]
 OPENING_SLIPPAGE_PPM = 20_000
+_HEDGE_REMEDY = "deposit, or close both sides with `keeper trade intent hold MARKET 0`"
 
 
 def read_number(text: str, decimals: int, field: str) -> int:
@@ -101,7 +108,7 @@ class _DepositForm(_Form, tag="deposit"):
 class _OrderForm(_Form, tag="trade"):
     market: str
     chain: str
-    side: Literal["long", "short", "close"]
+    side: Literal["long", "short", "close", "reverse"]
     size: str
     slippage: str = ""
 
@@ -110,7 +117,9 @@ class _OrderForm(_Form, tag="trade"):
         market = perps.read_market(connection, connection.chain(self.chain), self.market)
         position = connection.account, symbol(market.name)
         ((held, *_),) = read_venue(connection, market.chain, "position", *position)
-        plan = self._close if self.side == "close" else self._open
+        if not held and self.side in ("close", "reverse"):
+            raise RefusedError(f"the account has no position in {market.name} at this venue")
+        plan = {"close": self._close, "reverse": self._reverse}.get(self.side, self._open)
         return plan(client, market, held)
 
     def _slippage_ppm(self, *, close: bool) -> int | None:
@@ -122,21 +131,33 @@ class _OrderForm(_Form, tag="trade"):
     def _open(self, client: Client, market: perps.Market, held: int) -> Planned:
         sign, planner = 1 if self.side == "long" else -1, _planner(client)
         if held * sign < 0:
-            raise RefusedError("the account has the opposite position", remedy="close it first")
-        size = self._opening_size(client, market)
+            raise RefusedError(
+                "the account has the opposite position", remedy="choose Close or Reverse"
+            )
+        size = self._opening_size(client, market, sign)
         intent = planner.trade(market, sign * size, self._slippage_ppm(close=False), close=False)
         text = _plain(size, market.decimals)
         order = client.preview(market.name, text, chain=self.chain, short=sign < 0)
-        if order.missing_collateral_uusd and planner.check:
-            raise RefusedError(
-                f"this order needs about {dollars(order.missing_collateral_uusd)} more collateral",
-                remedy="deposit on any chain, or order less",
-            )
+        _refuse_uncovered(client, market, order, sign)
         return intent, order
 
+    def _reverse(self, client: Client, market: perps.Market, held: int) -> Planned:
+        connection, planner = client.connection, _planner(client)
+        sign, closed = -1 if held > 0 else 1, abs(held)
+        if "%" in self.size:
+            size = _amount(self.size, market.decimals, closed, "Size")
+        else:
+            size = self._opening_size(client, market, sign, closed)
+        if warning := liquidation_warning(
+            connection, read_statement(connection), [(market, closed)]
+        ):
+            raise RefusedError(warning, remedy=_HEDGE_REMEDY)
+        order = preview_reversal(connection, market, held, sign * size)
+        _refuse_uncovered(client, market, order, sign, closed)
+        slippages = self._slippage_ppm(close=True), self._slippage_ppm(close=False)
+        return planner.reverse(market, held, size, slippages), order
+
     def _close(self, client: Client, market: perps.Market, held: int) -> Planned:
-        if not held:
-            raise RefusedError(f"the account has no position in {market.name} at this venue")
         connection, size = client.connection, _amount(self.size, market.decimals, abs(held), "Size")
         if size > abs(held):
             whole = format_units(abs(held), market.decimals)
@@ -152,27 +173,56 @@ class _OrderForm(_Form, tag="trade"):
             planner, order = AccountPlanner(replace(connection, skipped=others), check=False), None
             warning = f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}"
         if warning and planner.check:
-            raise RefusedError(warning, remedy="deposit, or close each side in turn in small parts")
+            raise RefusedError(warning, remedy=_HEDGE_REMEDY)
         planner.warn(warning)
         change = -size if held > 0 else size
         return planner.trade(market, change, self._slippage_ppm(close=True), close=True), order
 
-    def _opening_size(self, client: Client, market: perps.Market) -> int:
-        """Return the size of `0.5`, of `$1500`, or of `2x`, which is twice the equity."""
-        text = self.size.strip()
-        if text.startswith("$"):
-            value = read_number(text[1:], QUOTE_DECIMALS, "Size")
+    def _opening_size(
+        self, client: Client, market: perps.Market, side: int, closed: int = 0
+    ) -> int:
+        """Return the size of `0.5`, of `$1500`, of `2x`, which is twice the equity, or of `max`."""
+        text = self.size.strip().lower()
+        if text == "max":
+            size = _largest(client, market, side, closed)
+        elif text.startswith("$"):
+            size = market.size_for(read_number(text[1:], QUOTE_DECIMALS, "Size"))
         elif text.endswith(("x", "×")):
             value = (client.show().equity_uusd or 0) * read_number(text[:-1], 6, "Size") // PPM
+            size = market.size_for(value)
         else:
             return read_number(text, market.decimals, "Size")
         if market.price_e8 <= 0:
             raise RefusedError(f"{market.name} has no price")
-        size: int = value * 10 ** (market.decimals + 2) // market.price_e8
+        if size <= 0 and text == "max" and pool_room(client.connection, market, side) == 0:
+            raise RefusedError("the venue's liquidity pool cannot cover another position")
         if size <= 0:
-            raise RefusedError(f"{text} buys nothing", remedy="deposit first, or order more")
-        step: int = 10 ** max(0, len(str(size)) - 4)  # four significant digits
-        return size - size % step
+            remedy = "deposit first" if text == "max" else "deposit first, or order more"
+            raise RefusedError(f"{text} buys nothing", remedy=remedy)
+        return _rounded(size)
+
+
+def _rounded(size: int) -> int:
+    """Round a size down to four significant digits."""
+    step: int = 10 ** max(0, len(str(size)) - 4)
+    return size - size % step
+
+
+def _largest(client: Client, market: perps.Market, side: int, closed: int) -> int:
+    statement = read_statement(client.connection)
+    return _rounded(largest_opening(client.connection, statement, market, side, closed))
+
+
+def _refuse_uncovered(
+    client: Client, market: perps.Market, order: OrderPreview, side: int, closed: int = 0
+) -> None:
+    if order.missing_collateral_uusd and _planner(client).check:
+        largest = _largest(client, market, side, closed)
+        less = f", or order {format_units(largest, market.decimals)}" if largest else ""
+        raise RefusedError(
+            f"this order needs about {dollars(order.missing_collateral_uusd)} more collateral",
+            remedy=f"deposit on any chain{less}",
+        )
 
 
 class _TransferForm(_Form, tag="withdraw"):
@@ -248,8 +298,10 @@ class _PoolForm(_Form, tag="lend"):
             if "%" not in self.amount:
                 raise ConfigError("write the part of your share, such as 50%", where="Amount")
             return _planner(client).leave(chain, _percent_ppm(self.amount, "Amount")), None
-        free = client.show().free_collateral_uusd if "%" in self.amount else 0
-        amount = _amount(without_dollar_sign(self.amount), QUOTE_DECIMALS, free or 0, "Amount")
+        free = 0
+        if "%" in self.amount and not (free := read_statement(client.connection).lendable_uusd):
+            raise RefusedError("the account has no free dollars, and lends no other token")
+        amount = _amount(without_dollar_sign(self.amount), QUOTE_DECIMALS, free, "Amount")
         return _planner(client).lend(chain, amount), None
 
 

@@ -9,16 +9,20 @@ from collections.abc import Callable
 from typing import Any
 
 import msgspec
+import structlog
 import trio
 
 from keeper.common.clock import CLOCK
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import PPM
 from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.intent import FINAL_STATES, IntentStore
-from keeper.flows.client.steps import MonitorStep, TradeStep, read_step
+from keeper.flows.client.steps import MonitorStep, PoolStep, TradeStep, read_step
 from keeper.flows.page.job import IntentJob
+from keeper.snapshot.outcomes import RequestState
 from keeper.web.wallet_queue import WalletQueue
+
+log = structlog.get_logger(__name__)
 
 PREVIEW_S = 60
 """The life of a preview's prices and fees. The page asks for a new preview much earlier."""
@@ -26,6 +30,8 @@ MAX_PREVIEWS = 64
 """Enough for a minute of typing in several tabs."""
 MAX_JOBS = 12
 """Each job has a thread, and polls the chains."""
+STATUS_S = 15.0
+"""The pause between two updates of the intents that wait for others, such as keepers."""
 MAX_ENDED = 20
 """The ended intents that the page lists. `keeper trade intent status` lists all."""
 
@@ -37,14 +43,19 @@ def _claims(intent: TraderIntent) -> set[object]:
     needs none of them, so only an equal close delays it. A protection with a moved limit would
     leave the earlier limit active.
     """
+    steps = [read_step(record) for record in intent.steps]
+    if intent.state == "waiting":  # it sends nothing more, and can wait for days
+        return set()
     claims: set[object] = {intent.goal}
-    for step in map(read_step, intent.steps):
+    for step in steps:
         record = step.record
         if isinstance(step, MonitorStep):
             if exits := step.open_exits:
                 limits = {"stop": exits.stop_e8, "take": exits.take_e8}
                 claims |= {(name, exits.market) for name, limit in limits.items() if limit}
             claims |= {"health"} if step.terms.floor_ppm > PPM else set()
+        elif isinstance(step, PoolStep) and step.progress.state is RequestState.ACCEPTED:
+            continue
         elif record.action in ("withdraw", "lend") and record.state != "done":
             claims.add("collateral")  # keepers also drop a request to lend during a withdrawal
         elif record.state == "planned" and not (isinstance(step, TradeStep) and step.terms.close):
@@ -68,7 +79,22 @@ class IntentJobs:
         """Run the jobs until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
-            await trio.sleep_forever()
+            while True:
+                await self._update_waiting()
+                await trio.sleep(STATUS_S)
+
+    async def _update_waiting(self) -> None:
+        for intent in self.unfinished():
+            if intent.state != "waiting" or intent.id in self._jobs:
+                continue
+            try:
+                await trio.to_thread.run_sync(  # type: ignore[call-arg]
+                    self._client.status, intent.id, abandon_on_cancel=True
+                )
+            except FlowkeeperError as error:
+                log.debug("page_status_failed", intent=intent.id, error=str(error))
+            except Exception:  # one intent must not end the others, which may protect the account
+                log.exception("page_intent_failed", intent=intent.id)
 
     def offer(self, intent: TraderIntent) -> None:
         """Keep a preview for `confirm`."""
@@ -105,7 +131,7 @@ class IntentJobs:
             self._jobs[name].stop(cause or "you stopped it")
 
     def unfinished(self) -> list[TraderIntent]:
-        """Return the intents that are running or interrupted."""
+        """Return the intents that are running, waiting or interrupted."""
         return [intent for intent in self._intents() if intent.state not in FINAL_STATES]
 
     def json(self) -> list[dict[str, Any]]:
@@ -127,6 +153,8 @@ class IntentJobs:
             if job.is_signing:
                 running |= {"condition": "signing", "buttons": ["stop", "forget"]}
             return running
+        if intent.state == "waiting":
+            return {"buttons": ["discard"]}
         with self._store.lock(intent.id) as locked:
             if not locked:
                 return {"state": "running", "detail": f"in another command: {intent.detail}"}

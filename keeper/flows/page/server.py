@@ -69,8 +69,8 @@ class TraderPage:
             await server.serve(listeners)
 
     def unfinished(self) -> list[str]:
-        """Return the goals of the intents that have not ended."""
-        return [intent.goal for intent in self._jobs.unfinished()]
+        """Return the goals of the intents that need this command to continue."""
+        return [intent.goal for intent in self._jobs.unfinished() if intent.state != "waiting"]
 
     def _routes(self) -> dict[str, Route]:
         routes: dict[str, Route] = {

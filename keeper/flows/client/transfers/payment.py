@@ -13,7 +13,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.flows.client.connection import Connection, ContractCall, ExpectedEvent, hex_of
 from keeper.flows.client.errors import RefusedError, StillPendingError
-from keeper.flows.client.steps import BridgedDepositStep, StoredCall, TransferStep, Units
+from keeper.flows.client.steps import BridgedDepositStep, PaymentCall, TransferStep, Units
 from keeper.flows.client.vault import amount_text, paying_calls
 
 LOG_LAG_S = 30.0
@@ -72,7 +72,7 @@ class StepPayment:
         calls = self._with_approvals(call, amount)
         progress.from_block = progress.from_block or connection.head(chain).number + 1
         progress.input = Units(amount)
-        progress.call = StoredCall(
+        progress.call = PaymentCall(
             to=hex_of(call.to),
             data=hex_of(call.data),
             value=Units(call.value),
@@ -96,7 +96,7 @@ class StepPayment:
         description = f"send {amount_text(self.input_amount, self._token)} {purpose}"
         return self.connection.send(self._chain.id, calls, description).transaction
 
-    def _earlier_attempt(self, stored: StoredCall, purpose: str) -> str | None:
+    def _earlier_attempt(self, stored: PaymentCall, purpose: str) -> str | None:
         connection, chain = self.connection, self._chain.id
         call = ContractCall(codec.data(stored.to), codec.data(stored.data), value=int(stored.value))
         if connection.resumes(chain, [call]):  # it is signed, so no other call may replace it

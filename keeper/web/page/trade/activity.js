@@ -6,7 +6,7 @@ import { forgetPrompt } from "./signing.js";
 
 const ICONS = { completed: "done", failed: "failed", refunded: "none", interrupted: "none", expired: "none", discarded: "none" };
 const ALARMS = ["unprotected", "unconfirmed", "liquidated"];
-const isUnfinished = ({ state }) => ["running", "interrupted"].includes(state);
+const isUnfinished = ({ state }) => ["running", "waiting", "interrupted"].includes(state);
 const item = () => html("li", {}, html("span", "badge"), html("b"), html("small"), html("div", "chips"));
 
 /** Return an intent's state, or "discarded", or "expired" for a protection whose time is over. */

@@ -2,7 +2,7 @@
 import { $, write } from "../network/draw.js";
 import { showActivity } from "./activity.js";
 import { showChart } from "./chart.js";
-import { health, level, nameChains, span, usd } from "./format.js";
+import { health, level, nameChains, span, title, usd } from "./format.js";
 import { showMap } from "./map.js";
 import { command, enter } from "./session.js";
 import { signNext } from "./signing.js";
@@ -13,13 +13,25 @@ import { showWarnings } from "./warnings.js";
 const POLL_MS = 1000;
 const STALE_S = 15, SLOW_STALE_S = 45; // the history and the pools are read less often
 const SIGNERS = { key: "Key", wallet: "Wallet", "": "Read only" };
+const UNKNOWN_PARTS = {
+  coins: "bitcoin collateral", cover: "the pools' cover", parameters: "changes of the margins", debts: "unsettled results",
+  final_state: "the final state", requests: "loans and requests", confirmation: "a second keeper's confirmation",
+};
 
 let state, receivedAt, failure = "";
 
 /** Return a section's age in seconds. It also grows while the command does not answer. */
 const age = (section) => (section?.age_s ?? Infinity) + Math.abs(Date.now() - receivedAt) / 1000;
 
+function showUnknown(unknown) {
+  const parts = Object.keys(unknown).map((part) => UNKNOWN_PARTS[part] ?? part);
+  $("#unknown").hidden = !parts.length;
+  write($("#unknown summary"), `These figures lack ${new Intl.ListFormat("en").format(parts)}`);
+  write($("#unknown .note"), [...new Set(Object.values(unknown))].map(title).join("\n"));
+}
+
 function showFigures(account) {
+  showUnknown(account.unknown);
   write($("#equity"), usd(account.equity_uusd));
   write($("#free"), usd(account.free_collateral_uusd));
   write($("#required"), usd(account.requirement_uusd));

@@ -72,7 +72,7 @@ function showLinks() {
 export function showMap({ chains, sections, intents }) {
   const account = sections.account.value, pools = sections.pools.value ?? [];
   const funded = account.balances.filter((balance) => balance.deposited);
-  const sentSteps = intents.filter(({ state }) => ["running", "interrupted"].includes(state))
+  const sentSteps = intents.filter(({ state }) => ["running", "waiting", "interrupted"].includes(state))
     .flatMap((intent) => intent.steps).filter((step) => step.state === "sent");
   const secured = account.positions.length ? `secures positions on ${list(account.positions)}` : "can secure positions on any chain";
   write($("#map .note"), funded.length ? `Collateral on ${list(funded)} ${secured}` : "Deposit on any chain, and trade on any other");

@@ -10,15 +10,21 @@ function button(label, ...form) {
   return node;
 }
 
+function leverage({ size, decimals, price_e8: e8, equity_uusd: equity }) {
+  return e8 && equity > 0 ? `${(Math.abs(size) / 10 ** decimals * e8 / 100 / equity).toFixed(2)}×` : "–";
+}
+
 const POSITIONS = {
   Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`),
   Venue: (row) => chainTag(row.chain),
+  Leverage: (row) => html("span", { title: "The position's value divided by the account's equity" }, leverage(row)),
   Entry: (row) => price(row.entry_price_e8),
   Price: (row) => price(row.price_e8 || null),
   Liquidation: (row) => price(row.liquidation_price_e8),
   Funding: (row) => usd(row.funding_uusd),
   "Profit after fees": (row) => result(row.net_profit_uusd),
-  "": (row) => html("span", "chips", button("Protect", "protect", {}, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
+  "": (row) => html("span", "chips", button("Protect", "protect", {}, row),
+    button("Reverse", "trade", { side: "reverse", size: "100%" }, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
 };
 const HISTORY = {
   Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", title(row.kind)),
@@ -55,8 +61,9 @@ function showTable(place, columns, rows, notes) {
 }
 
 export function showTables({ sections: { account, history, pools } }) {
-  const { positions, cover_unknown: unknown } = account.value ?? {}, { entries, notes = [] } = history.value ?? {};
-  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.", unknown && `the pools' cover is unknown: ${unknown}`]);
+  const { equity_uusd } = account.value ?? {}, { entries, notes = [] } = history.value ?? {};
+  const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
+  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position."]);
   showTable($("#history"), HISTORY, entries, [entries?.length === 0 && "no trade was found.", history.error, ...notes]);
   showTable($("#pools"), POOLS, pools.value, [pools.error]);
 }

@@ -3,7 +3,8 @@ import { $, html, redraw, write } from "../network/draw.js";
 import { chainName, percent, title, units, usd } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
-const PARTS = ["10%", "25%", "50%", "100%"], LEVERAGES = ["1×", "2×", "3×", "4×"];
+const PARTS = ["10%", "25%", "50%", "100%"], LEVERAGES = ["1×", "2×", "3×", "4×", "Max"];
+const CHIPS = { long: LEVERAGES, short: LEVERAGES, reverse: ["25%", "50%", "100%", "Max"] };
 let state, markets = [], form = $("#trade"), isUntouched = true;
 
 const marketKey = ({ chain, market }) => `${chain} ${market}`;
@@ -18,10 +19,10 @@ function offer(select, options) {
 
 function hint({ chain, token, side, source }) {
   const account = state.sections.account.value, market = chosenMarket();
-  if (form.id === "trade") return market ? `${market.market} on ${chainName(market.chain)}` : "";
+  if (form.id === "trade") return market ? `${side === "reverse" ? "New position in " : ""}${market.market} on ${chainName(market.chain)}` : "";
   if (form.id === "lend") {
     const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
-    return side === "leave" ? `Yours ${usd(pool?.yours_uusd)}` : `Yield ${percent(pool?.yield_ppm)} a year`;
+    return side === "leave" ? `Yours ${usd(pool?.yours_uusd)}` : `Free ${usd(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
   }
   const balance = account?.balances.find((held) => held.chain === Number(chain) && held.token === token);
   if (form.id === "withdraw") return source === "account" ? `Deposited there ${units(balance?.deposited, balance?.decimals)}` : "Paid on another chain";
@@ -44,8 +45,9 @@ function showForm() {
   const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) }, market = chosenMarket();
   if (["trade", "protect"].includes(form.id)) fields.market = market?.market ?? "";
   if (form.id === "trade") fields.chain = String(market?.chain ?? "");
-  const chips = ["long", "short"].includes(fields.side) ? LEVERAGES : fields.source === "wallet" ? [] : PARTS;
-  if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, value)));
+  const chips = CHIPS[fields.side] ?? (fields.source === "wallet" ? [] : PARTS);
+  const label = (value) => (value === "100%" && chips === PARTS ? "Max" : value);
+  if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, label(value))));
   if (form.id === "trade") form.elements.slippage.placeholder = fields.side === "close" ? "No limit" : "2";
   if ($(".hint", form)) write($(".hint", form), hint(fields));
   requestPreview({ fields, isFilled: amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });

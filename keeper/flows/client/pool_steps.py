@@ -1,0 +1,127 @@
+"""Follow a request to a liquidity pool until it has its effect, or until keepers refuse it.
+
+    sent ─▶ waiting ─▶ accepted ─▶ served: shares for a loan, payment for leaving
+               └──────────┴──────▶ refused
+
+Shares exist only in the keepers' state. Without a keeper's answer, the step therefore stays sent.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from keeper.chain.evm import codec
+from keeper.common.amounts import dollars
+from keeper.common.errors import FlowkeeperError
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.pool import WISHED_TOPIC, logged_request
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.errors import StillPendingError
+from keeper.flows.client.statement import Missing, read_statement
+from keeper.flows.client.steps import PoolStep
+from keeper.snapshot.dust import MIN_CAPITAL_UUSD
+from keeper.snapshot.objects import AccountRequest
+from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+
+MIN_PAUSE_S, MAX_PAUSE_S = 2.0, 30.0
+"""The pause between two readings is a tenth of the wait so far. Each takes a whole statement."""
+_NOT_FINAL = "keepers judge the request once every chain is final"
+_FORGOTTEN = "keepers no longer know its outcome; `keeper trade account show` lists your shares"
+
+
+def follow(connection: Connection, step: PoolStep, save: Callable[[], None]) -> None:
+    """Observe a sent step until it ends, the wait times out, or no keeper can tell its outcome."""
+    progress = step.progress
+    began = due_at = time.monotonic()
+
+    def has_ended() -> bool | None:
+        nonlocal due_at
+        if (now := time.monotonic()) < due_at:
+            return None
+        due_at = now + min(MAX_PAUSE_S, (now - began) / 10)
+        before = progress.state, progress.delay
+        observe(connection, step)
+        if step.record.state != "sent" or not connection.api:
+            return True
+        if (progress.state, progress.delay) != before:
+            connection.progress(progress.delay or "")
+            save()
+        return progress.state is RequestState.UNKNOWN or None
+
+    with suppress(StillPendingError):
+        connection.wait(
+            "the keepers to serve the request",
+            has_ended,
+            first_pause_s=MIN_PAUSE_S,
+            expected_s=step.record.expected_s,
+        )
+
+
+def observe(connection: Connection, step: PoolStep) -> None:
+    """Update a sent step from the account's statement. A failed read leaves it sent."""
+    progress = step.progress
+    try:
+        found = _find(connection, step)
+    except FlowkeeperError as error:
+        found = f"its outcome cannot be read: {error}"
+    if isinstance(found, str):
+        progress.delay = found
+        return
+    progress.state = found.state
+    progress.reason = found.reason and found.reason.value
+    progress.delay = None
+    match found.state:
+        case RequestState.SERVED:
+            step.record.state = "done"
+            progress.outcome = (
+                f"{dollars(step.terms.amount)} has bought shares of the pool"
+                if step.action == "lend"
+                else "the pool has paid into the account"
+            )
+        case RequestState.REFUSED:
+            step.record.state = "failed"
+            progress.servable_uusd = found.servable
+            progress.outcome = _refusal(step, found)
+        case RequestState.UNKNOWN:
+            progress.delay = _FORGOTTEN
+        case RequestState.ACCEPTED | RequestState.WAITING if (
+            found.reason and found.reason is not Refusal.NOT_FINAL
+        ):
+            progress.delay = f"the request waits: {found.reason.text}"
+        case RequestState.ACCEPTED:
+            progress.delay = "keepers have accepted the request, and serve it once that is final"
+        case RequestState.WAITING:
+            progress.delay = _NOT_FINAL
+
+
+def _find(connection: Connection, step: PoolStep) -> AccountRequest | str:
+    """Return a step's request as keepers report it, or why they do not."""
+    assert step.progress.transaction is not None
+    chain = connection.chain(step.record.chain)
+    transaction = codec.data(step.progress.transaction)
+    # The receipt is read each time, because a reorg can give the request another time.
+    receipt = connection.run(chain.id, lambda client: client.receipt(transaction))
+    source = connection.address(chain, "House"), (WISHED_TOPIC, connection.account)
+    logs = receipt.logs if receipt else ()
+    log = next((log for log in logs if (log.address, log.topics[:2]) == source), None)
+    if log is None:
+        return "the chain does not show the request's transaction; a reorg may have removed it"
+    if connection.api and connection.final_head(chain.id).number < log.block.number:
+        return _NOT_FINAL
+    statement = read_statement(connection)
+    cause = statement.unknown.get(Missing.REQUESTS, "keepers do not list it")
+    wish = logged_request(connection.account, unsigned(log.topics[2], 0), log.data)
+    request = statement.request(RequestKind(step.action), chain.id, wish.place, wish.at)
+    if request is None or statement.sealed.requests is None:
+        return f"the request is sent, but its outcome is not confirmed: {cause}"
+    return request
+
+
+def _refusal(step: PoolStep, request: AccountRequest) -> str:
+    cause = request.reason.text if request.reason else "they no longer know why"
+    if step.action == "leave":
+        return f"keepers paid nothing: {cause}"
+    text = f"keepers refused the loan, and its dollars are in the account: {cause}"
+    if request.servable and request.servable >= MIN_CAPITAL_UUSD:
+        return f"{text}; they would have served {dollars(request.servable)}"
+    return f"{text}; they would have served no amount" if request.reason else text
