@@ -37,7 +37,7 @@ function showFigures(account) {
   write($("#required"), usd(account.requirement_uusd));
   for (const [id, ppm] of [["#health", account.health_ppm], ["#keepers-health", account.keepers_health_ppm]]) {
     write($(id), ppm === null && account.health_ppm !== null && !account.keepers_health_unknown ? "Not final" : health(ppm));
-    $(id).className = level(ppm);
+    $(id).className = account.unknown.coins ? "" : level(ppm); // without its bitcoin, a healthy account looks lost
   }
 }
 

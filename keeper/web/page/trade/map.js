@@ -19,7 +19,7 @@ function unfinalized(account, chain, inVault) {
 }
 
 function vault(chain, account, sentSteps) {
-  const rows = account.balances.filter((balance) => balance.chain === chain && balance.deposited)
+  const rows = [...account.balances, ...account.coins].filter((balance) => balance.chain === chain && balance.deposited)
     .map((balance) => row([html("b", {}, units(balance.deposited, balance.decimals)), ` ${balance.token}`], html("small", {}, usd(balance.value_uusd))));
   const transfers = sentSteps.filter((step) => step.chain === chain && ["bridge", "order"].includes(step.action))
     .map(({ terms }) => `Transfer to ${terms.destination ? chainName(terms.destination) : "another chain"}`);
@@ -71,12 +71,13 @@ function showLinks() {
 
 export function showMap({ chains, sections, intents }) {
   const account = sections.account.value, pools = sections.pools.value ?? [];
-  const funded = account.balances.filter((balance) => balance.deposited);
+  const funded = [...account.balances, ...account.coins].filter((balance) => balance.deposited);
+  const vaults = [...new Set([...chains.map(({ id }) => id), ...funded.map(({ chain }) => chain)])];
   const sentSteps = intents.filter(({ state }) => ["running", "waiting", "interrupted"].includes(state))
     .flatMap((intent) => intent.steps).filter((step) => step.state === "sent");
   const secured = account.positions.length ? `secures positions on ${list(account.positions)}` : "can secure positions on any chain";
   write($("#map .note"), funded.length ? `Collateral on ${list(funded)} ${secured}` : "Deposit on any chain, and trade on any other");
-  redraw($(".vaults"), [account, sentSteps], () => chains.map((chain) => vault(chain.id, account, sentSteps)));
+  redraw($(".vaults"), [account, sentSteps], () => vaults.map((chain) => vault(chain, account, sentSteps)));
   redraw($(".account"), account, () => ring(account));
   redraw($(".venues"), [account, pools], () => account.venues.map((state) => venue(state, account, pools)));
   showLinks();

@@ -70,7 +70,7 @@ export function showTicket(latest) {
   const account = state.sections.account.value;
   if (isUntouched && account) { // an empty account begins with a deposit, and any other with its position
     const held = account.positions.map(marketKey).find((key) => markets.some((market) => marketKey(market) === key));
-    form = $(account.balances.some((balance) => balance.deposited) ? "#trade" : "#deposit");
+    form = $([...account.balances, ...account.coins].some((balance) => balance.deposited) ? "#trade" : "#deposit");
     if (held) $("#market").value = held;
   }
   showForm();
