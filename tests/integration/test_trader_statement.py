@@ -24,6 +24,7 @@ from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
 
 __all__ = ["anvil_binary", "folder", "net"]
 pytestmark = pytest.mark.anvil
+BITCOIN = 31_600
 NEW_KEYS = "network", "cut", "balances", "requests"
 
 
@@ -139,6 +140,37 @@ def test_one_lying_keeper_causes_no_sale(net, trader, honest):
     assert ("no second source confirms" in ended.detail) == (honest < 2)
     state = informed.show()
     assert ("confirmation" in state.unknown, state.health_ppm > 2 * USD) == (honest < 2, honest > 0)
+
+
+def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net, trader):
+    honest = sealed(net[0])
+    liar = honest | {"balances": [row | {"unreliable": 900 * USD} for row in honest["balances"]]}
+    assert "disagree" in trader(liar=liar, honest=honest).show().unknown["confirmation"]
+    state = trader(liar=liar, honest=honest, third=honest).show()
+    assert (state.unknown, state.warnings) == ({}, ())
+
+
+def test_bitcoin_secures_a_position_and_nothing_is_reduced_while_it_is_unknown(net, trader):
+    client, keeper = net
+    publish(keeper, 2_520)
+    link, chain = client.connection, client.connection.chain(HUB)
+    coins = replace(chain, id=BITCOIN, ledger="bitcoin-regtest", feeds=())
+    founding = Parameters.devnet([HUB, VENUE, OTHER_VENUE, BITCOIN])
+    spec = replace(link.spec, chains=(*link.spec.chains, coins), parameters=founding.encode())
+    answer = sealed(client)
+    answer["legs"].append(answer["legs"][0] | {"chain": BITCOIN, "size": 50_000 * USD})
+    answer["cut"].append(answer["cut"][0] | {"chain": BITCOIN, "time": int(time.time())})
+    for count, state in enumerate(("failed", "completed", "completed")):
+        owner = trader(**dict.fromkeys(("first", "second")[:count], answer))
+        owner.connection.spec = spec
+        ended, shown = protect(owner, "1.5", reduce=True), owner.show()
+        assert (ended.state, sizes(client)) == (state, {VENUE: 4 * ETH})
+        assert any("NOTHING IS REDUCED" in note for note in ended.notes) == (count < 2)
+        assert ("coins" in shown.unknown, len(shown.coins)) == (not count, min(1, count))
+        assert (
+            shown.keepers_health_ppm or 0
+        ) > 10 * USD or "bitcoin" in shown.keepers_health_unknown
+        assert "keepers can liquidate this account now" not in shown.warnings
 
 
 def test_a_second_keeper_confirms_a_reduction_that_the_chains_would_not_cause(net, trader):

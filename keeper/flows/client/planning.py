@@ -35,6 +35,7 @@ from keeper.flows.client.preview import step_duration_s
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.protection_gas import gas_warning
 from keeper.flows.client.reader import LOG_SPAN, find_token
+from keeper.flows.client.sealed import unknown_text
 from keeper.flows.client.statement import read_statement
 from keeper.flows.client.steps import (
     DeliveryTerms,
@@ -538,7 +539,8 @@ class Planner:
                 "no protective action is allowed",
                 remedy="give --budget, --reduce, --stop or --take",
             )
-        state = read_statement(self.connection).state
+        statement = read_statement(self.connection, with_requests=False)
+        state = statement.state
         actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
             budget_uusd
         )
@@ -571,7 +573,9 @@ class Planner:
                     state.equity_uusd or 0, state.requirement_uusd or 0, target_ppm
                 )
                 note += f", so {dollars(missing)} is needed at once"
-            self.notes.append(note)
+            self.notes.append("; ".join(filter(None, (note, unknown_text(statement.unknown)))))
+        if reduce and statement.confirmed() is None:
+            self.warn("NOTHING IS REDUCED until two keepers answer, because only they see bitcoin")
         step = MonitorStep(self.steps[-1], terms, MonitorProgress())
         if warning := gas_warning(self.connection, step, state):
             self.warn(f"NOT PROTECTED: {warning}")

@@ -40,7 +40,7 @@ from keeper.snapshot.outcomes import RequestState
 from keeper.snapshot.reports.agreement import reported_chains
 
 AGREEMENT_PPM = 4_000
-"""Two readings agree if their equities and requirements are this close, or within a dollar."""
+"""Two readings agree if all their figures are this close, or within a dollar."""
 
 
 def read_statement(
@@ -217,9 +217,18 @@ def _distance(one: Statement, other: Statement) -> int:
         if isinstance(first, AccountMargin) and isinstance(second, AccountMargin)
         for figure in ((first.equity, second.equity), (first.requirement, second.requirement))
     ]
+    if one.sealed.requests is not None and other.sealed.requests is not None:
+        figures += zip(_funds(one), _funds(other), strict=True)
     return max(
         (max(0, abs(a - b) - PPM) * PPM // max(1, abs(a), abs(b)) for a, b in figures), default=0
     )
+
+
+def _funds(statement: Statement) -> tuple[int, int]:
+    """Return the collateral that is not free, and the loans. An older keeper lacks both."""
+    state = statement.state
+    lent = sum(loan.yours_uusd + loan.joining_uusd for loan in statement.sealed.loans)
+    return (state.equity_uusd or 0) - (state.free_collateral_uusd or 0), lent
 
 
 def _completed(
