@@ -21,6 +21,7 @@ from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.intent import IntentStore
 from keeper.flows.page import forms, jobs, prices
+from keeper.flows.page.exit_plan import exit_notices
 from keeper.web import wallet_queue
 from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
@@ -460,3 +461,24 @@ def test_a_step_that_is_interrupted_at_any_write_is_sent_once(client, monkeypatc
         with pytest.raises(KeyboardInterrupt):
             client.execute(intent)
         assert (client.execute(intent).state, len(events())) == (state, lost + 1)
+
+
+def test_the_page_offers_the_exit_once_keepers_are_silent(client, keeper, browser):
+    def skip(seconds):
+        for chain in client.connection.chains:
+            client.connection.request(chain.id, "evm_increaseTime", seconds)
+            client.connection.request(chain.id, "evm_mine")
+
+    user = PageUser(browser)
+    client.deposit(100, chain=HUB)
+    assert exit_notices(client) == []
+    skip(2 * 3_600 + 60)
+    with serving(client) as url:
+        user.open(url)
+        user.sees("#warnings", "no sign of the keepers")
+        user.fill("exit")
+        user.complete("Start the exit")
+        user.sees("#warnings", "100 USDC is waiting")
+        skip(120)
+        user.complete("Finish the exit")
+    assert deposited(client) == 0

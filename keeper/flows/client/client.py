@@ -501,7 +501,9 @@ class Client:
 
     def _execution(self, intent: TraderIntent) -> IntentExecution:
         connection = replace(self.connection, index=intent.index)
-        return IntentExecution(connection, self._store, intent, self._check, bridges=self._bridges)
+        return IntentExecution(
+            connection, self._store, intent, self._check, self.state_dir, bridges=self._bridges
+        )
 
 
 def _secret(key: Any, password: str) -> bytes:

@@ -7,6 +7,7 @@ funds.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
+from pathlib import Path
 
 from eth_utils.address import to_checksum_address
 
@@ -26,6 +27,7 @@ from keeper.flows.client.steps import (
     CallProgress,
     DeliveryStep,
     DepositStep,
+    ExitStep,
     MonitorStep,
     PoolStep,
     Step,
@@ -41,6 +43,7 @@ from keeper.flows.client.transfers import bridging
 from keeper.flows.client.transfers.lanes import NamedBridge
 from keeper.flows.client.transfers.payment import StepPayment
 from keeper.flows.client.unwinding import unwind
+from keeper.flows.client.vault_exit import advance_chain
 from keeper.flows.client.waits import waits_on
 from keeper.flows.client.withdrawal_parts import PartRequests, progress_text
 
@@ -56,6 +59,7 @@ class IntentExecution:
     store: IntentStore
     intent: TraderIntent
     check: bool
+    state_dir: Path
     notify: protection.Notification | None = None
     bridges: Callable[[], Sequence[NamedBridge]] = list
 
@@ -177,6 +181,9 @@ class IntentExecution:
                 unwind(self.connection, step, partial(self._save, "running"))
             case DepositStep():
                 self._request(step)
+            case ExitStep():
+                chain = self.connection.chain(step.record.chain)
+                step.progress.outcome = advance_chain(self.connection, self.state_dir, chain)
             case MonitorStep():
                 # This protects the account from liquidation until the step's end time.
                 step.progress.outcome = protection.monitor(

@@ -21,7 +21,7 @@ from keeper.settings.waits import wait_text
 
 FINAL_STATES = ("completed", "refunded", "failed")
 StepAction = Literal[
-    "withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge", "unwind"
+    "withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge", "unwind", "exit"
 ]
 Condition = Literal[
     "",
@@ -41,7 +41,8 @@ class IntentStep(msgspec.Struct):
 
     Args:
         action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health;
-            "deposit" into a vault, "lend" to a pool, or "leave" it; "bridge" across chains.
+            "deposit" into a vault, "lend" to a pool, or "leave" it; "bridge" across chains;
+            "exit" without keepers.
         chain: where the step's first transaction is sent; 0 for "monitor".
         text: the step's description.
         terms: the step's inputs.
@@ -51,7 +52,16 @@ class IntentStep(msgspec.Struct):
     """
 
     action: Literal[
-        "withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge", "unwind"
+        "withdraw",
+        "order",
+        "trade",
+        "monitor",
+        "deposit",
+        "lend",
+        "leave",
+        "bridge",
+        "unwind",
+        "exit",
     ]
     chain: int
     text: str

@@ -311,6 +311,10 @@ class BridgedDepositStep(TypedStep[PaymentTerms, PaymentProgress]):
     """The action "deposit", of the tokens that a bridge has delivered to the wallet."""
 
 
+class ExitStep(TypedStep[StepTerms, StepProgress]):
+    """The action "exit", which starts or finishes a chain's exit without keepers."""
+
+
 class MonitorStep(TypedStep[MonitorTerms, MonitorProgress]):
     """The action "monitor"."""
 
@@ -329,6 +333,7 @@ Step = (
     | DeliveryStep
     | TransferStep
     | BridgedDepositStep
+    | ExitStep
     | MonitorStep
 )
 
@@ -373,6 +378,8 @@ def read_step(record: IntentStep) -> Step:
             )
         case "unwind":
             return UnwindStep(record, _struct(terms, UnwindTerms), _struct(result, UnwindProgress))
+        case "exit":
+            return ExitStep(record, StepTerms(), _struct(result, StepProgress))
         case "monitor":
             return MonitorStep(
                 record, _struct(terms, MonitorTerms), _struct(result, MonitorProgress)

@@ -85,8 +85,8 @@ class _PaymentWatch:
             release = self._until(
                 "the keepers to release the withdrawal",
                 released,
-                "the request stays open until keepers can approve it;"
-                " `keeper trade account withdraw --cancel` cancels it",
+                "the request stays open until keepers can approve it; `keeper trade account show`"
+                " gives the reason, and `keeper trade account withdraw --cancel` cancels it",
                 extra_s=extra_s,
                 expected_s=expected_s,
             )

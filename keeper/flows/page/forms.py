@@ -29,6 +29,7 @@ from keeper.flows.client.preview import (
     withdrawal_effect,
 )
 from keeper.flows.client.statement import read_statement
+from keeper.flows.page.exit_plan import plan_exit
 
 Planned = tuple[TraderIntent, OrderPreview | None]
 OPENING_SLIPPAGE_PPM = 20_000
@@ -242,7 +243,8 @@ class _TransferForm(_Form, tag="withdraw"):
                 raise ConfigError("a transfer between chains needs an amount, not a percentage")
             whole = balance - kept_for_losses(connection, chain, token, balance)
         text = without_dollar_sign(self.amount, self.token)
-        amount = _plain(_amount(text, token.decimals, whole, "Amount"), token.decimals)
+        units = _amount(text, token.decimals, whole, "Amount")
+        amount = "all" if units == whole else _plain(units, token.decimals)
         plan = client.plan_withdrawal if self.source == "account" else client.plan_delivery
         intent = plan(
             amount, self.token, chain=self.chain, within=self.within, via="best", trust=self.trust
@@ -305,4 +307,9 @@ class _PoolForm(_Form, tag="lend"):
         return _planner(client).lend(chain, amount), None
 
 
-AnyForm = _DepositForm | _OrderForm | _TransferForm | _ProtectionForm | _PoolForm
+class _ExitForm(_Form, tag="exit"):
+    def plan(self, client: Client) -> Planned:
+        return plan_exit(client), None
+
+
+AnyForm = _ExitForm | _DepositForm | _OrderForm | _TransferForm | _ProtectionForm | _PoolForm

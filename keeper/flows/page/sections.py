@@ -13,12 +13,15 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name
 from keeper.flows.client import Client
 from keeper.flows.client.history import MAX_ENTRIES
+from keeper.flows.page.exit_plan import exit_notices
 from keeper.flows.page.prices import VenuePrices
 
 log = structlog.get_logger(__name__)
 
 POLL_S, SLOW_POLL_S = 3.0, 10.0
 """The pause between two reads of the account or the prices, and of the other sections."""
+EXIT_POLL_S = 60.0
+"""An exit takes days, and its state is also read after each action."""
 IDLE_S = 10.0
 """The reads pause when no tab has asked for this long."""
 MAX_HEAD_AGE_S = 60
@@ -57,7 +60,7 @@ class _PolledSection:
 
 
 class PageSections:
-    """The account, its history, the pools, lagging chains, and each venue's prices."""
+    """The account, its history, the pools, lagging chains, the exit, and each venue's prices."""
 
     def __init__(self, client: Client) -> None:
         self._client, self._asked_at = client, -math.inf
@@ -65,6 +68,7 @@ class PageSections:
             "account": _PolledSection(lambda: client.show().json(), POLL_S),
             "history": _PolledSection(lambda: asdict(client.history(MAX_SHOWN)), SLOW_POLL_S),
             "pools": _PolledSection(self._pools, SLOW_POLL_S),
+            "exit": _PolledSection(lambda: exit_notices(client), EXIT_POLL_S),
             "lags": _PolledSection(self._lags, SLOW_POLL_S),
         }
         for chain in client.connection.venues:

@@ -32,7 +32,7 @@ const route = ({ name, origin, cost_uusd: cost, seconds, trust, refundable, reas
   html("small", {}, title(reason || `best route · ${trust} · ${refundable ? "refunded if it is late" : "no refund"}`)));
 
 function details({ intent, order }) {
-  const steps = ["withdraw", "protect"].includes(wanted.fields.form) ? intent.steps : [];
+  const steps = ["withdraw", "protect", "exit"].includes(wanted.fields.form) ? intent.steps : [];
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),

@@ -50,7 +50,7 @@ function showForm() {
   if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, label(value))));
   if (form.id === "trade") form.elements.slippage.placeholder = fields.side === "close" ? "No limit" : "2";
   if ($(".hint", form)) write($(".hint", form), hint(fields));
-  requestPreview({ fields, isFilled: amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });
+  requestPreview({ fields, isFilled: form.id === "exit" || amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });
 }
 
 /** Open a form with some of its fields set, and optionally for another market. */
@@ -67,6 +67,7 @@ export function showTicket(latest) {
   state = latest;
   markets = state.chains.flatMap(({ id }) => (state.sections[`prices ${id}`]?.value ?? []).map((market) => ({ ...market, chain: id })));
   offer($("#market"), markets.map((market) => [marketKey(market), `${market.market} · ${title(chainName(market.chain))}`]));
+  $("#ticket nav [value=exit]").hidden = !state.sections.exit.value?.length && form.id !== "exit";
   const account = state.sections.account.value;
   if (isUntouched && account) { // an empty account begins with a deposit, and any other with its position
     const held = account.positions.map(marketKey).find((key) => markets.some((market) => marketKey(market) === key));

@@ -11,11 +11,12 @@ function intentCondition({ kind, state, condition, goal, detail }) {
   return state === "running" && ["unprotected", "signing"].includes(condition) && detail;
 }
 
-function conditions({ intents, sections: { account: { value: account, error }, lags } }) {
+function conditions({ intents, sections: { account: { value: account, error }, lags, exit } }) {
   return [
     ...account?.warnings ?? [],
     error && `the account cannot be read: ${error}`,
     ...lags.value ?? [],
+    ...exit.value ?? [],
     ...intents.map(intentCondition),
     account?.equity_uusd === null && "the margin is unknown, because a price is missing",
     account?.keepers_health_unknown && `the health that keepers see is unknown: ${account.keepers_health_unknown}`,

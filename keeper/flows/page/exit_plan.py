@@ -1,0 +1,61 @@
+"""Offer the exit without keepers on the page, and plan its next steps.
+
+A step does only what is due, so the start and the payment are separate intents.
+"""
+
+from dataclasses import replace
+
+from keeper.flows.client import AccountExit, Client, RefusedError, TraderIntent
+from keeper.flows.client.keeper_silence import silence_text
+from keeper.flows.client.planning import Planner
+from keeper.flows.client.steps import StepTerms, planned_step
+from keeper.settings.waits import wait_text
+
+_DUE = "not started", "challenged", "ready"
+
+
+def exit_notices(client: Client) -> list[str]:
+    """Return the page's notices. It shows the exit's form only while there is one."""
+    held = [one for one in client.exit_status().vaults if one.held]
+    notices = [str(one) for one in held if one.state != "not started"]
+    if any(one.state == "not started" for one in held) and (
+        silence := silence_text(client.connection)
+    ):
+        notices.append(f"{silence}. The tab Exit withdraws without them")
+    return notices
+
+
+def plan_exit(client: Client) -> TraderIntent:
+    """Plan what is due. A chain that cannot be read does not prevent the exit on the others."""
+    status = client.exit_status()
+    unread = frozenset(one.chain for one in status.vaults if one.state == "unknown")
+    return _ExitPlanner(replace(client.connection, skipped=unread), check=False).exit(status)
+
+
+class _ExitPlanner(Planner):
+    """Builds the intent that advances each exit that is due."""
+
+    def exit(self, status: AccountExit) -> TraderIntent:
+        """Plan a step for each chain that has something to start or to pay.
+
+        Raises:
+            RefusedError: nothing is due.
+        """
+        due = [one for one in status.vaults if one.state in _DUE]
+        if not due:
+            raise RefusedError("; ".join(map(str, status.vaults)) or "the account holds no tokens")
+        for one in due:
+            tokens = ", ".join(map(str, one.held))
+            text = f"pay {tokens} on chain {one.chain} to your wallet"
+            if one.state != "ready":
+                text = (
+                    f"start the exit of {tokens} on chain {one.chain}, which you can finish here"
+                    f" after {wait_text(one.ready_in_s)}"
+                )
+            self.steps.append(planned_step("exit", one.chain, text, StepTerms()))
+        for one in status.vaults:
+            if one.state not in ("not started", "ready"):
+                self.warn(str(one))
+        self.notes += status.notes
+        verb = "finish" if any(one.state == "ready" for one in due) else "start"
+        return self._finish("exit", f"{verb} the exit without keepers")
