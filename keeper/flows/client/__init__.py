@@ -9,6 +9,7 @@ account.py, recent.py   the account at the chains' heads, and its changes above 
 sealed.py, keeper_answers.py, final_state.py   the account at the cut, from keepers or the chains
 keepers_view.py, standing.py   the health by which keepers decide, and liquidation prices
 account_logs.py, history.py   the account's events, fills and liquidations
+movements.py, past_values.py, discount.py, profit.py   its payments, and its profit after all costs
 preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
@@ -41,8 +42,9 @@ from keeper.flows.client.account import (
 from keeper.flows.client.client import Client
 from keeper.flows.client.credit import Credit
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
-from keeper.flows.client.history import HistoryEntry, TradeHistory
+from keeper.flows.client.history import HistoryEntry, ProfitTotals, TradeHistory
 from keeper.flows.client.intent import IntentStep, TraderIntent
+from keeper.flows.client.movements import Movement
 from keeper.flows.client.perps import Trade
 from keeper.flows.client.preview import OrderPreview
 from keeper.flows.client.rates import TradeQuote
@@ -61,9 +63,11 @@ __all__ = [
     "IntentStep",
     "LockedOrder",
     "MarginAccountState",
+    "Movement",
     "OrderPreview",
     "OutcomeUnknownError",
     "PerpPosition",
+    "ProfitTotals",
     "RefusedError",
     "Release",
     "RouteOption",

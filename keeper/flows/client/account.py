@@ -20,6 +20,7 @@ from keeper.margin.feeds import FeedComparison
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules, rules_of
+from keeper.settings.waits import expected_waits
 from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.objects import (
     AccountLoan,
@@ -65,6 +66,9 @@ class PerpPosition:
         funding_uusd: the funding since that change, negative if the position pays it.
         fees_uusd: the fees of opening this size and of closing it now.
         net_profit_uusd: the profit after both. The borrowing fee is paid from the balance.
+        total_profit_uusd: the profit that remains after a close now: also after the spread, the
+            borrowing fee and the discount on tokens that pay a loss. Positions share the account's
+            borrowing fee by their value and time. It is None if that fee is not known apart.
     """
 
     chain: ChainId
@@ -79,6 +83,7 @@ class PerpPosition:
     funding_uusd: int = 0
     fees_uusd: int = 0
     net_profit_uusd: int | None = None
+    total_profit_uusd: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +145,9 @@ class MarginAccountState:
 
     Keepers liquidate by `keepers_health_ppm`, which differs from `health_ppm` while events are
     `in_flight`. `keepers_health_unknown` and `in_flight_unknown` say why either could not be read.
+
+    `total_profit_uusd` is the account's profit since its start, after all costs and a close of its
+    positions now. Without it, `total_profit_unknown` gives the cause.
     """
 
     account: bytes
@@ -166,6 +174,8 @@ class MarginAccountState:
     loans: tuple[AccountLoan, ...] = ()
     requests: tuple[AccountRequest, ...] = ()
     withdrawals: tuple[UnpaidWithdrawal, ...] = ()
+    total_profit_uusd: int | None = None
+    total_profit_unknown: str = ""
 
     def json(self) -> dict[str, Any]:
         """Return the values of `keeper trade account show --json`, apart from its history."""
@@ -261,13 +271,23 @@ def read_newest(connection: Connection) -> Newest:
     newest = Newest(state, rules, feeds, {name: feeds[name].median.price_e8 for name in feeds})
     for chain in connection.chains:
         head = newest.heads[chain.id] = connection.head(chain.id)
-        final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
-        newest.ages[chain.id] = head.timestamp - final.timestamp + 2
+        newest.ages[chain.id] = _final_age_s(connection, chain, head)
         newest.vaults[chain.id] = vaults(connection, chain) if chain.vault else []
         _add_balances(connection, chain, newest)
         if chain.contract("Perps") is not None:
             _add_venue(connection, chain, newest)
     return newest
+
+
+def _final_age_s(connection: Connection, chain: ChainSpec, head: Head) -> int:
+    """Return the usual age of the final block, from the blocks that it usually lies back."""
+    usual = connection.head(chain.id, max(0, head.number - chain.finality_depth))
+    age_s = head.timestamp - usual.timestamp
+    waits = expected_waits(connection.spec).get(chain.id) if connection.spec.parameters else None
+    if waits and age_s > waits.longest_final_s:  # the blocks can span a halt that is final by now
+        true_s = head.timestamp - connection.final_head(chain.id).timestamp
+        age_s = min(age_s, max(true_s, waits.final_s))
+    return age_s + 2
 
 
 def _add_balances(connection: Connection, chain: ChainSpec, newest: Newest) -> None:

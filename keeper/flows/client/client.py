@@ -31,10 +31,12 @@ from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.flows.client.intent import IntentStore, TraderIntent
 from keeper.flows.client.order_queue import fill_oldest
+from keeper.flows.client.past_values import PastValueStore
 from keeper.flows.client.pending import pending_transactions
 from keeper.flows.client.planning import Planner
 from keeper.flows.client.preview import OrderPreview, preview_order
 from keeper.flows.client.price_exits import exits_for
+from keeper.flows.client.profit import ProfitReader
 from keeper.flows.client.protection import Notification
 from keeper.flows.client.standby import Standby
 from keeper.flows.client.standing import standing
@@ -120,6 +122,7 @@ class Client:
         self._bridges = partial(load_bridges, bridges, _network_file(network).parent, chains)
         self._store = IntentStore(folder / "intents")
         self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
+        self._profit = ProfitReader(self._history, PastValueStore(folder / "events" / "past.json"))
         self._check = check_margin
 
     @property
@@ -154,11 +157,12 @@ class Client:
 
     def show(self) -> MarginAccountState:
         """Return balances, positions, credits, requests, the margin, and what is unknown."""
-        return standing(self._history, read_statement(self.connection, self._history.logs))
+        statement = read_statement(self.connection, self._history.logs)
+        return self._profit.with_profit(standing(self._history, statement), statement)
 
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
-        """Return the newest fills, cancelled orders and liquidations, with their fees."""
-        return self._history.read(limit)
+        """Return the newest trades and movements of tokens, and the totals of the profit."""
+        return self._profit.with_movements(self._history.read(limit), limit)
 
     def deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> str:
         """Deposit tokens from the wallet, and return the transaction's hash."""

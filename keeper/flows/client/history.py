@@ -30,6 +30,7 @@ from keeper.contracts.records.perps import (
 from keeper.flows.client.account import read_venue
 from keeper.flows.client.account_logs import AccountLogs, ChainLogs
 from keeper.flows.client.connection import hex_of
+from keeper.flows.client.movements import Movement
 from keeper.flows.client.perps import market_terms
 from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
@@ -70,11 +71,42 @@ class HistoryEntry:
 
 
 @dataclass(frozen=True, slots=True)
+class ProfitTotals:
+    """An account's profit since its start, without its open positions.
+
+    Args:
+        trades_uusd: the realised results with funding, after trading fees.
+        discount_uusd: the cost of paying with other tokens than dollars.
+        borrowing_fee_uusd: None for an account that has lent. It includes the keepers' corrections
+            of a liquidation, such as the debt from an outvoted feed.
+        pools_uusd: a lender's result from its loans, after that fee; None for other accounts.
+        lent_uusd: the present value of the loans.
+        profit_uusd: the trades and the pools' result, less the discount and the borrowing fee.
+        spread_uusd: the cost of fills at quiet feeds, which `trades_uusd` includes; None if unread.
+    """
+
+    trades_uusd: int
+    discount_uusd: int
+    borrowing_fee_uusd: int | None
+    pools_uusd: int | None
+    lent_uusd: int
+    profit_uusd: int
+    spread_uusd: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class TradeHistory:
-    """An account's `entries`, newest first. `notes` say which blocks were not read, and why."""
+    """An account's `entries`, newest first. `notes` say which blocks were not read, and why.
+
+    `movements` are the changes of its balances, newest first. The `totals` need a keeper's answer
+    and all events; `totals_unknown` says why they are missing.
+    """
 
     entries: tuple[HistoryEntry, ...]
     notes: tuple[str, ...]
+    movements: tuple[Movement, ...] = ()
+    totals: ProfitTotals | None = None
+    totals_unknown: str = ""
 
     def csv(self) -> str:
         """Return the entries as CSV, in whole units and dollars."""

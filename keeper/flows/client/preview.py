@@ -8,6 +8,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.flows.client import perps
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.discount import discount_on, payment_text
 from keeper.flows.client.errors import refusal
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersView
@@ -43,6 +44,8 @@ class OrderPreview:
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
         warning: names a conflict with an open withdrawal or loan, or a close's stopped market.
         unknown: that of `MarginAccountState`.
+        payment: how losses are paid, if the account holds other tokens than dollars.
+        discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
     """
 
     chain: ChainId
@@ -59,6 +62,8 @@ class OrderPreview:
     spread_uusd: int = 0
     warning: str = ""
     unknown: Mapping[str, str] = field(default_factory=dict, hash=False)
+    payment: str = ""
+    discount_uusd: int = 0
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:
@@ -70,6 +75,9 @@ class OrderPreview:
             parts.append(f"the health is then {self.health_ppm / PPM:.2f}")
         if self.liquidation_price_e8:
             parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
+        if self.discount_uusd:
+            parts.append(f"paying with tokens costs {dollars(self.discount_uusd)} more")
+        parts.append(self.payment)
         return "; ".join(filter(None, [*parts, self.warning, unknown_text(self.unknown)]))
 
 
@@ -112,6 +120,8 @@ def _preview(
     held = inputs.engine.with_funding(held) if held.size and inputs.margin() else held
     orders = [order for order in (-closed, size) if order]
     fees = sum(map(market.fees, orders))
+    owed = sum(max(0, -leg.quote) for leg in inputs.legs if not leg.size)
+    loss = fees - _result(market, held, -size if close else closed)
     size = sum(orders)
     cost = market.notional(size) * (1 if size > 0 else -1) + fees
     legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
@@ -129,7 +139,15 @@ def _preview(
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
         warning=(credit.warning if credit else "") or stop,
         unknown=inputs.state.unknown,
+        payment=payment_text(inputs),
+        discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),
     )  # fmt: skip
+
+
+def _result(market: perps.Market, held: Leg, closed: int) -> int:
+    """Return the µUSD that closing a signed part of a position realises."""
+    value = market.notional(held.size) * (1 if held.size > 0 else -1)
+    return (value + held.quote) * closed // held.size if held.size else 0
 
 
 def _liquidation_price(after: Statement, market: bytes) -> int | None:

@@ -7,8 +7,9 @@ from keeper.common.amounts import dollars, format_units
 from keeper.common.clock import CLOCK
 from keeper.common.formatting import rate_text, utc_time
 from keeper.common.units import ChainId
-from keeper.flows.client import MarginAccountState, TradeHistory
+from keeper.flows.client import MarginAccountState, PerpPosition, TradeHistory
 from keeper.flows.client.figures import OPEN_STATES
+from keeper.flows.client.history import ProfitTotals
 from keeper.flows.client.sealed import unknown_parts
 from keeper.settings.waits import wait_text
 from keeper.snapshot.objects import AccountRequest, CoinPayment
@@ -25,6 +26,12 @@ def _usd(uusd: int | None) -> str:
 
 def _price(price_e8: int | None) -> str:
     return dollars(price_e8 // 100) if price_e8 else "-"
+
+
+def _profit(position: PerpPosition) -> str:
+    if position.total_profit_uusd is None and position.net_profit_uusd is not None:
+        return f"{dollars(position.net_profit_uusd)} before the spread and the borrowing fee"
+    return _usd(position.total_profit_uusd)
 
 
 def _health(ppm: int | None) -> str:
@@ -56,6 +63,8 @@ def print_state(state: MarginAccountState) -> None:
         ("not counted", f"recently realised results on chain {chain}: cannot read its final state")
         for chain in state.unread_chains
     ]
+    if state.total_profit_uusd is not None:
+        rows.append(("profit after all costs", dollars(state.total_profit_uusd)))
     rows += [("unknown", part) for part in unknown_parts(state.unknown)]
     rows += [("warning", text) for text in state.warnings]
     print_rows("Account", rows)
@@ -79,7 +88,7 @@ def print_state(state: MarginAccountState) -> None:
             _price(position.entry_price_e8),
             _price(position.price_e8),
             _price(position.liquidation_price_e8),
-            _usd(position.net_profit_uusd),
+            _profit(position),
         )
         for position in state.positions
     ]
@@ -150,7 +159,7 @@ def print_coin_payments(payments: Sequence[CoinPayment]) -> None:
 
 
 def print_history(history: TradeHistory) -> None:
-    """Print the entries, and what is missing from them."""
+    """Print the entries, the movements and the totals, and what is missing from them."""
     cells = [
         (
             utc_time(entry.time),
@@ -165,5 +174,33 @@ def print_history(history: TradeHistory) -> None:
     ]
     if cells:
         print_table(("time", "chain", "event", "size", "price", "fee", "result"), cells, "History")
+    movements = [
+        (
+            utc_time(row.time),
+            row.chain,
+            row.kind,
+            f"{format_units(row.amount, row.decimals)} {row.token}",
+            dollars(row.discount_uusd) if row.discount_uusd else "-",
+        )
+        for row in history.movements
+    ]
+    if movements:
+        print_table(("time", "chain", "movement", "amount", "discount"), movements, "Movements")
+    if history.totals and (cells or history.totals.pools_uusd is not None):
+        print_rows("Profit without the open positions", _total_rows(history.totals))
+    elif cells and history.totals_unknown:
+        print_rows("Profit without the open positions", [("unknown", history.totals_unknown)])
     if history.notes:
         print_rows("The history is incomplete", [("cause", note) for note in history.notes])
+
+
+def _total_rows(totals: ProfitTotals) -> list[tuple[str, str]]:
+    spread = f", after a spread of {dollars(totals.spread_uusd)}" if totals.spread_uusd else ""
+    rows = [("trades, after their fees", dollars(totals.trades_uusd) + spread)]
+    if totals.borrowing_fee_uusd is not None:
+        rows.append(("borrowing fee", dollars(-totals.borrowing_fee_uusd)))
+    if totals.pools_uusd is not None:
+        rows.append(("loans, after the borrowing fee", dollars(totals.pools_uusd)))
+    if totals.discount_uusd:
+        rows.append(("discount on the tokens that paid", dollars(-totals.discount_uusd)))
+    return [*rows, ("total", dollars(totals.profit_uusd))]

@@ -28,7 +28,7 @@ function vault(chain, account, sentSteps) {
 
 function venue({ chain, pending_orders: orders }, account, pools) {
   const rows = account.positions.filter((position) => position.chain === chain)
-    .map((position) => row([side(position.size), " ", html("b", {}, units(position.size, position.decimals)), ` ${position.market}`], result(position.net_profit_uusd)));
+    .map((position) => row([side(position.size), " ", html("b", {}, units(position.size, position.decimals)), ` ${position.market}`], result(position.total_profit_uusd ?? position.net_profit_uusd)));
   const pool = pools.find((listed) => listed.chain === chain);
   const pending = [
     ...unfinalized(account, chain, false), orders && `Orders to fill: ${orders}`,

@@ -14,6 +14,19 @@ function leverage({ size, decimals, price_e8: e8, equity_uusd: equity }) {
   return e8 && equity > 0 ? `${(Math.abs(size) / 10 ** decimals * e8 / 100 / equity).toFixed(2)}×` : "–";
 }
 
+const change = (amount, decimals) => amount && ` ${amount > 0 ? "+" : "−"}${units(amount, decimals)}`;
+
+function totalsText({ totals, totals_unknown: unknown }) {
+  if (!totals) return unknown && `the totals are unknown: ${unknown}.`;
+  const parts = [
+    `trades ${usd(totals.trades_uusd)}${totals.spread_uusd ? ` after a spread of ${usd(totals.spread_uusd)}` : ""}`,
+    totals.borrowing_fee_uusd && `borrowing fee ${usd(-totals.borrowing_fee_uusd)}`,
+    totals.pools_uusd && `loans after the borrowing fee ${usd(totals.pools_uusd)}`,
+    totals.discount_uusd && `discount on the tokens that paid ${usd(-totals.discount_uusd)}`,
+  ];
+  return `profit without the open positions ${usd(totals.profit_uusd)}: ${parts.filter(Boolean).join(", ")}.`;
+}
+
 const POSITIONS = {
   Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`),
   Venue: (row) => chainTag(row.chain),
@@ -22,17 +35,18 @@ const POSITIONS = {
   Price: (row) => price(row.price_e8 || null),
   Liquidation: (row) => price(row.liquidation_price_e8),
   Funding: (row) => usd(row.funding_uusd),
-  "Profit after fees": (row) => result(row.net_profit_uusd),
+  "Profit after fees": (row) => html("span", {}, result(row.total_profit_uusd ?? row.net_profit_uusd),
+    row.total_profit_uusd == null && html("small", {}, "before the spread and the borrowing fee")),
   "": (row) => html("span", "chips", button("Protect", "protect", {}, row),
     button("Reverse", "trade", { side: "reverse", size: "100%" }, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
 };
 const HISTORY = {
   Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", title(row.kind)),
-    row.size && ` ${row.size > 0 ? "+" : "−"}${units(row.size, row.decimals)}`, ` ${row.market}`, row.note && html("small", {}, row.note)),
+    change(row.size ?? row.amount, row.decimals), ` ${row.market ?? row.token}`, row.note && html("small", {}, row.note)),
   Time: (row) => date(row.time),
   Venue: (row) => chainTag(row.chain),
   Price: (row) => price(row.price_e8 || null),
-  Fees: (row) => usd(row.fee_uusd),
+  Fees: (row) => usd(row.token ? row.discount_uusd || null : row.fee_uusd),
   "Result before fees": (row) => result(row.realised_uusd),
 };
 const POOLS = {
@@ -61,10 +75,11 @@ function showTable(place, columns, rows, notes) {
 }
 
 export function showTables({ sections: { account, history, pools } }) {
-  const { equity_uusd } = account.value ?? {}, { entries, notes = [] } = history.value ?? {};
+  const { equity_uusd, total_profit_uusd: profit } = account.value ?? {}, { entries, movements = [], notes = [] } = history.value ?? {};
+  const events = entries && [...entries, ...movements].sort((one, other) => other.time - one.time);
   const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
-  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position."]);
-  showTable($("#history"), HISTORY, entries, [entries?.length === 0 && "no trade was found.", history.error, ...notes]);
+  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.", profit && `the account's profit after all costs is ${usd(profit)}.`]);
+  showTable($("#history"), HISTORY, events, [entries?.length === 0 && "no trade was found.", events?.length && totalsText(history.value), history.error, ...notes]);
   showTable($("#pools"), POOLS, pools.value, [pools.error]);
 }
 
