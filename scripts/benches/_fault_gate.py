@@ -22,8 +22,8 @@ from scripts.benches._figure import at_most, figure
 
 COSTLY = ("duty", "member", "duty-settlement", "policy", "withheld-reveals", "full-block")
 """A case of these stories takes several times longer, so they come last."""
-LIVES = 6
-"""The lives of a borrower, and of a hedger, in which an owner changes and moves positions."""
+LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4}
+"""The lives of a borrower, a hedger and a trader, by their benchmarks."""
 PROCESSES = (os.cpu_count() or 1) + 1
 """One more than there are cores, because a story waits for blocks while it is built."""
 _PASSED = 100
@@ -40,8 +40,8 @@ def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool
     began, order = time.monotonic(), random.Random(seed).sample(sorted(stories), len(stories))
     order = [name for name in order if name not in COSTLY] + list(COSTLY)
     jobs = {name: stories[name] for name in order if name in stories}
-    for bench in ("lives", "hedge_orders") if with_lives else ():
-        jobs[bench] = partial(_run_lives, bench, seed * LIVES)
+    for bench in LIVES if with_lives else ():
+        jobs[bench] = partial(_run_lives, bench, seed * LIVES[bench])
     failed, groups = run_jobs(jobs)
     figure("faults_gate_seed", seed, "")
     figure("faults_gate_groups", len(groups), "")
@@ -89,5 +89,5 @@ def _run_job(job: Job, parent: Connection, inherited: Collection[Connection]) ->
 
 
 def _run_lives(bench: str, first: int, _: Claim) -> bool:
-    module, seeds = f"scripts.benches.{bench}", f"--seeds={first}:{first + LIVES}"
+    module, seeds = f"scripts.benches.{bench}", f"--seeds={first}:{first + LIVES[bench]}"
     return not subprocess.run([sys.executable, "-m", module, seeds], check=False).returncode

@@ -23,7 +23,7 @@ _INLINE_THREADING = SimpleNamespace(
 )
 
 
-class _InlineExecutor(Executor):
+class InlineExecutor(Executor):
     def submit(self, work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
         future = Future[Any]()
         future.set_result(work(*arguments, **options))
@@ -40,7 +40,7 @@ async def run_blocking(work: Callable[[], Any]) -> Any:
     RUNNING.append(command := greenlet(outcome.capture))
     with (
         patch("trio.run", in_loop),
-        patch("keeper.web.client.ThreadPoolExecutor", lambda _: _InlineExecutor()),
+        patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
         patch("policies.sandbox.session.threading", _INLINE_THREADING),
     ):
         result = command.switch(work)

@@ -28,6 +28,11 @@ def _as_geth(error: re.Match[bytes]) -> bytes:
     return b'"code":-32000,"message":"%s"' % text.encode()
 
 
+def with_geth_errors(body: bytes) -> bytes:
+    """Return anvil's response with each refusal of old state in geth's words."""
+    return _ANVIL_PRUNED.sub(_as_geth, body)
+
+
 class _VirtualAnvil:
     """An anvil whose blocks have the virtual time, and which refuses old state in geth's words."""
 
@@ -52,7 +57,7 @@ class _VirtualAnvil:
         body = self._client.post(self._with_final_block(request.body))
         if self._automines and b'"eth_send' in request.body:
             self._client.call("evm_mine")
-        return HttpReply(_ANVIL_PRUNED.sub(_as_geth, body))
+        return HttpReply(with_geth_errors(body))
 
     def _with_final_block(self, body: bytes) -> bytes:
         if self._steps is None or b'"finalized"' not in body:

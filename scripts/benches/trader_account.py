@@ -1,0 +1,225 @@
+"""Measure what a trader is shown and told, in the world of `trader_lives`, on virtual time.
+
+profit     the shown profit after 28 days against the wallet, with USDC
+cover      the health of a hedge whose winning pool cannot pay all gains
+cancel     the time from a cancelled close's price until its trader is told
+releases   the dollars kept in a crash on rule sets 4 and 5, against that release's own client
+"""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import argparse
+import json
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
+from multiprocessing import get_context
+from pathlib import Path
+
+import trio
+
+from keeper.common.units import PPM, ChainId
+from keeper.transactions.key_derivation import role_address
+from keeper.transactions.request import SenderRole
+from scripts.benches._baseline import started
+from scripts.benches._figure import at_least, at_most, figure
+from scripts.benches._released_trader import ReleasedTrader
+from scripts.benches._resource_usage import progress
+from tests.support.faults.transport import HttpRequest
+from tests.support.loopback_server import LoopbackServer, QuietHandler
+from tests.support.trader_lives.chains import LazyChain, hex_of
+from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
+from tests.support.trader_lives.life import Life, Start
+from tests.support.trader_lives.owner import Owner
+from tests.support.trader_lives.world import (
+    DAY_S,
+    FIRST_VENUE,
+    MARKET,
+    SECOND_VENUE,
+    Setting,
+    World,
+    run_in_world,
+    write_private,
+)
+
+START = Start(0, 6, ("USDC",), 10_000)
+RELEASES = {
+    4: "e9c6f473fbe4036b9364de63a1d9d9ea3781dd7c",
+    5: "217e123b9f175ac3db3fdaddba6da9e1e46b634b",
+}
+"""The revisions of 0.4.0 and 0.5.0, by their rule sets."""
+
+
+async def _trader(world: World, name: str = "owner") -> Life:
+    life = Life(START, world, LifeOutcome(0), Owner(world, name))
+    await life.fund()
+    return life
+
+
+async def _open(life: Life, venue: ChainId, side: str, size: str) -> None:
+    attempt = await life.trade(venue, side, size)
+    assert attempt.state == "completed", attempt
+
+
+async def profit(world: World) -> bool:
+    """Hold a long for 28 days, read its profit, close it, and withdraw everything."""
+    life = await _trader(world)
+    await _open(life, FIRST_VENUE, "long", "10")
+    await world.skip()
+    await world.skip(28 * DAY_S, 1.005)
+    shown = await life.owner.show()
+    await life.trade(FIRST_VENUE, "close", "100%", is_quiet=True)
+    await life.run(actions=0)
+    place, (position,) = (life.home, "USDC"), shown["positions"]
+    change = life.checker.wallet(*place) - life.checker.minted[place]
+    figure("trader_wallet_change", change / PPM, "USD")
+    figure("trader_net_profit_error", abs(position["net_profit_uusd"] - change) / PPM, "USD")
+    totals = position["total_profit_uusd"], shown["total_profit_uusd"]
+    error = max(abs(total - change) for total in totals) / PPM
+    return at_most("trader_shown_profit_error", error, "USD", 1)
+
+
+async def cover(world: World) -> bool:
+    """Let the price rise by 80 % while the member has no gas with which to close a position."""
+    life = await _trader(world)
+    await _open(life, FIRST_VENUE, "long", "3")
+    await _open(life, SECOND_VENUE, "short", "3")
+    await world.skip()
+    assert world.member.keys is not None
+    for venue in (FIRST_VENUE, SECOND_VENUE):
+        for role in SenderRole:
+            sender = hex_of(role_address(world.member.keys.operator, role))
+            world.chains[venue].call("anvil_setBalance", sender, "0x0")
+    await world.skip(price_factor=1.8)
+    await life.compare()
+    outcome, pools = life.checker.outcome, (await life.checker.sealed())["pools"]
+    progress("\n".join(outcome.events))
+    payable = min(pool["payable_ppm"] for pool in pools) / 10_000
+    goals = (
+        at_most("trader_cover_payable_gain", payable, "%", 90),
+        at_least("trader_cover_healths", outcome.healths, "comparisons", 2),
+        at_most("trader_cover_error", 100 * outcome.health_error, "%", 100 * HEALTH_TOLERANCE),
+        at_most("trader_cover_violations", len(outcome.violations), "", 0),
+    )
+    return all(goals)
+
+
+async def cancel(world: World) -> bool:
+    """Close with a limit of 1 % just before a fall of 2 %, at several phases of the polls."""
+    life, delays = await _trader(world), []
+    await _open(life, FIRST_VENUE, "long", "3")
+    for phase in range(3):
+        known_at = 0.0
+
+        async def fall(wait_s: float) -> None:
+            nonlocal known_at
+            await trio.sleep(wait_s)
+            world.move_price(0.98)
+            known_at = world.chains[FIRST_VENUE].times[-1] + world.setting.venue_block_s
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fall, 42 + 4.3 * phase)  # after the order's delay
+            terms = {"chain": FIRST_VENUE, "side": "close", "size": "100%", "slippage": 1}
+            attempt = await life.owner.press("trade", market=MARKET, **terms)
+        assert attempt.state == "failed", attempt
+        delays.append(clock.now() - known_at)
+    return at_most("trader_cancellation_told", max(delays), "s", 10)
+
+
+@contextmanager
+def _served(chain: LazyChain) -> Iterator[str]:
+    """Serve a chain to another process. It asks only while this one's event loop is blocked."""
+    lock = threading.Lock()
+
+    class Handler(QuietHandler):
+        def do_POST(self) -> None:  # noqa: N802
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            with lock:
+                reply = chain.answer(HttpRequest("POST", "/", body))
+            headers = (*reply.headers, ("Connection", "close"))
+            self.wfile.write(replace(reply, headers=headers).encode())
+
+    with LoopbackServer(Handler) as server:
+        yield f"http://127.0.0.1:{server.server_port}"
+
+
+async def releases(world: World) -> bool:
+    """Let one venue's feed fall by 9 % in a minute, while the other feeds are late."""
+    rule_set = world.setting.rule_set
+    old, new = await _trader(world, "old"), await _trader(world, "new")
+    for life in (old, new):
+        for size in ("16", "14", "12", "10", "8"):
+            if (await life.trade(FIRST_VENUE, "long", size)).state == "completed":
+                break
+    await world.skip()
+    assert old.checker.positions() == new.checker.positions() != {}
+    level = f"{(1 + 2 * (await new.checker.health() or 0)) / 3:.2f}"
+
+    async def fall() -> None:
+        world.late_feeds = world.chains.keys() - {FIRST_VENUE}
+        for step in range(18):
+            await trio.sleep(10)
+            world.move_price(0.9845 if step < 6 else 1)
+            world.late_feeds = world.late_feeds if step < 9 else ()
+
+    with ExitStack() as stack:
+        rpc = {int(at): stack.enter_context(_served(chain)) for at, chain in world.chains.items()}
+        owner = hex_of(old.owner.address)
+        world.chains[FIRST_VENUE].call("anvil_impersonateAccount", owner)
+        description = json.loads(await trio.Path("net.json").read_text())
+        write_private("old.json", json.dumps(description | {"api": []}))
+        arguments = str(Path.cwd() / "old.json"), owner, rpc, str(Path.cwd() / "old")
+        trader = stack.enter_context(
+            started(ReleasedTrader, *arguments, baseline=True, revision=RELEASES[rule_set])
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fall)
+            terms = {"health": level, "reduce": "on", "duration": "3m"}
+            nursery.start_soon(partial(new.owner.press, "protect", **terms))
+            pause = trader.call("protect", clock.now(), level, "3m")
+            while pause is not None:
+                await trio.sleep(pause)
+                pause = trader.call("resume", clock.now())
+    await world.skip()
+    kept = [(await life.checker.sealed())["equity_uusd"] / PPM for life in (old, new)]
+    for name, life, dollars in zip(("its own", "this"), (old, new), kept, strict=True):
+        entries = (await life.owner.history())["entries"][::-1]
+        progress(f"{name} client: {[(row['kind'], row['size'] / 10**8) for row in entries]}")
+        figure(f"trader_kept_on_rule_set_{rule_set} by {name} client", dollars, "USD")
+    return at_least(f"trader_kept_on_rule_set_{rule_set}", 100 * kept[1] / kept[0], "%", 99)
+
+
+PARTS: dict[str, list[tuple[Setting, Callable[[World], Awaitable[bool]]]]] = {
+    "profit": [(Setting(6, 50_000), profit)],
+    "cover": [(Setting(6, 5_000), cover)],
+    "cancel": [(Setting(6, 50_000, venue_block_s=2), cancel)],
+    "releases": [(Setting(rule_set, 500_000), releases) for rule_set in RELEASES],
+}
+
+
+def _measure(setting: Setting, story: Callable[[World], Awaitable[bool]]) -> None:
+    sys.exit(0 if run_in_world(setting, story) else 1)
+
+
+def main() -> bool:
+    """Run each part in a process of its own, and return whether all meet their goals."""
+    parser = argparse.ArgumentParser(description="Measure what a trader is shown and told.")
+    parser.add_argument("--part", action="extend", nargs="+", choices=PARTS, help="all by default")
+    statuses = []
+    for name in parser.parse_args().part or PARTS:
+        for arguments in PARTS[name]:
+            process = get_context("fork").Process(target=_measure, args=arguments)
+            process.start()
+            process.join()
+            statuses.append(process.exitcode)
+    return not any(statuses)
+
+
+if __name__ == "__main__":
+    sys.exit(0 if main() else 1)

@@ -1,0 +1,257 @@
+"""Judge what the client says by the chains and the member. It uses no arithmetic of the client.
+
+Truth      `show`, a preview and `protect` agree with the member's health, or name what is unknown
+Safety     `completed` implies the effect, and no healthy position is reduced
+Recovery   deposits and closes work without keepers, and the life ends in cash
+Advice     every request ends in its effect, or in a stated reason
+Sum        the history adds up to the wallet, and its borrowing fee is the ledger's
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+from unittest.mock import patch
+
+from keeper.common.abi import word
+from keeper.common.hashing import keccak
+from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts.records.events import GIVEN_TOPIC
+from keeper.contracts.records.ledger import LossLedger
+from keeper.contracts.records.perps import POSITION_TOPIC
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
+from keeper.snapshot.clearing import pool_credit
+from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
+from keeper.snapshot.decisions import Context
+from tests.support.faults import clock
+from tests.support.trader_lives.chains import hex_of
+from tests.support.trader_lives.owner import Attempt, Owner
+from tests.support.trader_lives.world import DECIMALS, MARKET, VENUES, World
+
+HEALTH_TOLERANCE = 0.01
+SUM_TOLERANCE_UUSD = PPM
+PRICE_TOLERANCE = 0.002
+"""Of the WETH that has paid or was paid: the client values it at a feed's price of that time."""
+UNKNOWN_KEYS = ("unknown", "cover_unknown", "keepers_health_unknown", "unread_chains")
+_TRANSFER = keccak(b"Transfer(address,address,uint256)")
+
+
+@dataclass
+class LifeOutcome:
+    """The result of one life. A violation is "Property: evidence"."""
+
+    seed: int
+    violations: list[str] = field(default_factory=list)
+    events: list[str] = field(default_factory=list)
+    healths: int = 0
+    """The comparisons of a health with the member's."""
+    health_error: float = 0
+    """The largest relative difference among them."""
+    requests: int = 0
+    cpu_s: float = 0
+
+
+class Checker:
+    """Follows one owner's account."""
+
+    def __init__(self, world: World, owner: Owner, outcome: LifeOutcome) -> None:
+        self._world, self._owner, self.outcome = world, owner, outcome
+        self._began = clock.now()
+        self._fees: dict[tuple[ChainId, int], int] = {}
+        """(venue, time of a collection) → µUSD. A view can be derived more than once."""
+        self.minted = Counter[tuple[ChainId, str]]()
+
+    def note(self, text: str) -> None:
+        """Record an event."""
+        self.outcome.events.append(f"{(clock.now() - self._began) / 60:8.1f} min  {text}")
+
+    def require(self, holds: object, broken: str, evidence: str) -> None:
+        """Record a violation of a property unless something holds."""
+        if not holds:
+            self.outcome.violations.append(f"{broken}: {evidence}")
+            self.note(f"VIOLATION of {broken}: {evidence}")
+
+    # ------------------------------------------------------------------ the world and the member
+
+    @contextmanager
+    def watching_fees(self) -> Iterator[None]:
+        """Record the borrowing fees that the member books."""
+
+        def charged(context: Context, old: LossLedger, uses: Mapping[ChainId, PoolUse]) -> Any:
+            new = charge_borrowing(context, old, uses)
+            for venue in VENUES:
+                key = venue, self._contract(venue, "Perps"), self._owner.account
+                if fee := new.settled.get(key, 0) - old.settled.get(key, 0):
+                    self._fees[venue, new.borrowing[venue].since] = fee
+            return new
+
+        with patch.object(pool_credit, "charge_borrowing", charged):
+            yield
+
+    @property
+    def borrowing_fees(self) -> int:
+        """The µUSD that the member has booked."""
+        return sum(self._fees.values())
+
+    def _contract(self, chain: ChainId, name: str) -> bytes:
+        return self._world.spec.chain(chain).contract(name) or b""
+
+    def position(self, venue: ChainId) -> int:
+        """Return the signed size at a venue."""
+        chain, arguments = self._world.chains[venue], (self._owner.account, symbol(MARKET))
+        return chain.read(self._contract(venue, "Perps"), "position(bytes32,bytes32)", *arguments)
+
+    def positions(self) -> dict[ChainId, int]:
+        """Return the open positions."""
+        return {venue: size for venue in VENUES if (size := self.position(venue))}
+
+    def has_order(self) -> bool:
+        """Return whether an order waits for its price."""
+        chains, account = self._world.chains, self._owner.account
+        return any(
+            chains[venue].read(self._contract(venue, "Perps"), "waiting(bytes32)", account)
+            for venue in VENUES
+        )
+
+    def balance(self, chain: ChainId, token: str) -> int:
+        """Return the account's tokens in a vault."""
+        vault, arguments = self._contract(chain, "Vault"), (self._owner.account, self._token(token))
+        return self._world.chains[chain].read(vault, "balance_of(bytes32,address)", *arguments)
+
+    def wallet(self, chain: ChainId, token: str) -> int:
+        """Return the owner's own tokens."""
+        node = self._world.chains[chain]
+        return node.read(self._token(token), "balanceOf(address)", self._owner.address)
+
+    def withdrawn(self, chain: ChainId, token: str) -> int:
+        """Return all tokens that a vault has sent to the owner."""
+        words = (word(self._contract(chain, "Vault")), word(self._owner.address))
+        logs = self._world.chains[chain].logs(self._token(token), _TRANSFER, *words)
+        return sum(int(log["data"], 16) for log in logs)
+
+    def _token(self, name: str) -> bytes:
+        return self._world.tokens[name]
+
+    def places(self) -> list[tuple[ChainId, str]]:
+        """Return every chain with every token."""
+        return [(chain, token) for chain in self._world.chains for token in DECIMALS]
+
+    def changes(self, *, unfinal: bool = False) -> int:
+        """Return how many deposits, withdrawals and trades the account has had."""
+        count, account = 0, self._owner.account
+        for chain in self._world.chains.values():
+            chain.catch_up()
+            first, vault = (chain.final_block + 1) * unfinal, self._contract(chain.id, "Vault")
+            for token in self._world.tokens.values():
+                count += len(chain.logs(token, _TRANSFER, word(self._owner.address), first=first))
+            count += len(chain.logs(vault, WITHDRAW_REQUESTED_TOPIC, account, first=first))
+            if venue := self._contract(chain.id, "Perps"):
+                count += len(chain.logs(venue, POSITION_TOPIC, account, first=first))
+        return count
+
+    async def sealed(self) -> dict[str, Any]:
+        """Return the member's `/account`; it has no legs if the member does not know it."""
+        answer = await self._world.ask(f"/account?id={hex_of(self._owner.account)}")
+        assert answer is not None, "the member does not answer"
+        return {"legs": []} | dict(answer)
+
+    async def health(self) -> float | None:
+        """Return the health that the member sees, or None without a position."""
+        sealed = await self.sealed()
+        has_position = any(leg["kind"] == "perp" and leg["size"] for leg in sealed["legs"])
+        return sealed["health_ppm"] / PPM if has_position and "health_ppm" in sealed else None
+
+    async def lent(self, key: str = "yours_uusd") -> dict[ChainId, int]:
+        """Return the value of the account's shares in each pool that has some."""
+        answer = await self._world.ask(f"/pools?id={hex_of(self._owner.account)}")
+        return {pool["chain"]: pool[key] for pool in answer["pools"] if pool.get(key)}
+
+    async def profit(self) -> tuple[int, int]:
+        """Return a closed account's profit, and the value of its payments in WETH, in µUSD."""
+        legs, account = (await self.sealed())["legs"], self._owner.account
+        profit = sum(leg["quote_uusd"] for leg in legs) + sum((await self.lent()).values())
+        in_ether = 0
+        for chain in self._world.chains.values():
+            for log in chain.logs(self._contract(chain.id, "Vault"), GIVEN_TOPIC):
+                data, block = bytes.fromhex(log["data"][2:]), int(log["blockNumber"], 16)
+                source, value = data[32:64], int.from_bytes(data[96:])
+                sign = (log["topics"][2] == hex_of(account)) - (source == account)
+                if not sign or not any(source) or block > chain.final_block:
+                    continue
+                if data[76:96] == self._token("WETH"):
+                    value = int(value * self._world.price_at(chain.times[block]) / 10**12)
+                    in_ether += value
+                profit += sign * value
+        return profit, in_ether
+
+    # ------------------------------------------------------------------ the properties
+
+    def compare_health(self, source: str, health_ppm: int | None, *truths: float) -> None:
+        """Require a health within the tolerance of the member's, which may have changed."""
+        shown = (health_ppm or 0) / PPM
+        nearest = min(max(shown, min(truths)), max(truths))
+        error = abs(shown - nearest) / max(abs(nearest), 0.01)
+        self.outcome.healths += 1
+        self.outcome.health_error = max(self.outcome.health_error, error)
+        evidence = f"{source} gives a health of {shown:.3f}, and the member {nearest:.3f}"
+        self.require(error <= HEALTH_TOLERANCE, "Truth", evidence)
+
+    def check_show(self, shown: Mapping[str, Any], *truths: float) -> None:
+        """Judge `show` for an account whose changes are final."""
+        unknown = {key: shown[key] for key in UNKNOWN_KEYS if shown.get(key)}
+        conducts = {url.conduct for url in self._world.urls}
+        if conducts == {"honest"} and self._world.member.process:
+            self.require(not unknown, "Truth", f"two keepers answer, but show says {unknown}")
+        elif unknown or (shown["warnings"] and conducts - {"honest", "absent"}):
+            return
+        for key in ("health_ppm", "keepers_health_ppm"):
+            self.compare_health(f"show's {key}", shown[key], *truths)
+
+    def check_end(self, attempt: Attempt) -> None:
+        """Require that a request has ended, and that one without its effect has a reason."""
+        self.outcome.requests += 1
+        self.note(str(attempt))
+        has_ended = attempt.state in ("completed", "refused", "failed", "refunded")
+        is_explained = attempt.state == "completed" or attempt.reason
+        self.require(has_ended and is_explained, "Advice", f"no effect and no reason: {attempt}")
+
+    def check_effect(self, attempt: Attempt, has_effect: object) -> None:
+        """Judge a request that has returned."""
+        self.check_end(attempt)
+        is_true = has_effect or attempt.state != "completed"
+        self.require(is_true, "Safety", f"the effect does not exist: {attempt}")
+
+    def check_amount(self, name: str, shown: int | None, truth: int, in_ether: int) -> None:
+        """Require a dollar figure within a dollar, and within a feed's error for WETH."""
+        is_near = shown is not None and (
+            abs(shown - truth) <= SUM_TOLERANCE_UUSD + PRICE_TOLERANCE * in_ether
+        )
+        figure = "unknown" if shown is None else f"${shown / PPM:,.2f}"
+        self.require(is_near, "Sum", f"{name} is {figure}, and truly ${truth / PPM:,.2f}")
+
+    def check_movements(self, history: Mapping[str, Any]) -> None:
+        """Require that the movements give each vault's balance and each wallet's change."""
+        for chain, token in self.places():
+            rows = [
+                row
+                for row in history["movements"]
+                if (row["chain"], row["token"]) == (chain, token)
+            ]
+            own = sum(row["amount"] for row in rows if row["kind"] in ("deposit", "withdrawal"))
+            listed = sum(row["amount"] for row in rows), own
+            true = self.balance(chain, token), self.minted[chain, token] - self.wallet(chain, token)
+            evidence = f"the movements of {token} on chain {chain} give {listed}, not {true}"
+            self.require(listed == true, "Sum", evidence)
+
+
+def shown_profit(shown: Mapping[str, Any], history: Mapping[str, Any]) -> int | None:
+    """Return the account's profit as its owner reads it, also from a client without that key."""
+    if "total_profit_uusd" in shown:
+        total: int | None = shown["total_profit_uusd"]
+        return total
+    closed = sum((row["realised_uusd"] or 0) - (row["fee_uusd"] or 0) for row in history["entries"])
+    # The entries have the fee of each opening already.
+    return int(
+        closed + sum(row["net_profit_uusd"] + row["fees_uusd"] // 2 for row in shown["positions"])
+    )

@@ -1,0 +1,82 @@
+"""Run several blocking commands at once inside the event loop; see faults/blocking.py."""
+
+import io
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from functools import cache
+from types import SimpleNamespace
+from typing import Any, TypeVar
+from unittest.mock import patch
+
+import outcome
+import trio
+import typer
+from greenlet import getcurrent, greenlet
+
+from keeper.cli.main import app
+from keeper.common.units import ChainId
+from keeper.transactions.session import Session
+from tests.support.faults import clock
+from tests.support.faults.blocking import InlineExecutor, in_loop
+
+T = TypeVar("T")
+
+
+class _Command(greenlet):  # type: ignore[misc]
+    nursery: trio.Nursery
+
+
+def _session(urls: Mapping[ChainId, Sequence[str]]) -> SimpleNamespace:
+    session = Session(getcurrent().nursery, urls, lambda _: None)
+    return SimpleNamespace(run=lambda work: in_loop(work, session))
+
+
+def _sleep(seconds: float) -> None:
+    if isinstance(getcurrent(), _Command):
+        in_loop(trio.sleep, seconds)
+    else:
+        clock.block(seconds)
+
+
+@contextmanager
+def commands_in_loop() -> Iterator[None]:
+    """Let `run` work inside the context."""
+    with (
+        patch("keeper.flows.client.connection.BlockingSession", _session),
+        patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
+        patch("time.sleep", _sleep),
+        patch("trio.run", in_loop),
+    ):
+        yield
+
+
+async def run(work: Callable[[], T], wakes_at: Callable[[], float] = float) -> T:
+    """Return a command's result. Its pauses last until `wakes_at`, as on a closed laptop."""
+    async with trio.open_nursery() as nursery:
+        command = _Command(outcome.capture)
+        command.nursery = nursery
+        result = command.switch(work)
+        while not command.dead:
+            function, arguments = result
+            returned = await outcome.acapture(function, *arguments)
+            if function is trio.sleep:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep_until(wakes_at())
+            result = command.switch(returned)
+        nursery.cancel_scope.cancel()
+    value: T = result.unwrap()
+    return value
+
+
+@cache
+def _program() -> Any:
+    return typer.main.get_command(app)
+
+
+async def keeper(line: str) -> str:
+    """Run a `keeper` command, and return its output. Only one can run at a time."""
+    output, notes = io.StringIO(), io.StringIO()
+    with redirect_stdout(output), redirect_stderr(notes):
+        status = await run(lambda: _program()(line.split(), standalone_mode=False))
+    assert not status, f"keeper {line}\n{notes.getvalue()}{output.getvalue()}"
+    return output.getvalue()

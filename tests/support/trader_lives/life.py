@@ -1,0 +1,536 @@
+"""One owner deposits, takes ten actions that a seed chooses, and withdraws everything."""
+
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import trio
+
+from keeper.common.units import PPM, ChainId
+from keeper.flows.client.intent import FINAL_STATES
+from tests.support.bitcoin_daemon import NETWORK
+from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
+from tests.support.trader_lives.keeper_urls import Conduct
+from tests.support.trader_lives.owner import Attempt, Owner
+from tests.support.trader_lives.world import (
+    BITCOIN_USD,
+    BUSY_ROUND_S,
+    DAY_S,
+    DECIMALS,
+    HOUR_S,
+    HUB,
+    MARKET,
+    QUIET_ROUND_S,
+    TICK_S,
+    VENUES,
+    Setting,
+    World,
+)
+
+RULE_SETS = (6, 4, 5)
+COLLATERALS = (("USDC",), ("WETH",), ("BTC",), ("USDC", "WETH"))
+SIZES_USD = (10_000, 2_000_000, 100, 300_000, 1_500)
+"""The three lengths have no common divisor, so 60 seeds in a row have every combination."""
+SMALL_USD = 200
+"""A position needs $100 of collateral after its haircut."""
+LEFT_OVER_USD = 11
+"""The hub's smallest transfer is $10."""
+MAX_ROUNDS = 8
+"""The finality periods after which a request must have ended, and the attempts to cash out."""
+SENT_S = 40
+"""A request has been sent after this time."""
+CREDIT_S = 60
+"""An order has been sent after this time, unless its credit waits for finality."""
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """The choices of a seed that come before its actions."""
+
+    seed: int
+    rule_set: int
+    collateral: tuple[str, ...]
+    size_usd: int
+
+    @classmethod
+    def of(cls, seed: int) -> "Start":
+        """Return a seed's choices."""
+        rule_set = RULE_SETS[seed % len(RULE_SETS)]
+        collateral = COLLATERALS[seed % len(COLLATERALS)]
+        return cls(seed, rule_set, collateral, SIZES_USD[seed % len(SIZES_USD)])
+
+    @property
+    def setting(self) -> Setting:
+        """A network whose pools the owner can use to about a half."""
+        return Setting(self.rule_set, max(20_000, 5 * self.size_usd), "BTC" in self.collateral)
+
+
+class Life:
+    """The actions of one owner. Loans and withdrawals go on during the later actions."""
+
+    _requests: trio.Nursery
+
+    def __init__(self, start: Start, world: World, outcome: LifeOutcome, owner: Owner) -> None:
+        self.start, self.world, self.owner = start, world, owner
+        self.random = random.Random(start.seed)
+        self.checker = Checker(world, self.owner, outcome)
+        self.home = self.random.choice((HUB, *VENUES))
+        """The chain of the first deposits."""
+        self._open_requests = 0
+        self._has_lent = False
+        self._promised: dict[str, int | None] = {}
+        """The healths that the client gave for the last trade, until that is final."""
+        self._promised_at: tuple[int, float] = 0, 0.0
+
+    def actions(self) -> Sequence[Callable[[], Awaitable[None]]]:
+        """Return the life's actions in their order."""
+        usual = [self.open, self.hedge, self.lend, self.withdraw, self.hold, self.trim]
+        faults = [self.crash, self.late_feed, self.sleep, self.outage, self.lie]
+        chosen = usual + self.random.sample(faults, 4)
+        self.random.shuffle(chosen)
+        return chosen
+
+    async def run(self, actions: int | None = None) -> None:
+        """Take all actions or only the first ones, and cash out. Call `fund` before."""
+        with self.checker.watching_fees():
+            async with trio.open_nursery() as self._requests:
+                for action in self.actions()[:actions]:
+                    self.checker.note(f"-- {action.__name__}")
+                    await action()
+                self.checker.note("-- cash out")
+                await self.cash_out()
+                self._requests.cancel_scope.cancel()
+
+    # ------------------------------------------------------------------ the owner's actions
+
+    async def fund(self) -> None:
+        """Deposit the first collateral, and wait until it counts."""
+        self.checker.note(str(self.start))
+        dollars = self.start.size_usd * 1.02 / len(self.start.collateral)
+        for token in self.start.collateral:
+            if token == "BTC":
+                await self.owner.deposit_bitcoin(int(dollars / BITCOIN_USD * 10**8))
+            else:
+                await self._deposit(self.home, token, dollars)
+        await self.world.skip()
+
+    async def open(self) -> None:
+        """Open or increase a position. An account that is too small for any gets a deposit."""
+        await self._open()
+        if not self.checker.positions() and self.start.size_usd < SMALL_USD:
+            await self._deposit(self.home, "USDC", SMALL_USD / 2)
+            await self.world.skip()
+            await self._open()
+
+    async def _open(self) -> None:
+        held, venue = self.checker.positions(), self.random.choice(VENUES)
+        is_long = held[venue] > 0 if venue in held else self.random.random() < 0.6
+        equity = (await self.checker.sealed()).get("equity_uusd", 0) / PPM
+        sizes = [f"${max(1, equity * leverage):.0f}" for leverage in (2, 0.5)]
+        for size in ["max"] * (self.random.random() < 0.25) + sizes:
+            if (await self.trade(venue, "long" if is_long else "short", size)).intent:
+                break
+
+    async def hedge(self) -> None:
+        """Take the opposite of most of a position at the other venue."""
+        if len(held := await self._some_position()) == 1:
+            ((venue, size),) = held.items()
+            (other,) = set(VENUES) - {venue}
+            for part in (self.random.choice((0.6, 1.0)), 0.25):
+                coins = f"{abs(size) * part / 10**8:.8f}"
+                if (await self.trade(other, "short" if size > 0 else "long", coins)).intent:
+                    break
+
+    async def trim(self) -> None:
+        """Close a part of a position, and deposit some dollars on another chain."""
+        if held := await self._some_position():
+            await self.trade(self.random.choice(sorted(held)), "close", "30%")
+        if self.random.random() < 0.5:
+            await self._deposit(self.random.choice(VENUES), "USDC", self.start.size_usd / 10)
+
+    async def lend(self) -> None:
+        """Lend what the page offers, or half of it."""
+        venue, amount = self.random.choice(VENUES), self.random.choice(("50%", "100%"))
+
+        async def request() -> None:
+            attempt = await self._ended(await self.owner.press("lend", chain=venue, amount=amount))
+            self._has_lent |= attempt.intent is not None
+            shares = await self._shares()
+            if venue not in shares and attempt.state == "completed":
+                is_accepted = venue in await self.checker.lent("joining_uusd")
+                attempt.error = "it has no shares yet" if is_accepted else "keepers have dropped it"
+            self.checker.check_effect(attempt, venue in shares)
+
+        await self._in_background(request)
+
+    async def withdraw(self) -> None:
+        """Withdraw a part of the first collateral."""
+        token = self.random.choice(self.start.collateral)
+        if token != "BTC":
+            await self._withdraw(self.home, token, self.random.choice(("10%", "25%")))
+        elif (part := await self._satoshis() // 10) >= NETWORK.min_deposit:
+            await self.owner.withdraw_bitcoin(part)
+            for _ in range(2):
+                await self.world.skip()
+
+    # ------------------------------------------------------------------ time and faults
+
+    async def hold(self) -> None:
+        """Keep the positions for weeks, in which governance may raise the margins."""
+        await self._some_position()
+        await self._settle()
+        if self.random.random() < 0.6:
+            self.world.propose_higher_margins()
+            await self.world.skip(self.world.cluster.parameters.breakers.step_delay_s + HOUR_S)
+        days = self.random.choice((7, 28))
+        await self.world.skip(days * DAY_S, self.random.uniform(0.97, 1.03))
+        is_raised = "parameters" in await self.checker.sealed()
+        self.checker.note(f"{days} days later, with {'raised' if is_raised else 'equal'} margins")
+        await self.compare()
+        if self._has_lent or self._open_requests or "BTC" in self.start.collateral:
+            return
+        if "totals" in (history := await self.owner.history()):
+            fee = (history["totals"] or {}).get("borrowing_fee_uusd")
+            truth, in_ether = self.checker.borrowing_fees, (await self.checker.profit())[1]
+            self.checker.check_amount("the history's borrowing fee", fee, truth, in_ether)
+
+    async def crash(self) -> None:
+        """Protect the account while the price moves against it by 6 %."""
+        held = await self._some_position()
+        if (health := await self._settle()) is None or health < 1.1:
+            return
+        level = round(max(1.05, health * self.random.choice((0.5, 0.93))), 4)
+        step = 0.99 if sum(held.values()) >= 0 else 1.01
+        healths = [health]
+
+        async def move() -> None:
+            for round_ in range(12):
+                await trio.sleep(10)
+                self.world.move_price(step if round_ < 6 else 1)
+                healths.append(await self.checker.health() or 0)
+
+        before = self.checker.positions()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(move)
+            attempt = await self._protect(level, reduce="on", duration="2m")
+        lowest = min(healths)
+        is_due = lowest < level * (1 + HEALTH_TOLERANCE) or self.checker.positions() == before
+        self.checker.require(is_due, "Safety", f"reduced at a health of {lowest:.2f}: {attempt}")
+        if lowest < level / (1 + HEALTH_TOLERANCE) and self.checker.positions() == before:
+            evidence = f"nothing was done at a health of {lowest:.2f}: {attempt}"
+            self.checker.require(not attempt.is_plain_success, "Truth", evidence)
+
+    async def late_feed(self) -> None:
+        """Let the price move by 3 % while only one venue's feed publishes."""
+        held = await self._some_position()
+        if (health := await self._settle()) is None or health < 1.3:
+            return
+        self.world.late_feeds = self.world.chains.keys() - {min(held, default=VENUES[0])}
+        for _ in range(2):
+            self.world.move_price(0.985 if sum(held.values()) >= 0 else 1.015)
+            await trio.sleep(2 * TICK_S)
+        await trio.sleep(2 * TICK_S)
+        await self.compare()
+        self.world.late_feeds = ()
+        self.world.publish()
+        await trio.sleep(4 * TICK_S)
+
+    async def sleep(self) -> None:
+        """Let the price cross a stop loss and return, while the owner's laptop sleeps."""
+        if not (net := sum((held := await self._some_position()).values())) or len(held) > 1:
+            return
+        await self._settle()
+        step = 0.985 if net > 0 else 1.015
+        stop = f"{self.world.price * (1 + step) / 2:.2f}"
+
+        async def dip() -> None:
+            await trio.sleep(15)
+            self.owner.wakes_at = trio.current_time() + 80
+            for factor in (step, 1 / step):
+                await trio.sleep(25)
+                self.world.move_price(factor)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(dip)
+            attempt = await self.owner.press("protect", market=MARKET, stop=stop, duration="110s")
+        self.checker.check_end(attempt)
+        is_told = attempt.notifications or not attempt.intent
+        self.checker.require(is_told, "Truth", f"the price crossed the stop unseen: {attempt}")
+
+    async def outage(self) -> None:
+        """Read, deposit and close while no keeper runs."""
+        await self._some_position()
+        health = await self._settle()
+        await self.world.member.stop()
+        if health is not None:
+            await self._probe(health)
+        attempts = [await self._deposit(self.home, "USDC", self.start.size_usd / 20)]
+        if len(held := self.checker.positions()) == 1:  # closing one side of a hedge can be unsafe
+            attempts.append(await self.trade(min(held), "close", "20%"))
+        for attempt in attempts:
+            evidence = f"it needs a keeper: {attempt}"
+            self.checker.require(attempt.state == "completed", "Recovery", evidence)
+        await self.world.skip()
+
+    async def lie(self) -> None:
+        """Let the first keeper lie in both directions, also while the other one is absent."""
+        await self._some_position()
+        if await self._settle() is None:
+            return
+        pairs: tuple[tuple[Conduct, Conduct], ...] = (
+            ("understates", "honest"),
+            ("overstates", "honest"),
+            ("understates", "absent"),
+        )
+        for pair in (*pairs, ("honest", "honest")):
+            self.checker.note(f"the keepers: {pair}")
+            for url, conduct in zip(self.world.urls, pair, strict=True):
+                url.conduct = conduct
+            if pair in pairs:
+                await self.compare()
+
+    # ------------------------------------------------------------------ the end
+
+    async def cash_out(self) -> None:
+        """Leave the pools, close the positions, withdraw everything, and add up."""
+        checker = self.checker
+        await self._finish_requests()
+        for venue in await checker.lent() | await checker.lent("joining_uusd"):
+            await self._leave(venue)
+        await self._finish_requests()
+        await self._settle()
+        shown = shown_profit(await self.owner.show(), await self.owner.history())
+        fees = checker.borrowing_fees
+        is_comparable = await self._close_all()
+        for _ in range(MAX_ROUNDS):
+            await self.world.skip()
+            if await self._left_usd() <= LEFT_OVER_USD and not checker.changes(unfinal=True):
+                break
+            await self._withdraw_all()
+        left = await self._left_usd()
+        checker.require(left <= LEFT_OVER_USD, "Recovery", f"${left:,.2f} did not become cash")
+        history = await self.owner.history()
+        if "movements" in history:
+            checker.check_movements(history)
+        if "BTC" not in self.start.collateral:  # no EVM chain shows a payment in coins
+            profit, in_ether = await checker.profit()
+            total = shown_profit(await self.owner.show(), history)
+            checker.check_amount("the profit at the end", total, profit, in_ether)
+            if is_comparable:
+                profit += checker.borrowing_fees - fees
+                checker.check_amount("the profit before the close", shown, profit, in_ether)
+
+    async def _close_all(self) -> bool:
+        """Close on quiet feeds. Return whether the positions needed one order each."""
+        venues = self.checker.positions()
+        attempts = [await self.trade(venue, "close", "100%", is_quiet=True) for venue in venues]
+        for _ in range(MAX_ROUNDS):
+            if not self.checker.positions():
+                break
+            hold = Attempt({"intent": "hold", "size": "0"})
+            async with self._skipping_waits():
+                await self.owner.execute(hold, lambda client: client.plan_position(MARKET, 0))
+            self.checker.check_effect(hold, not self.checker.positions())
+            if self.checker.positions():
+                await self.world.skip()
+        self.checker.require(not self.checker.positions(), "Recovery", "a position stays open")
+        return all(attempt.state == "completed" for attempt in attempts)
+
+    async def _withdraw_all(self) -> None:
+        for chain, token in self.checker.places():
+            if self.checker.balance(chain, token):
+                await self._withdraw(chain, token, "100%")
+        if (satoshis := await self._satoshis()) >= 2 * NETWORK.min_deposit:
+            await self.owner.withdraw_bitcoin(satoshis - NETWORK.min_deposit)  # for the fee
+            await self.world.skip()
+        await self._finish_requests()
+
+    async def _left_usd(self) -> float:
+        """Return the account's value, without coins that are too few for a withdrawal."""
+        legs = (await self.checker.sealed())["legs"]
+        left = sum(leg["quote_uusd"] for leg in legs) + sum((await self.checker.lent()).values())
+        coins = max(0, await self._satoshis() - 2 * NETWORK.min_deposit) * BITCOIN_USD / 10**8
+        tokens = sum(
+            self.checker.balance(chain, token) / 10 ** DECIMALS[token] * self._price_of(token)
+            for chain, token in self.checker.places()
+        )
+        return float(max(0, left) / PPM + coins + tokens)
+
+    # ------------------------------------------------------------------ requests
+
+    def _price_of(self, token: str) -> float:
+        return self.world.price if token == "WETH" else 1
+
+    async def _satoshis(self) -> int:
+        legs = (await self.checker.sealed())["legs"]
+        return sum(leg["size"] for leg in legs if leg["market"] == "BTC")
+
+    async def _deposit(self, chain: ChainId, token: str, dollars: float) -> Attempt:
+        millionths = int(dollars / self._price_of(token) * PPM)
+        units = millionths * 10 ** (DECIMALS[token] - 6)
+        self.world.mint(chain, token, self.owner.address, units)
+        self.checker.minted[chain, token] += units
+        await trio.sleep(self.world.chains[chain].block_s)
+        before = self.checker.changes()
+        amount = f"{millionths / PPM:.6f}"
+        attempt = await self.owner.press("deposit", chain=chain, token=token, amount=amount)
+        self.checker.check_effect(attempt, self.checker.changes() > before)
+        return attempt
+
+    async def trade(
+        self, venue: ChainId, side: str, size: str, *, is_quiet: bool = False
+    ) -> Attempt:
+        """Confirm an order, for which the feeds publish a price unless it `is_quiet`."""
+        before, is_alone = self.checker.position(venue), not self._open_requests
+        self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
+        async with self._skipping_waits():
+            fields = {"market": MARKET, "chain": venue, "side": side, "size": size}
+            attempt = await self.owner.press("trade", **fields)
+        self.world.round_s = QUIET_ROUND_S
+        change = self.checker.position(venue) - before
+        preview = attempt.preview
+        self.checker.check_effect(attempt, change == preview["size"] if preview else change)
+        if preview and change and is_alone and not is_quiet and self.world.member.process:
+            shown = (await self.owner.show())["health_ppm"]
+            self._promised = {"a preview": preview["health_ppm"], "show after a fill": shown}
+            self._promised_at = self.checker.changes(), self.world.price
+        return attempt
+
+    @asynccontextmanager
+    async def _skipping_waits(self) -> AsyncIterator[None]:
+        """Skip the time in which a trade waits for finality, as a credit does on rule set 4."""
+        has_returned = trio.Event()
+
+        async def skip() -> None:
+            while not has_returned.is_set():
+                changes = self.checker.changes()
+                with trio.move_on_after(CREDIT_S):
+                    await has_returned.wait()
+                is_idle = changes == self.checker.changes() and not self.checker.has_order()
+                if is_idle and self.world.member.process and not has_returned.is_set():
+                    await self.world.skip()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(skip)
+            yield
+            has_returned.set()
+
+    async def _some_position(self) -> dict[ChainId, int]:
+        if not self.checker.positions():
+            await self.open()
+        return self.checker.positions()
+
+    async def _withdraw(self, chain: ChainId, token: str, amount: str) -> None:
+        async def request() -> None:
+            before = self.checker.withdrawn(chain, token)
+            pressed = await self.owner.press("withdraw", chain=chain, token=token, amount=amount)
+            attempt = await self._ended(pressed)
+            steps = attempt.intent.steps if attempt.intent else []
+            asked = sum(int(step.terms["amount"]) for step in steps if step.action == "withdraw")
+            paid = self.checker.withdrawn(chain, token) - before
+            self.checker.check_effect(attempt, paid >= asked)
+
+        await self._in_background(request)
+
+    async def _leave(self, venue: ChainId) -> None:
+        async def request() -> None:
+            pressed = await self.owner.press("lend", chain=venue, side="leave", amount="100%")
+            attempt = await self._ended(pressed)
+            self.checker.check_effect(attempt, venue not in await self._shares())
+
+        await self._in_background(request)
+
+    async def _shares(self) -> dict[ChainId, int]:
+        """Return the member's figures as soon as it runs."""
+        while "pools" not in (await self.world.ask("/pools") or {}):  # noqa: ASYNC110
+            await trio.sleep(TICK_S)
+        return await self.checker.lent()
+
+    async def _ended(self, attempt: Attempt) -> Attempt:
+        """Resume an intent that has returned before its end, as its owner would."""
+        while attempt.intent and attempt.state not in FINAL_STATES:
+            await trio.sleep(SENT_S)
+            await self.owner.resume(attempt)
+        return attempt
+
+    async def _in_background(self, request: Callable[[], Awaitable[None]]) -> None:
+        returned = trio.Event()
+
+        async def run() -> None:
+            await request()
+            self._open_requests -= 1
+            returned.set()
+
+        self._open_requests += 1
+        self._promised = {}
+        self._requests.start_soon(run)
+        with trio.move_on_after(SENT_S):
+            await returned.wait()
+
+    async def _finish_requests(self) -> None:
+        for round_ in range(MAX_ROUNDS):
+            if not self._open_requests:
+                return
+            await self.world.skip(round_ // 3 * 3 * HOUR_S)  # a vault delays large amounts
+            await trio.sleep(SENT_S / 2)
+        intents = await self.owner.use(lambda client: client.intents())
+        waiting = "; ".join(str(one) for one in intents if one.state not in FINAL_STATES)
+        if self._open_requests:
+            self.checker.require(False, "Advice", f"a request does not end: {waiting}")
+            self._requests.cancel_scope.cancel()
+            await trio.lowlevel.checkpoint()
+
+    # ------------------------------------------------------------------ comparisons
+
+    async def _settle(self) -> float | None:
+        """Wait until the owner's changes are final, and return the member's health."""
+        promised, self._promised = self._promised, {}
+        for _ in range(3):
+            if not self.checker.changes(unfinal=True):
+                break
+            await self.world.skip()
+        health = await self.checker.health()
+        if health is not None and self._promised_at == (self.checker.changes(), self.world.price):
+            for source, health_ppm in promised.items():
+                self.checker.compare_health(source, health_ppm, health)
+        return None if self.checker.changes(unfinal=True) else health
+
+    async def compare(self) -> None:
+        """Judge `show` and `protect`, if the owner's changes are final."""
+        if not self.checker.changes(unfinal=True) and (health := await self.checker.health()):
+            await self._probe(health)
+
+    async def _probe(self, health: float) -> None:
+        """Judge `show`, and `protect` at levels just above and just below the member's health."""
+        checker, changes = self.checker, self.checker.changes()
+
+        async def truths() -> tuple[float, float] | None:
+            later = await checker.health() if self.world.member.process else health
+            return (health, later) if later and checker.changes() == changes else None
+
+        shown = await self.owner.show()
+        if not (known := await truths()):
+            return
+        checker.check_show(shown, *known)
+        if health < 1.1:
+            return
+        above = await self._protect(health * (1 + HEALTH_TOLERANCE), budget="0.01")
+        if not (known := await truths()):
+            return
+        evidence = f"the member sees a health of {health:.4f}, but {above}"
+        checker.require(not above.is_plain_success or known[1] > health, "Truth", evidence)
+        positions = checker.positions()
+        below = await self._protect(health / (1 + HEALTH_TOLERANCE), reduce="on")
+        later = await checker.health() if self.world.member.process else health
+        is_safe = checker.positions() == positions or (later or 0) < health / 1.005
+        checker.require(is_safe, "Safety", f"reduced at a health of {health:.4f}: {below}")
+
+    async def _protect(self, level: float, duration: str = "1s", **allowed: str) -> Attempt:
+        self.world.round_s = BUSY_ROUND_S
+        attempt = await self.owner.press(
+            "protect", health=f"{level:.4f}", duration=duration, **allowed
+        )
+        self.world.round_s = QUIET_ROUND_S
+        self.checker.check_end(attempt)
+        return attempt
