@@ -288,7 +288,7 @@ def test_an_expired_exit_and_a_later_deposit_get_a_new_exit(net):
     net.client.deposit(100, chain=HUB)
     net.client.exit()
     net.skip(2 * EXIT_S + 5)
-    assert "has expired" in net.client.exit_status().vaults[0].reason
+    assert net.client.exit_status().state == "expired"
     assert net.client.exit().state == "waiting"
     net.client.deposit(7, chain=HUB)
     (result,) = net.client.exit(to=PAYEE, wait=True).vaults

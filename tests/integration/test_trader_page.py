@@ -472,6 +472,9 @@ def test_the_page_offers_the_exit_once_keepers_are_silent(client, keeper, browse
     user = PageUser(browser)
     client.deposit(100, chain=HUB)
     assert exit_notices(client) == []
+    client.exit()
+    client.execute(planned(client, {"form": "exit", "step": "cancel"}))
+    assert exit_notices(client) == []
     skip(2 * 3_600 + 60)
     with serving(client) as url:
         user.open(url)

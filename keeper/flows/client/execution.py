@@ -43,7 +43,7 @@ from keeper.flows.client.transfers import bridging
 from keeper.flows.client.transfers.lanes import NamedBridge
 from keeper.flows.client.transfers.payment import StepPayment
 from keeper.flows.client.unwinding import unwind
-from keeper.flows.client.vault_exit import advance_chain
+from keeper.flows.client.vault_exit import run_exit
 from keeper.flows.client.waits import waits_on
 from keeper.flows.client.withdrawal_parts import PartRequests, progress_text
 
@@ -183,7 +183,9 @@ class IntentExecution:
                 self._request(step)
             case ExitStep():
                 chain = self.connection.chain(step.record.chain)
-                step.progress.outcome = advance_chain(self.connection, self.state_dir, chain)
+                step.progress.outcome = run_exit(
+                    self.connection, self.state_dir, chain, cancel=step.terms.cancel
+                )
             case MonitorStep():
                 # This protects the account from liquidation until the step's end time.
                 step.progress.outcome = protection.monitor(

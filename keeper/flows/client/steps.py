@@ -211,6 +211,12 @@ class PaymentProgress(CallProgress, kw_only=True):
     claim: str | None = None
 
 
+class ExitTerms(StepTerms, frozen=True, kw_only=True):
+    """With `cancel`, the exit ends unpaid."""
+
+    cancel: bool = False
+
+
 class MonitorTerms(StepTerms, frozen=True, kw_only=True):
     """A protection. A `floor_ppm` of 1,000,000 asks for no health level."""
 
@@ -311,7 +317,7 @@ class BridgedDepositStep(TypedStep[PaymentTerms, PaymentProgress]):
     """The action "deposit", of the tokens that a bridge has delivered to the wallet."""
 
 
-class ExitStep(TypedStep[StepTerms, StepProgress]):
+class ExitStep(TypedStep[ExitTerms, StepProgress]):
     """The action "exit", which starts or finishes a chain's exit without keepers."""
 
 
@@ -379,7 +385,7 @@ def read_step(record: IntentStep) -> Step:
         case "unwind":
             return UnwindStep(record, _struct(terms, UnwindTerms), _struct(result, UnwindProgress))
         case "exit":
-            return ExitStep(record, StepTerms(), _struct(result, StepProgress))
+            return ExitStep(record, _struct(terms, ExitTerms), _struct(result, StepProgress))
         case "monitor":
             return MonitorStep(
                 record, _struct(terms, MonitorTerms), _struct(result, MonitorProgress)

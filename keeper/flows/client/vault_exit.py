@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Literal
+from typing import Literal, get_args
 
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import format_units
@@ -31,10 +31,20 @@ from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
 
 ExitState = Literal[
-    "unknown", "blocked", "challenged", "ready", "not started", "waiting", "paid", "empty"
+    "unknown",
+    "blocked",
+    "challenged",
+    "ready",
+    "expired",
+    "not started",
+    "waiting",
+    "paid",
+    "empty",
 ]
+"""The most urgent state comes first."""
 NEEDS_ATTENTION: tuple[ExitState, ...] = ("unknown", "blocked", "challenged")
-_BY_URGENCY: tuple[ExitState, ...] = (*NEEDS_ATTENTION, "ready", "not started", "waiting", "paid")
+DUE: tuple[ExitState, ...] = ("challenged", "ready", "expired", "not started")
+"""The states in which a transaction starts or finishes the exit."""
 FOLLOW_PAUSE_S = 5.0
 """The first pause between two readings of an exit that is followed."""
 _CHALLENGED = (
@@ -122,7 +132,7 @@ class Exits:
         A challenged exit is reported once, and started by the next call or with `restart`.
         """
         exits = list(self._read_all())
-        if any(one.state in ("not started", "challenged", "ready", "blocked") for one in exits):
+        if any(one.state in (*DUE, "blocked") for one in exits):
             self._give_back_credits()
         return self._summary([self._advance(one, to, restart) for one in exits])
 
@@ -179,7 +189,7 @@ class Exits:
             ]
         if self._connection.spec.has_bitcoin_chain:
             notes.append("bitcoin has its own exit: `keeper trade bitcoin exit`")
-        state: ExitState = min(states, key=_BY_URGENCY.index, default="empty")
+        state: ExitState = min(states, key=get_args(ExitState).index, default="empty")
         return AccountExit(state, tuple(exits), tuple(notes))
 
     def _place(self, one: VaultExit) -> tuple[ChainSpec, bytes]:
@@ -223,7 +233,7 @@ class Exits:
                 raise UnreachableError("the endpoint has not seen the exit's start yet")
             return replace(unstarted, state="challenged", reason=_CHALLENGED)
         if expires and now > ready + delay:
-            return replace(unstarted, reason="an earlier exit was not finished, and has expired")
+            return replace(unstarted, state="expired", reason="it must be started again")
         if now < ready:
             reason = f"finish it in {wait_text(seconds(ready - now))}"
             reason += f", and then within {wait_text(delay)}" if expires else ""
@@ -239,7 +249,7 @@ class Exits:
         try:
             if one.state == "ready":
                 return self._finish(one, to)
-            if one.state == "not started" or (one.state == "challenged" and restart):
+            if one.state in ("not started", "expired") or (one.state == "challenged" and restart):
                 return self._start(chain, address)
             if one.state == "challenged":
                 self._forget(chain, address)
@@ -366,14 +376,15 @@ def _failed(one: VaultExit, error: FlowkeeperError) -> VaultExit:
     return replace(one, state=state, reason=str(error))
 
 
-def advance_chain(connection: Connection, folder: Path, chain: ChainSpec) -> str:
-    """Start or pay the exits on one chain for the owner, and return the outcome.
+def run_exit(connection: Connection, folder: Path, chain: ChainSpec, *, cancel: bool) -> str:
+    """Start, pay or cancel the exits on one chain for the owner, and return the outcome.
 
     Raises:
         RefusedError: an exit is blocked.
         StillPendingError: its state is unknown.
     """
-    result = Exits(connection, folder, [chain]).advance(connection.owner, restart=True)
+    exits = Exits(connection, folder, [chain])
+    result = exits.cancel() if cancel else exits.advance(connection.owner, restart=True)
     outcome = "; ".join(map(str, result.vaults)) or f"nothing is left on chain {chain.id}"
     if result.state == "blocked":
         raise RefusedError(outcome)

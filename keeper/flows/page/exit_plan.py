@@ -8,10 +8,9 @@ from dataclasses import replace
 from keeper.flows.client import AccountExit, Client, RefusedError, TraderIntent
 from keeper.flows.client.keeper_silence import silence_text
 from keeper.flows.client.planning import Planner
-from keeper.flows.client.steps import StepTerms, planned_step
+from keeper.flows.client.steps import ExitTerms, planned_step
+from keeper.flows.client.vault_exit import DUE
 from keeper.settings.waits import wait_text
-
-_DUE = "not started", "challenged", "ready"
 
 
 def exit_notices(client: Client) -> list[str]:
@@ -25,11 +24,12 @@ def exit_notices(client: Client) -> list[str]:
     return notices
 
 
-def plan_exit(client: Client) -> TraderIntent:
+def plan_exit(client: Client, *, cancel: bool) -> TraderIntent:
     """Plan what is due. A chain that cannot be read does not prevent the exit on the others."""
     status = client.exit_status()
     unread = frozenset(one.chain for one in status.vaults if one.state == "unknown")
-    return _ExitPlanner(replace(client.connection, skipped=unread), check=False).exit(status)
+    planner = _ExitPlanner(replace(client.connection, skipped=unread), check=False)
+    return planner.cancel(status) if cancel else planner.exit(status)
 
 
 class _ExitPlanner(Planner):
@@ -41,7 +41,7 @@ class _ExitPlanner(Planner):
         Raises:
             RefusedError: nothing is due.
         """
-        due = [one for one in status.vaults if one.state in _DUE]
+        due = [one for one in status.vaults if one.state in DUE]
         if not due:
             raise RefusedError("; ".join(map(str, status.vaults)) or "the account holds no tokens")
         for one in due:
@@ -52,10 +52,24 @@ class _ExitPlanner(Planner):
                     f"start the exit of {tokens} on chain {one.chain}, which you can finish here"
                     f" after {wait_text(one.ready_in_s)}"
                 )
-            self.steps.append(planned_step("exit", one.chain, text, StepTerms()))
+            self.steps.append(planned_step("exit", one.chain, text, ExitTerms()))
         for one in status.vaults:
             if one.state not in ("not started", "ready"):
                 self.warn(str(one))
         self.notes += status.notes
         verb = "finish" if any(one.state == "ready" for one in due) else "start"
         return self._finish("exit", f"{verb} the exit without keepers")
+
+    def cancel(self, status: AccountExit) -> TraderIntent:
+        """Plan to end each exit that was started.
+
+        Raises:
+            RefusedError: there is none.
+        """
+        for one in status.vaults:
+            if one.state not in ("not started", "unknown"):
+                text = f"end the exit on chain {one.chain}, whose tokens stay in the account"
+                self.steps.append(planned_step("exit", one.chain, text, ExitTerms(cancel=True)))
+        if not self.steps:
+            raise RefusedError("no exit has been started")
+        return self._finish("exit", "cancel the exit")

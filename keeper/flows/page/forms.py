@@ -308,8 +308,10 @@ class _PoolForm(_Form, tag="lend"):
 
 
 class _ExitForm(_Form, tag="exit"):
+    step: Literal["next", "cancel"] = "next"
+
     def plan(self, client: Client) -> Planned:
-        return plan_exit(client), None
+        return plan_exit(client, cancel=self.step == "cancel"), None
 
 
 AnyForm = _ExitForm | _DepositForm | _OrderForm | _TransferForm | _ProtectionForm | _PoolForm
