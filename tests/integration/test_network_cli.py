@@ -223,6 +223,17 @@ async def looser_limits_are_named(hub, spec):
     ]
 
 
+async def the_plans_keepers_are_added_outside_the_digest(spec, file, key):
+    written = file.with_suffix(".json")
+    before = {path: path.read_text() for path in (file, written)}
+    file.write_text(before[file].replace("# api = [", "api = ["))
+    assert "lists the plan's api" in await invoke("deploy", str(file), "--key", str(key))
+    assert listed_api(written) == ["https://one.example", "https://two.example"]
+    assert load(written).digest() == spec.digest()
+    for path, text in before.items():
+        path.write_text(text)
+
+
 async def an_edited_descriptor_is_named(spec, file):
     hub = spec.chain(HUB)
     edited = replace(hub, start_block=hub.start_block + 1, max_penalty_uusd=10**15)
@@ -367,11 +378,7 @@ async def test_a_network_is_deployed_from_one_file(
         assert "USDC has the symbol 'USDC' and 6 decimals" in verified
         assert verified.count("WARNING") == 1
         assert "WARNING: the description lists none" in verified
-        file.write_text(text.replace("# api = [", 'api = ["http://127.0.0.1:1"]\n# ['))
-        assert "lists the plan's api" in await invoke("deploy", str(file), "--key", str(key))
-        assert listed_api(file.with_suffix(".json")) == ["http://127.0.0.1:1"]
-        assert load(file.with_suffix(".json")).digest() == spec.digest()
-        file.write_text(text)
+        await the_plans_keepers_are_added_outside_the_digest(spec, file, key)
         await looser_limits_are_named(hub, spec)
         await a_founders_own_committee_is_refused(venue, spec, str(file))
         await the_founders_other_choices_are_named(hub, spec, str(file), monkeypatch)

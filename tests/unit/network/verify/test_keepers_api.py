@@ -1,0 +1,72 @@
+"""`verify` warns unless traders can reach two keepers, and a plan's `api` changes no digest."""
+
+import json
+import time
+from dataclasses import replace
+
+import pytest
+
+from keeper.common.errors import ConfigError
+from keeper.network.deploy import network_plan
+from keeper.network.deploy.deployment import plan_digest
+from keeper.network.verify.keepers_api import API_ROW, api_rows
+from tests.support.loopback_server import LoopbackServer, QuietHandler
+
+NETWORK = b"\x07" * 32
+
+
+class Keepers(QuietHandler):
+    """The first part of a path names how the keeper behind it answers."""
+
+    def do_GET(self):
+        _, kind, route = self.path.partition("?")[0].split("/")
+        answer = {
+            "network": "0x" + (bytes(32) if kind == "foreign" else NETWORK).hex(),
+            "time": 0 if kind == "stale" else int(time.time()),
+        }
+        status = 200
+        if route == "account" and kind in ("older", "closed"):
+            known = "no such account in the newest sealed snapshot"
+            status, answer = 404, {"error": known if kind == "older" else "not found"}
+        body = b"<html>" if kind == "site" else json.dumps(answer).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.mark.parametrize(
+    ("second", "cause"),
+    [
+        ("older", ""),
+        ("good/", "1 of 1 answer"),
+        ("foreign", "no keeper of this network"),
+        ("stale", "over 120 s old"),
+        ("closed", "does not serve /account"),
+        ("site", "1 of 2 answer"),
+    ],
+)
+async def test_two_keepers_must_answer(second, cause):
+    with LoopbackServer(Keepers) as server:
+        urls = [f"http://127.0.0.1:{server.server_port}/{kind}" for kind in ("good", second)]
+        row = (await api_rows(NETWORK, urls, urls))[API_ROW]
+    assert (row.startswith("WARNING"), cause in row) == (bool(cause), True)
+
+
+def test_a_plans_api_is_public_and_outside_its_digest(tmp_path):
+    text = network_plan.template("x", 1, [(1, "https://rpc.example")])
+
+    def read(api):
+        (tmp_path / "x.toml").write_text(text.replace("# api =", f"api = {api}\n#"))
+        return network_plan.read(tmp_path / "x.toml")
+
+    plan = read('["https://one.example/keeper"]')
+    assert plan.api == ("https://one.example/keeper",)
+    assert plan_digest(plan) == plan_digest(replace(plan, api=()))
+    for api, cause in (
+        ('"https://one.example"', "a list of URLs"),
+        ('["one.example"]', "must begin with"),
+        ('["https://me:secret@one.example"]', "no password"),
+    ):
+        with pytest.raises(ConfigError, match=cause):
+            read(api)
