@@ -10,10 +10,12 @@ import trio
 
 from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.common.errors import ConfigError
+from keeper.contracts import encode_call
 from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.devnet.chains import Anvil
 from keeper.flows.client import Client, RefusedError, perps
+from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contract_calls import view
 from keeper.settings import network
 from tests.integration.test_old_release_network import unpacked
@@ -88,3 +90,24 @@ async def test_the_hub_gives_the_key_of_an_active_epoch_only(descriptor, chains)
     await hub.rpc.call("anvil_setCode", ["0x" + committee.hex(), "0x"])
     with pytest.raises(ConfigError, match="did not answer `is_active`"):
         await read(spec.id, FIRST_EPOCH)
+
+
+async def test_an_exit_whose_delay_counts_blocks_is_paid(descriptor, chains, tmp_path) -> None:
+    urls = {chain: anvil.url for chain, anvil in chains.items()}
+    client = Client(descriptor, b"\x11" * 32, rpc=urls, state_dir=tmp_path)
+    connection = client.connection
+    chain = connection.chain(connection.spec.hub)
+
+    def check() -> None:
+        connection.request(chain.id, "anvil_setBalance", client.address, hex(10**18))
+        mint = encode_call("DevToken", "mint", connection.owner, 10**8)
+        connection.send(chain.id, [ContractCall(chain.tokens[0].address, mint)], "mint")
+        client.deposit(100, chain=chain.id)
+        assert len(client.plan_withdrawal("all", chain=chain.id).steps) == 1
+        assert client.exit().state == "waiting"
+        _, blocks = connection.read(chain.id, chain.vault, "Vault", "delays")
+        connection.request(chain.id, "anvil_mine", hex(blocks))
+        assert client.exit().state == "paid"
+        assert connection.token_balance(chain.id, chain.tokens[0]) == 10**8
+
+    await trio.to_thread.run_sync(check)
