@@ -12,10 +12,13 @@ from keeper.chain.bitcoin.ledger import (
     VaultUtxo,
 )
 from keeper.chain.bitcoin.networks import NETWORKS
+from keeper.chain.bitcoin.payments import spends
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
+from keeper.cli.trade.account.state_text import print_coin_payments
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.account_basis import coin_payments
 from keeper.snapshot.settlement import bitcoin
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
 from tests.support.bitcoin_model import CHAIN, KEYS, OWNERS
@@ -201,3 +204,15 @@ def test_the_last_place_goes_to_the_largest_value_times_age(monkeypatch, age, mo
     monkeypatch.setattr(bitcoin, "MAX_PAYMENTS", 2)
     accounts = [[coin(9_000, OLD)], [coin(3_000, OLD, age)], [coin(8_000, OLD)]]
     assert spent(derive(accounts, state=derive(accounts[:1]))) == [(0, moved), (0, 9_000)]
+
+
+def test_an_owner_sees_the_transaction_and_the_rate_of_its_waiting_payment(capsys):
+    state = derive([[coin(900_000)], [coin(9_000, OLD)]], release(100_000))
+    (payment,) = coin_payments(NETWORK, {bitcoin.NAME: state}, padded(0))
+    sent = next(one for one in payments_of(state)[CHAIN] if one.payout)
+    txid = spends(NETWORKS["bitcoin"], sent)[0].transaction.txid[::-1].hex()
+    assert (payment.transaction, payment.amount, payment.raise_at) == (txid, 100_000, BLOCK + 8)
+    assert not list(coin_payments(NETWORK, {bitcoin.NAME: state}, padded(1)))  # it is only a move
+    print_coin_payments([payment])
+    printed = "".join(capsys.readouterr().out.split())
+    assert (txid in printed, "5sat/vB" in printed, "0.001" in printed) == (True, True, True)
