@@ -29,7 +29,12 @@ from keeper.snapshot.outcomes import RecentOutcomes
 
 
 def account_basis(
-    context: Context, states: Mapping[str, bytes], account: bytes, memory: RecentOutcomes
+    context: Context,
+    states: Mapping[str, bytes],
+    account: bytes,
+    memory: RecentOutcomes,
+    *,
+    search: bool = True,
 ) -> Json[AccountBasis]:
     """Return the basis of any account, also of one that holds nothing.
 
@@ -38,10 +43,11 @@ def account_basis(
         states: the rules' states after that view.
         account: 32 bytes.
         memory: the outcomes of recent requests to pools.
+        search: whether to find the servable amounts of open requests, which can take 50 ms.
     """
     budget, ledger = Budget(context, context.outstanding), decode(states.get(LEDGER_STATE, b""))
     cut, loans, limits = [], [], budget.limits.get(account, {})
-    requests = list(account_requests.withdrawal_requests(budget, account))
+    requests = list(account_requests.withdrawal_requests(budget, account, search=search))
     for spec, records in context.chains_at_cut():
         block, cover = context.cut[spec.id], context.covers.get(spec.id)
         cut.append(
@@ -58,7 +64,7 @@ def account_basis(
         if spec.contract("Perps") is None:
             continue
         shares = ledger.pool_shares.get(spec.id, PoolShares())
-        if credit := account_requests.credit_request(budget, spec, account):
+        if credit := account_requests.credit_request(budget, spec, account, search=search):
             requests.append(credit)
         requests += account_requests.pool_requests(context, spec, shares, account, memory)
         if cover and (account in shares.lenders or shares.unpriced_deposits(account)):

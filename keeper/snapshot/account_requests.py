@@ -33,7 +33,9 @@ SEARCH_STEPS = 16
 """Halvings in the search for a servable amount. Each values the account, and anyone can ask."""
 
 
-def withdrawal_requests(budget: Budget, account: bytes) -> Iterator[AccountRequest]:
+def withdrawal_requests(
+    budget: Budget, account: bytes, *, search: bool
+) -> Iterator[AccountRequest]:
     """Yield the withdrawals that are open at the cut."""
     released = {
         (decision.chain, decision.contract, fields_of(decision, ReleaseFields).nonce)
@@ -55,11 +57,15 @@ def withdrawal_requests(budget: Budget, account: bytes) -> Iterator[AccountReque
                 yield row
             else:
                 yield _waiting(
-                    row, lambda part, at=request: release_refusal(budget, replace(at, amount=part))
+                    row,
+                    lambda part, at=request: release_refusal(budget, replace(at, amount=part)),
+                    search=search,
                 )
 
 
-def credit_request(budget: Budget, spec: ChainSpec, account: bytes) -> AccountRequest | None:
+def credit_request(
+    budget: Budget, spec: ChainSpec, account: bytes, *, search: bool
+) -> AccountRequest | None:
     """Return the newest request for credit at a venue, unless the cut shows its answer."""
     context = budget.context
     request = perps.unanswered_credit_requests(spec, context.tables[spec.id]).get(account)
@@ -73,13 +79,17 @@ def credit_request(budget: Budget, spec: ChainSpec, account: bytes) -> AccountRe
     )
     if request.nonce in credits_in_flight(context.outstanding, spec.id).get(account, ()):
         return row
-    return _waiting(row, lambda limit: credit_refusal(budget, replace(request, limit=limit)))
+    return _waiting(
+        row, lambda limit: credit_refusal(budget, replace(request, limit=limit)), search=search
+    )
 
 
-def _waiting(row: AccountRequest, refusal: Callable[..., Refusal | None]) -> AccountRequest:
+def _waiting(
+    row: AccountRequest, refusal: Callable[..., Refusal | None], *, search: bool
+) -> AccountRequest:
     """Return an open request with its reason. `refusal` judges the request with another amount."""
     row = with_fields(row, state=RequestState.WAITING, reason=refusal(row.amount))
-    if row.reason not in (Refusal.NOT_FREE, Refusal.NOT_HELD):
+    if not search or row.reason not in (Refusal.NOT_FREE, Refusal.NOT_HELD):
         return row
     served, refused = 0, row.amount
     for _ in range(SEARCH_STEPS):

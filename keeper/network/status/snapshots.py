@@ -23,6 +23,7 @@ from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import (
+    AccountBasis,
     DutyLiability,
     DutyResultRow,
     KeeperCapacity,
@@ -32,7 +33,7 @@ from keeper.snapshot.objects import (
     SealedPools,
     SealedStandby,
 )
-from keeper.snapshot.outcomes import RecentOutcomes
+from keeper.snapshot.outcomes import RecentOutcomes, RequestState
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
 from keeper.snapshot.watch_tree import watched
 
@@ -40,6 +41,8 @@ MAX_UNSEALED = 8
 """Finalized snapshots kept until they are sealed, which takes a view or two."""
 MAX_CAPACITIES = 64
 """Keepers whose free bond /standby lists. Anyone can bond, and only the largest matter."""
+MAX_SEARCHED = 4
+"""Accounts whose servable amounts one snapshot searches. Anyone can ask, and consensus must run."""
 MAX_ACCOUNTS_PER_OWNER = 32
 """An account's id is a hash of its owner and a number, so only the first numbers are searched."""
 
@@ -63,6 +66,7 @@ class SnapshotRoutes:
         self.sealed: Snapshot | None = None
         self._unsealed: dict[int, Snapshot] = {}
         self._outcomes = RecentOutcomes()
+        self._searched: dict[bytes, Json[AccountBasis]] = {}
 
     @property
     def engine_mismatch(self) -> str:
@@ -82,6 +86,7 @@ class SnapshotRoutes:
         snapshot = self._unsealed.get(view)
         if snapshot is not None and (self.sealed is None or view > self.sealed.header.view):
             self.sealed = snapshot
+            self._searched = {}
             self._unsealed = {later: one for later, one in self._unsealed.items() if later > view}
 
     def account(self, account: bytes) -> dict[str, Any] | None:
@@ -97,7 +102,12 @@ class SnapshotRoutes:
         if (sealed := self.sealed) is None or sealed.cache is None:
             return None
         value = self.account(account) or {"account": account, "legs": []}
-        basis = account_basis(sealed.cache.context, sealed.state.rules, account, self._outcomes)
+        if (basis := self._searched.get(account)) is None:
+            inputs = sealed.cache.context, sealed.state.rules, account, self._outcomes
+            basis = account_basis(*inputs, search=len(self._searched) < MAX_SEARCHED)
+            waiting = (row for row in basis["requests"] if row["state"] is RequestState.WAITING)
+            if any(row["servable"] is not None for row in waiting):
+                self._searched[account] = basis
         return value | basis | self._changed_parameters(sealed)
 
     def _changed_parameters(self, snapshot: Snapshot) -> dict[str, str]:

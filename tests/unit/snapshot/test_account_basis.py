@@ -1,12 +1,14 @@
 """A keeper names the state of each request, and an amount that it offers is served."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from keeper.contracts.records.pool import Lender, PoolRequest, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.breaker import RestrictedAction
+from keeper.network.status.snapshots import MAX_SEARCHED, SnapshotRoutes
 from keeper.snapshot import outcomes
 from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.clearing.balances import available_balances
@@ -15,7 +17,7 @@ from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.outcomes import PoolOutcome, RecentOutcomes
-from tests.support.clearing_model import UNIT, USD, WETH
+from tests.support.clearing_model import UNIT, USD, WETH, trader
 from tests.support.clearing_scene import ALICE, BOB, ETHER, NOW, Scene
 
 WORTH = 10_000 * USD
@@ -131,6 +133,21 @@ def test_an_open_request_names_an_amount_that_the_rule_then_serves(scene, kind):
     request(ALICE, servable)
     scene.outstanding += decisions()
     assert last(scene) == ("accepted", None, None)
+
+
+def test_one_snapshot_searches_the_amounts_of_only_a_few_accounts(scene):
+    accounts = [trader(number) for number in range(MAX_SEARCHED + 1)]
+    for account in accounts:
+        scene.hold(account, 500 * USD)
+        scene.request_credit(account, 900 * USD)
+    setting, state = Mock(), Mock(registry={}, rules={})
+    sealed = Mock(state=state, cache=Mock(context=scene.context()))
+    sealed.parameters.return_value = setting.parameters
+    routes = SnapshotRoutes(setting, None, 0, None)
+    routes.sealed = sealed
+    rows = [routes.full_account(account)["requests"][0] for account in (*accounts, accounts[0])]
+    assert {row["reason"] for row in rows} == {"not_free"}
+    assert [row["servable"] is None for row in rows] == [False] * MAX_SEARCHED + [True, False]
 
 
 def test_a_breaker_is_the_reason_of_every_request_that_it_stops(scene):
