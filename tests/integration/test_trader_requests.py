@@ -82,7 +82,8 @@ def test_previews_count_a_pending_loan(net):
     client.execute(plan(client, LOAN)[0])
     with pytest.raises(RefusedError, match=r"only \$500.00 of free dollars"):
         plan(client, LOAN)
-    assert plan(client, ORDER | {"size": "max"})[1].size == pytest.approx(most / 4, rel=0.02)
+    intent, order = plan(client, ORDER | {"size": "max"})
+    assert (order.size, intent.cautions) == (pytest.approx(most / 4, rel=0.02), [])
     (caution,) = plan(client, ORDER | {"size": "2"})[0].cautions
     assert caution.startswith("A LOAN IS PENDING")
 

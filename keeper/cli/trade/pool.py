@@ -65,7 +65,7 @@ WAIT_TIMEOUT = "2h"
 """A request takes two finality periods, and positions can hold up a payment for longer."""
 
 Wait = Annotated[
-    bool, typer.Option(help="Wait for the shares or the payment. Exit with 1 if keepers refuse.")
+    bool, typer.Option(help="Wait for the shares or the payment. Exit with 1 without them.")
 ]
 Chain = Annotated[int, chain_option("The venue's chain.")]
 Name = Annotated[
@@ -262,7 +262,7 @@ def _request(
                 err=True,
             )
     print_value("Liquidity pool", shown, as_json=as_json)
-    if intent.state == "failed":
+    if wait and intent.state != "completed":
         raise typer.Exit(1)
 
 

@@ -381,11 +381,12 @@ class Connection(NetworkReader):
         first_pause_s: float = 0.5,
         backoff: float = 0.05,
         expected_s: int = 0,
+        cause: Callable[[], str] = str,
     ) -> T:
         """Poll until there is a result, and report progress. Failed requests are retried.
 
         A pause lasts `backoff` times as long as the wait so far, and at least `first_pause_s`. The
-        reports name `expected_s`, the usual length of the wait.
+        reports name `expected_s`, the usual length of the wait, and any `cause` of a delay.
 
         Raises:
             StillPendingError: there was no result within `timeout_s` plus `extra_s`.
@@ -400,6 +401,7 @@ class Connection(NetworkReader):
                     return result
             except UnreachableError as error:
                 last_error = f"; {error.what}"
+            last_error = last_error or (cause() and f"; {cause()}")
             elapsed = time.monotonic() - began
             if elapsed >= self.timeout_s + extra_s:
                 raise StillPendingError(

@@ -285,11 +285,11 @@ def request_credit(
             else None
         )
 
-    with delay.explaining():
-        return connection.wait(
-            "the keepers to grant the credit",
-            granted,
-            "the request stays open; keepers grant it once the deposit is final, the collateral"
-            " covers it, prices are fresh, and no exit or circuit breaker is active",
-            expected_s=expected_s,
-        )
+    return connection.wait(
+        "the keepers to grant the credit",
+        granted,
+        "the request stays open; keepers grant it once the deposit is final, the collateral"
+        " covers it, prices are fresh, and no exit or circuit breaker is active",
+        expected_s=expected_s,
+        cause=lambda: delay.text,
+    )

@@ -22,6 +22,7 @@ from keeper.flows.client.order_queue import OwnFills, stop_warning, wait_for_ord
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.outcomes import RequestKind
 
 SLACK_PPM, SPARE_PPM = 2_500, 20_000
 """The moves of the price between a request for credit and the fill that the credit must cover, and
@@ -178,10 +179,18 @@ def _plan_credit(
     needed = use.after(market, size, SLACK_PPM)
     wanted = use.after(market, size, SPARE_PPM)
     lost = credit.unseen_loss(connection, market.chain)
-    plan = credit.plan_credit(connection, inputs, market.chain, needed + lost, wanted - needed)
     place = market.chain.id, connection.address(market.chain, "Perps")
-    limits = {**inputs.credits, **plan.lowered, place: plan.limit}
-    return replace(plan, warning=conflict_warning(inputs, limits))
+
+    def plan_for(counted: Statement) -> credit.CreditPlan:
+        plan = credit.plan_credit(connection, counted, market.chain, needed + lost, wanted - needed)
+        limits = {**inputs.credits, **plan.lowered, place: plan.limit}
+        return replace(plan, warning=conflict_warning(inputs, limits))
+
+    plan = plan_for(inputs)
+    if plan.warning:  # spare or unused credit must not take the collateral of another request
+        yielding = plan_for(inputs.after_requests({RequestKind.LEND, RequestKind.WITHDRAW}))
+        return plan if yielding.missing else yielding
+    return plan
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:

@@ -54,6 +54,7 @@ def follow(connection: Connection, step: PoolStep, save: Callable[[], None]) -> 
             has_ended,
             first_pause_s=MIN_PAUSE_S,
             expected_s=step.record.expected_s,
+            cause=lambda: progress.delay or "",
         )
 
 

@@ -1,12 +1,10 @@
 """Explain why keepers leave a request for credit or a withdrawal open after its usual time."""
 
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 from keeper.common.errors import FlowkeeperError
 from keeper.flows.client.connection import Connection
-from keeper.flows.client.errors import StillPendingError
 from keeper.flows.client.statement import read_statement
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
@@ -59,15 +57,6 @@ class RequestDelay:
             is_uncovered = bool(statement.missing(limits))
         self.is_uncovered = is_uncovered and self._was_uncovered
         self._was_uncovered = is_uncovered
-
-    @contextmanager
-    def explaining(self) -> Iterator[None]:
-        """Add the last reason to the error of a wait that times out."""
-        try:
-            yield
-        except StillPendingError as error:
-            error.what += f"; {self.text}" if self.text else ""
-            raise
 
     def _describe(self, request: AccountRequest) -> str:
         if request.reason is None or request.reason is Refusal.NOT_FINAL:

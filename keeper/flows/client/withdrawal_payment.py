@@ -81,15 +81,15 @@ class _PaymentWatch:
             delay.check_if_due()
             return self._release(requests())
 
-        with delay.explaining():
-            release = self._until(
-                "the keepers to release the withdrawal",
-                released,
-                "the request stays open until keepers can approve it; `keeper trade account show`"
-                " gives the reason, and `keeper trade account withdraw --cancel` cancels it",
-                extra_s=extra_s,
-                expected_s=expected_s,
-            )
+        release = self._until(
+            "the keepers to release the withdrawal",
+            released,
+            "the request stays open until keepers can approve it; `keeper trade account show`"
+            " gives the reason, and `keeper trade account withdraw --cancel` cancels it",
+            extra_s=extra_s,
+            expected_s=expected_s,
+            cause=lambda: delay.text,
+        )
         if release is None:
             return None
         for log in connection.receipt(chain, hex_of(release.transaction)).logs:
@@ -108,10 +108,13 @@ class _PaymentWatch:
         *,
         extra_s: int = 0,
         expected_s: int = 0,
+        cause: Callable[[], str] = str,
     ) -> Log | None:
         if not self._wait:
             return poll()
-        return self._connection.wait(description, poll, remedy, extra_s, expected_s=expected_s)
+        return self._connection.wait(
+            description, poll, remedy, extra_s, expected_s=expected_s, cause=cause
+        )
 
     def _release(self, logs: list[Log]) -> Log | None:
         connection, chain, own_nonce = self._connection, self._chain, self._withdrawal.nonce

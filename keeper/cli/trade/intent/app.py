@@ -20,6 +20,7 @@ import typer
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_sent, print_table
 from keeper.cli.common.trader import (
+    Api,
     Key,
     KeyFile,
     Network,
@@ -263,6 +264,7 @@ def status(
     key: KeyFile = None,
     owner: Annotated[str, typer.Option(help="The owner's address, instead of --key.")] = "",
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -270,7 +272,7 @@ def status(
     network = named_network(context, network)
     source = context.get_parameter_source("key")
     if network is not None or owner or (source is not None and source.name == "COMMANDLINE"):
-        client = open_client(network, home, rpc, key, address=owner)
+        client = open_client(network, home, rpc, key, address=owner, api=api)
         if name:
             outcomes.print_intent(client.status(name), as_json)
         elif as_json:
