@@ -28,8 +28,7 @@ function totalsText({ totals, totals_unknown: unknown }) {
 }
 
 const POSITIONS = {
-  Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`),
-  Venue: (row) => chainTag(row.chain),
+  Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`, html("small", {}, chainTag(row.chain))),
   Leverage: (row) => html("span", { title: "The position's value divided by the account's equity" }, leverage(row)),
   Entry: (row) => price(row.entry_price_e8),
   Price: (row) => price(row.price_e8 || null),
