@@ -18,7 +18,7 @@ from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import BlockNumber, ChainId, symbol_text
 from keeper.contracts.records.events import GIVEN_TOPIC
-from keeper.contracts.records.positions import system_accounts
+from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.contracts.records.vault import vaults
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot import forgery
@@ -105,6 +105,13 @@ def describe(network: NetworkSpec, lost: LostDecisions) -> Iterator[str]:
             " it is due. Insurance pays a debt that cannot be collected."
         )
         yield "- Money that was lent to a pool since then may be returned, without its shares."
+    pools = {pool_account(network, spec.id) for spec in network.chains if spec.contract("Perps")}
+    if any(effect.source in pools for effect in effects):
+        yield (
+            "- A lender that has left since then gets its shares back, and owes their price. If the"
+            " pool cannot redeem them again within an hour, insurance pays that debt, and the"
+            " lender gains it. Resume only while the feeds are fresh and nothing is paused."
+        )
     if any(one.contract == network.chain(one.chain).contract("Perps") for one in effects):
         yield "- Each of these credits is revoked, so its owner must request a new one."
     system = system_accounts(network)
