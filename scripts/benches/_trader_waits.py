@@ -75,6 +75,7 @@ class Journey:
     """A network in the current directory, and its traders."""
 
     cluster: Cluster
+    final_s = FINAL_S
 
     def __init__(self, anvils: dict[ChainId, Anvil]) -> None:
         self.anvils = anvils
@@ -138,7 +139,7 @@ class Journey:
         plan = with_row(plan, f"chains.{VENUE}.markets", row)
         Path("net.toml").write_text(await self.edit_plan(plan))
         await self.publish(PRICE_USD)
-        await trio.sleep(FINAL_S)
+        await trio.sleep(self.final_s)
         await keeper(f"network deploy net.toml --key {FOUNDER}.key")
         progress(await keeper("network verify net.toml"))
         text = json.dumps(json.loads(Path("net.json").read_text()) | {"committee_size": members})
@@ -193,8 +194,12 @@ class Journey:
         await cluster.wait("a sealed view", all_sealed, 300)
         await trio.sleep(30)  # until the pool has its credit
 
+    async def wait_for_finality(self) -> None:
+        """Let the present blocks become final."""
+        await trio.sleep(self.final_s)
+
     async def _start_after_finality(self) -> None:
-        await trio.sleep(FINAL_S)
+        await self.wait_for_finality()
         for member in self.cluster.keepers:
             await member.start()
 

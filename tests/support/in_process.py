@@ -17,10 +17,11 @@ async def run_command(command: Any, words: Sequence[str], stdout: TextIO, stderr
     `command` is `keeper.cli.main.app`, or the result of `typer.main.get_command` for it.
     """
     with redirect_stdout(stdout), redirect_stderr(stderr):
-        return cast(int, await run_blocking(partial(_exit_status, command, words)))
+        return cast(int, await run_blocking(partial(exit_status, command, words)))
 
 
-def _exit_status(command: Any, words: Sequence[str]) -> object:
+def exit_status(command: Any, words: Sequence[str]) -> object:
+    """Run a command in this thread, and return its exit status."""
     try:
         try:
             command(list(words), prog_name="keeper")

@@ -226,6 +226,7 @@ async def deploy(
         )
     timings, parameters, _ = await check_plan(session, plan)
     typer.echo(f"members: {members_text(parameters)}", err=True)
+    typer.echo("insurance: a deposit into the fund is a gift, which nothing returns", err=True)
     await deployment.deploy(session, path, plan, timings, parameters, read_secret(key))
     typer.echo(f"{descriptor_file}: give it to keepers (keeper init --network) and traders")
 

@@ -9,7 +9,7 @@ import signal
 import time
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import chdir, contextmanager
+from contextlib import AbstractContextManager, chdir, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -103,6 +103,17 @@ async def _start(keeper: KeeperProcess) -> None:
     )
     keeper.process = cast(trio.Process, _NodeTask(keeper.home))
     await trio.lowlevel.checkpoint()
+
+
+def locked_homes() -> AbstractContextManager[Any]:
+    """Return a context in which a node holds its home's lock, by which commands recognize it."""
+    supervise = supervisor.supervise
+
+    async def supervise_locked(settings: config.Config, *arguments: Any) -> None:
+        with supervisor.locked(settings.home):
+            await supervise(settings, *arguments)
+
+    return patch.object(supervisor, "supervise", supervise_locked)
 
 
 @contextmanager

@@ -1,0 +1,354 @@
+"""The network of `scripts/bench wind_down`: whole keepers on virtual time, and its users' commands.
+
+A cut moves only at a step of finality. The keepers therefore run for a short time after each step
+that matters, and are stopped in between, while the chains make long blocks.
+"""
+
+# A thread for file access would let virtual time pass.
+import io
+import json
+import re
+import shutil
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import redirect_stderr, redirect_stdout
+from functools import partial
+from pathlib import Path
+from string import Template
+from typing import Any
+
+import trio
+
+from keeper.common.units import ChainId, symbol
+from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
+from keeper.devnet import launch
+from keeper.devnet.chains import Anvil, free_port
+from keeper.devnet.cluster import KeeperProcess
+from keeper.network.deploy.contract_calls import creation, transaction, view
+from keeper.web.client import get_json
+from scripts.benches._resource_usage import progress
+from scripts.benches._trader_waits import COMMAND, HUB, PRICE_USD, VENUE, Journey, with_row
+from tests.support.faults import clock
+from tests.support.faults.stories.trader import run_client
+from tests.support.finality_steps import FinalitySteps
+from tests.support.in_process import exit_status
+from tests.support.shared_data import ROOT
+
+PAGE = ROOT / "docs" / "how-to" / "end-a-network.md"
+HOUR_S, DAY_S = 3_600, 86_400
+ADMIN, LENDER = 0, 1
+"""Accounts of the chains' mnemonic. The lender is also the founder, and 2 to 9 are traders."""
+DECIMALS = {"USDC": 6, "WETH": 18}
+INSURANCE_USD = 200_000
+AWAKE_S = 16
+"""How long keepers run after their first seal: for a netting, its transactions and their blocks."""
+BLOCK_S = {HUB: 12, VENUE: 6}
+LONG_BLOCKS = 20
+"""The blocks of a long wait. Its last finality periods have regular ones, which clients count."""
+
+
+def page_commands() -> dict[int, list[str]]:
+    """Return the command lines of each numbered step of the page."""
+    steps = re.split(r"(?m)^## ", PAGE.read_text())[1:]
+    return {int(text[0]): re.findall(r"(?m)^keeper (.*)", text) for text in steps}
+
+
+class WindDownNetwork(Journey):
+    """A network with the parameters "main", USDC and WETH as collateral, and one venue."""
+
+    def __init__(self, anvils: dict[ChainId, Anvil], steps: FinalitySteps) -> None:
+        super().__init__(anvils)
+        self.steps, self.price_usd = steps, PRICE_USD
+        self.final_s = steps.lag_s + steps.step_s + BLOCK_S[HUB]
+        self.tokens: dict[str, bytes] = {}
+        self.page, self.typed = page_commands(), set[str]()
+        Path(f"{ADMIN}.key").touch(0o600)
+        Path(f"{ADMIN}.key").write_text(anvils[HUB].key(ADMIN).hex())
+
+    # commands
+
+    async def attempt(self, line: str) -> tuple[int, str, str]:
+        """Run a command, and return its exit status, its output and its notes."""
+        output, notes = io.StringIO(), io.StringIO()
+        with redirect_stdout(output), redirect_stderr(notes):
+            status = await run_client(partial(exit_status, COMMAND, line.split()))
+        return status, output.getvalue(), notes.getvalue()
+
+    async def run(self, line: str, statuses: Sequence[int] = (0,)) -> str:
+        """Run a command that must end with one of these statuses, and return its output."""
+        status, output, notes = await self.attempt(line)
+        if status not in statuses:
+            raise RuntimeError(f"keeper {line}: status {status}\n{output}{notes}")
+        return output
+
+    async def as_owner(self, owner: int, line: str) -> str:
+        """Run a command of `keeper trade`."""
+        return await self.run(f"trade {line} --network net.json {self.endpoints} --key {owner}.key")
+
+    def from_page(self, step: int, number: int = 0, *, who: int | Path, **values: object) -> str:
+        """Return a line of the page for an owner, or for the keeper of a home."""
+        self.typed.add(line := self.page[step][number])
+        urls = {
+            name: f"{at}={self.anvils[at].url}" for name, at in (("HUB", HUB), ("VENUE", VENUE))
+        }
+        files = {
+            "mine.json": "net.json",
+            "owner.key": f"{who}.key",
+            "admin.key": f"{ADMIN}.key",
+            "home": str(who),
+        }
+        words = Template(line).substitute(urls | values).split()
+        return " ".join(files.get(word, word) for word in words)
+
+    # time
+
+    async def sleep_until(self, moment: float) -> None:
+        """Stop the keepers, and let time pass cheaply."""
+        await launch.stop_keepers(self.cluster)
+        await self._mine_until(moment)
+
+    async def _mine_until(self, moment: float) -> None:
+        regular_from = moment - 1.5 * self.final_s
+        long_s = (regular_from - clock.now()) / LONG_BLOCKS
+        if long_s > BLOCK_S[HUB]:
+            for anvil in self.anvils.values():
+                anvil.block_s = long_s
+            await trio.sleep(LONG_BLOCKS * long_s)
+            for chain, anvil in self.anvils.items():
+                anvil.block_s = BLOCK_S[chain]
+        await trio.sleep(max(0.0, moment - clock.now()))
+
+    @property
+    def _next_final_at(self) -> float:
+        """When the next block of each chain is final."""
+        return self.steps.final_at(clock.now() + BLOCK_S[HUB]) + 1
+
+    async def wake(self, seconds: float = AWAKE_S) -> None:
+        """Start the keepers, and let them run for some time after each has a seal."""
+        await self.publish_prices()
+        for keeper in self.cluster.keepers:
+            if keeper.process is None:
+                await keeper.start()
+        await self.cluster.wait("seals", _all_sealed, 120)
+        await trio.sleep(seconds)
+
+    async def settle(self, times: int = 1) -> None:
+        """Wait until the present blocks are final, and let the keepers act on them."""
+        for _ in range(times):
+            await self.sleep_until(self._next_final_at)
+            await self.wake()
+
+    async def settle_until(self, what: str, holds: Callable[[], Awaitable[bool]]) -> None:
+        """Let up to eight finality periods pass until a condition holds."""
+        for _ in range(8):
+            if await holds():
+                progress(what)
+                return
+            await self.settle()
+        raise TimeoutError(f"never: {what}: {await self.members[0].ready()}")
+
+    async def age(self, seconds: float) -> None:
+        """Let a long time pass."""
+        await self.sleep_until(clock.now() + seconds)
+        await self.wake()
+
+    async def publish_prices(self) -> None:
+        """Publish a round of every feed."""
+        for chain in self.cluster.spec.chains:
+            prices = {
+                feed.address: 1 if feed.market.startswith(b"USDC") else self.price_usd
+                for feed in chain.feeds
+            }
+            observed = int(clock.now()) - 1
+            await self.wallets[chain.id].send(
+                *(
+                    transaction("DevFeed", feed, "report", price * 10**8, observed)
+                    for feed, price in prices.items()
+                )
+            )
+
+    # the founding
+
+    async def edit_plan(self, plan: str) -> str:
+        """Add WETH on the hub."""
+        (created,) = await self.wallets[HUB].send(creation("DevToken", "WETH", "WETH", 18))
+        self.tokens = {"USDC": self.token, "WETH": created.contract or b""}
+        address, feed = self.tokens["WETH"].hex(), self.ether_feed.hex()
+        row = f'WETH = {{ address = "0x{address}", feed = "0x{feed}" }}\n'
+        return with_row(plan, f"chains.{HUB}.tokens", row)
+
+    async def wait_for_finality(self) -> None:
+        """Let the present blocks become final."""
+        await self._mine_until(self._next_final_at)
+
+    async def deposit(self, owner: int, amount: int, token: str = "USDC") -> None:
+        """Give an owner tokens, which it deposits."""
+        units = amount * 10 ** DECIMALS[token]
+        mint = transaction("DevToken", self.tokens[token], "mint", self.owner(owner), units)
+        await self.wallets[HUB].send(mint)
+        await self.as_owner(owner, f"account deposit {amount} {token} --chain {HUB}")
+
+    async def give(self, account: bytes, dollars: int) -> None:
+        """Deposit USDC for an account that has no key here."""
+        wallet, vault, units = self.wallets[HUB], self.vault, dollars * 10**6
+        await wallet.send(
+            transaction("DevToken", self.token, "mint", wallet.address, units),
+            transaction("DevToken", self.token, "approve", vault, units),
+            transaction("Vault", vault, "deposit_for", account, self.token, units),
+        )
+
+    async def lend(self, owner: int, dollars: int) -> None:
+        """Deposit, and lend all of it to the pool."""
+        await self.deposit(owner, dollars)
+        await self.as_owner(owner, f"pool lend {dollars} --chain {VENUE}")
+
+    async def add_keeper_without_seat(self, earnings_usd: int) -> None:
+        """Add a keeper whose bond is too small for a seat."""
+        cluster, index = self.cluster, len(self.cluster.keepers)
+        keeper = KeeperProcess(index, cluster.folder / f"keeper-{index}", free_port(), free_port())
+        launch.make_home(cluster, keeper, (launch.bootstrap_multiaddr(cluster.keepers[0]),))
+        await launch.fund(cluster, [keeper])
+        await launch.join(cluster, [keeper], launch.BOND_WEI // 10)
+        cluster.keepers.append(keeper)
+        await self.give(self.account_of(keeper), earnings_usd)
+
+    async def begin(self, lent_usd: int) -> None:
+        """Fund the insurance and the pool, and found the network."""
+        await self.give(self.system(SystemAccount.INSURANCE), INSURANCE_USD)
+        await self.lend(LENDER, lent_usd)
+        await self.found()
+
+        async def has_shares() -> bool:
+            return await self.shares_usd(LENDER) > 0
+
+        await self.settle_until("the lender has shares", has_shares)
+
+    # trades
+
+    async def open(self, sizes: dict[int, int]) -> None:
+        """Let owners buy ether."""
+        for owner, size in sizes.items():
+            await self.as_owner(owner, f"account order ETH-USD {size} --no-wait")
+        await self._fill(sizes)
+
+    async def close(self, sizes: dict[int, int]) -> None:
+        """Let owners close their positions, as the page says."""
+        for owner, size in sizes.items():
+            await self.run(self.from_page(1, who=owner, SIZE=size) + " --no-wait")
+        await self._fill(dict.fromkeys(sizes, 0))
+
+    async def _fill(self, sizes: dict[int, int]) -> None:
+        venue = self.cluster.spec.chain(VENUE).contract("Perps")
+        position = partial(view, self.anvils[VENUE].rpc, "Perps", venue, "position")
+        for _ in range(8):
+            await trio.sleep(12)
+            await self.publish_prices()
+            held = {at: (await position(self.account_of(at), symbol("ETH-USD")))[0] for at in sizes}
+            if held == {owner: size * 10**8 for owner, size in sizes.items()}:
+                return
+        raise TimeoutError(f"the orders for {sizes} were not filled")
+
+    # backups
+
+    async def back_up(self) -> None:
+        """Let every member create a backup."""
+        for member in self.members:
+            await self.run(f"backup create {member.index}.tar.gz --home {member.home}")
+
+    async def restore(self) -> None:
+        """Replace every keeper's home by its backup, and start the members."""
+        await launch.stop_keepers(self.cluster)
+        for member in self.members:
+            shutil.rmtree(member.home)
+            await self.run(f"backup restore {member.index}.tar.gz {member.home}")
+        await self.start_halted()
+
+    async def start_halted(self) -> None:
+        """Start the members, and wait until they have stalled."""
+        for member in self.members:
+            await member.start()
+        await self.cluster.wait(
+            "the halt",
+            lambda seen: all(it.get("stalled") for it in seen.values()),
+            120,
+            self.members,
+        )
+
+    async def resume(self, options: str = "") -> str:
+        """Let every member resume, and return the first one's plan."""
+        plans = []
+        for member in self.members:
+            line = f"network committee resume --yes --home {member.home} {options}"
+            status, output, notes = await self.attempt(line)
+            if status and "has not halted" not in notes:  # a quorum is enough
+                raise RuntimeError(f"keeper {line}\n{output}{notes}")
+            plans.append(output)
+        await self.wake()
+        return plans[0]
+
+    # readings
+
+    @property
+    def members(self) -> list[KeeperProcess]:
+        """The keepers with a seat."""
+        return self.cluster.keepers[: self.cluster.spec.committee_size]
+
+    @property
+    def vault(self) -> bytes:
+        """The hub's vault."""
+        return self.cluster.spec.chain(HUB).vault
+
+    @property
+    def pool(self) -> bytes:
+        """The pool's account."""
+        return pool_account(self.cluster.spec, VENUE)
+
+    def system(self, which: SystemAccount) -> bytes:
+        """Return a system account."""
+        return system_account(self.cluster.spec, which)
+
+    def account_of(self, who: int | KeeperProcess) -> bytes:
+        """Return the margin account of an owner or a keeper."""
+        if isinstance(who, int):
+            return self.cluster.spec.account(self.owner(who))
+        assert who.keys is not None
+        return self.cluster.spec.account(who.keys.address)
+
+    def _usd(self, token: str, units: int) -> float:
+        return float(units / 10 ** DECIMALS[token] * (1 if token == "USDC" else self.price_usd))
+
+    async def held(self, account: bytes) -> dict[str, float]:
+        """Return the dollars of each token that the vault holds for an account."""
+        balance = partial(view, self.anvils[HUB].rpc, "Vault", self.vault, "balance_of", account)
+        return {name: self._usd(name, await balance(at)) for name, at in self.tokens.items()}
+
+    async def vault_usd(self, account: bytes) -> float:
+        """Return the dollars that the vault holds for an account."""
+        return sum((await self.held(account)).values())
+
+    async def wallet_usd(self, address: bytes) -> float:
+        """Return the dollars of an address's tokens."""
+        rpc = self.anvils[HUB].rpc
+        return sum(
+            [
+                self._usd(name, await view(rpc, "DevToken", at, "balanceOf", address))
+                for name, at in self.tokens.items()
+            ]
+        )
+
+    async def unsettled_usd(self, account: bytes) -> float:
+        """Return what the agreed state owes an account without positions, or its debt."""
+        page = await get_json(
+            "127.0.0.1", self.members[0].http_port, f"/account?id=0x{account.hex()}"
+        )
+        legs: list[dict[str, Any]] = (page or {}).get("legs", [])
+        return sum(int(leg["quote_uusd"]) for leg in legs if leg["kind"] == "perp") / 10**6
+
+    async def shares_usd(self, owner: int) -> float:
+        """Return the value of an owner's pool shares, and of its loans that have none yet."""
+        line = f"trade pool show 0x{self.owner(owner).hex()} --json --home {self.members[0].home}"
+        (pool,) = json.loads(await self.run(line))
+        return int(pool["yours_uusd"]) / 10**6
+
+
+def _all_sealed(statuses: Any) -> bool:
+    return all(status.get("sealed_view") for status in statuses.values())
