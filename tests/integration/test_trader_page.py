@@ -150,8 +150,8 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.sees("#positions [data-name=Leverage]", "1.20×")
         user.sees("#unknown", "loans and requests")
         browser.look(1_100)
-        table = "const table = document.querySelector('#positions');"
-        browser.wait(f"{table} return table.scrollWidth === table.clientWidth")
+        right = "document.querySelector('#positions{}').getBoundingClientRect().right".format
+        browser.wait(f"return {right(' .chip:last-child')} <= {right('')} + 1")
         user.click("#positions .chip:nth-child(2)")
         user.sees("#confirm", "Reverse to a short of 2 ETH-USD")
         user.click("#positions .chip:last-child")
