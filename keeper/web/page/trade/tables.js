@@ -34,8 +34,7 @@ const POSITIONS = {
   Price: (row) => price(row.price_e8 || null),
   Liquidation: (row) => price(row.liquidation_price_e8),
   Funding: (row) => usd(row.funding_uusd),
-  "Profit after fees": (row) => html("span", {}, result(row.total_profit_uusd ?? row.net_profit_uusd),
-    row.total_profit_uusd == null && html("small", {}, "before the spread and the borrowing fee")),
+  "Profit after fees": (row) => result(row.total_profit_uusd ?? row.net_profit_uusd),
   "": (row) => html("span", "chips", button("Protect", "protect", {}, row),
     button("Reverse", "trade", { side: "reverse", size: "100%" }, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
 };
@@ -77,7 +76,8 @@ export function showTables({ sections: { account, history, pools } }) {
   const { equity_uusd, total_profit_uusd: profit } = account.value ?? {}, { entries, movements = [], notes = [] } = history.value ?? {};
   const events = entries && [...entries, ...movements].sort((one, other) => other.time - one.time);
   const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
-  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.", profit && `the account's profit after all costs is ${usd(profit)}.`]);
+  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.",
+    positions?.some((row) => row.total_profit_uusd == null) && "the profit is before the spread and the borrowing fee, which are not known.", profit && `the account's profit after all costs is ${usd(profit)}.`]);
   showTable($("#history"), HISTORY, events, [entries?.length === 0 && "no trade was found.", events?.length && totalsText(history.value), history.error, ...notes]);
   showTable($("#pools"), POOLS, pools.value, [pools.error]);
 }
