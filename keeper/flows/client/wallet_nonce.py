@@ -22,6 +22,7 @@ class _OwnTransaction:
     name: str
     nonce: int
     data: bytes
+    is_to_owner: bool
 
 
 class WalletNonce:
@@ -65,7 +66,7 @@ class WalletNonce:
                 where=f"chain {self._chain}",
                 remedy="it had no effect; repeat the action if you still want it",
             )
-        if not mined.data:
+        if mined.is_to_owner and not mined.data:  # wallets cancel with an empty transaction
             raise self._unknown(transaction, f"the wallet has sent the cancellation {mined.name}")
         self._expected = nonce + 1  # the wallet has sent another call first
         return []
@@ -103,8 +104,12 @@ class WalletNonce:
     def _own(self, row: Any) -> _OwnTransaction | None:
         if row is None or codec.data(row["from"]) != self._reader.owner:
             return None
-        name = codec.to_hex(codec.data(row["hash"]))
-        return _OwnTransaction(name, codec.count(row["nonce"]), codec.data(row["input"]))
+        return _OwnTransaction(
+            name=codec.to_hex(codec.data(row["hash"])),
+            nonce=codec.count(row["nonce"]),
+            data=codec.data(row["input"]),
+            is_to_owner=codec.data(row.get("to") or "0x") == self._reader.owner,
+        )
 
     def _count(self, block: str) -> int:
         params = codec.to_hex(self._reader.owner), block
