@@ -102,7 +102,7 @@ class WalletNonce:
         )
 
     def _own(self, row: Any) -> _OwnTransaction | None:
-        if row is None or codec.data(row["from"]) != self._reader.owner:
+        if row is None or "from" not in row or codec.data(row["from"]) != self._reader.owner:
             return None
         return _OwnTransaction(
             name=codec.to_hex(codec.data(row["hash"])),
