@@ -25,6 +25,7 @@ from keeper.flows.client import (
     perps,
     protection,
 )
+from keeper.flows.client.statement import read_statement
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.objects import PoolStatus, SealedPools
 from keeper.transactions import session_sender
@@ -479,8 +480,13 @@ def test_a_credit_stays_while_positions_use_it_and_ends_with_the_last_close(net)
         )
     client.order("ETH-USD", 1, chain=VENUE, close=True)
     assert client.show().venues[0].credit_uusd == 315 * USD
+    finalize(client, HUB, VENUE)
     client.execute(client.plan_position("ETH-USD", 0))
     assert client.show().venues[0].credit_uusd == 0
+    # Keepers count the credit until its end is final, so a large order elsewhere is told to wait.
+    small, large = (client.preview("ETH-USD", size, chain=OTHER_VENUE) for size in (1, "5.5"))
+    assert (large.missing_collateral_uusd, large.wait_s > small.wait_s) == (0, True)
+    assert list(read_statement(client.connection).sealed.credits.values()) == [315 * USD]
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,10 @@ value without a later event is the newest one, and any other is that of its last
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
@@ -16,11 +18,17 @@ from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import signed, unsigned
-from keeper.contracts.records.perps import FILLED_TOPIC, LOST_TOPIC, POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.perps import (
+    CREDIT_SET_TOPIC,
+    FILLED_TOPIC,
+    LOST_TOPIC,
+    POSITION_TOPIC,
+    REALISED_TOPIC,
+)
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.account import Newest, parameters, read_venue
 from keeper.flows.client.connection import Connection, hex_of
-from keeper.flows.client.reader import LOG_SPAN
+from keeper.flows.client.reader import LOG_SPAN, Head
 from keeper.flows.client.sealed import Missing, SealedState, balance_key
 from keeper.settings.network import ChainSpec
 
@@ -33,6 +41,7 @@ _GETTERS = {
     "position": ("Perps", POSITION_TOPIC, 3),
     "realised": ("Perps", REALISED_TOPIC, 1),
     "lost": ("Perps", LOST_TOPIC, 1),
+    "credit": ("Perps", CREDIT_SET_TOPIC, 3),
 }
 """A view function → its contract, its event, and the number of values in both."""
 _PREVIOUS: dict[Log, bytes | None] = {}
@@ -105,8 +114,12 @@ class FinalValues:
         return _PREVIOUS.get(log)
 
 
-_ChainState = tuple[frozenset[Leg], int]
-"""An account's legs on one chain, and the sum of its results there."""
+class _ChainState(NamedTuple):
+    """An account's legs on one chain, the sum of its results there, and its unexpired credit."""
+
+    legs: frozenset[Leg]
+    realised: int = 0
+    credit: int = 0
 
 
 @dataclass
@@ -121,19 +134,23 @@ class _FinalMemory:
 def read_final(connection: Connection, newest: Newest) -> SealedState:
     """Return the account at the final blocks. Where that is unknown, it has the newest legs."""
     cut, legs, realised, causes = {}, list[Leg](), {}, []
-    readings = connection.memory(_FinalMemory).readings
+    limits, readings = {}, connection.memory(_FinalMemory).readings
     for chain in connection.chains:
         held = frozenset(leg for leg in newest.legs if leg.chain == chain.id)
-        now = held, newest.realised.get(chain.id, 0)
+        place = chain.id, chain.contract("Perps") or b""
+        now = _ChainState(held, newest.realised.get(chain.id, 0), newest.credits.get(place, 0))
         try:
-            block = cut[chain.id] = connection.final_head(chain.id).number
+            head = connection.final_head(chain.id)
+            block = cut[chain.id] = head.number
             key = connection.account, chain.id
             before, read_at, final = readings.get(key, (None, -1, now))
             # Nothing is read again until the account or, while it lags, the final block changes.
             if before != now or (final != now and read_at != block):
-                final = _final_state(connection, chain, now, has_traded=chain.id in newest.traded)
+                final = _final_state(
+                    connection, chain, head, now, has_traded=chain.id in newest.traded
+                )
                 readings[key] = now, block, final
-            held, realised[chain.id] = final
+            held, realised[chain.id], limits[place] = final
         except FlowkeeperError as error:
             causes.append(str(error))
         legs += held
@@ -143,19 +160,20 @@ def read_final(connection: Connection, newest: Newest) -> SealedState:
         legs=tuple(sorted(legs, key=lambda leg: leg.key)),
         balances={balance_key(leg): leg.size for leg in legs if leg.kind is LegKind.COLLATERAL},
         realised=realised,
+        credits={place: limit for place, limit in limits.items() if limit},
         parameters=parameters(connection),
         unknown={Missing.FINAL_STATE: "; ".join(causes)} if causes else {},
     )
 
 
 def _final_state(
-    connection: Connection, chain: ChainSpec, now: _ChainState, *, has_traded: bool
+    connection: Connection, chain: ChainSpec, head: Head, now: _ChainState, *, has_traded: bool
 ) -> _ChainState:
     """Return a chain's final state. A balance that has fallen since stays lower, as decided."""
-    legs, realised = [], 0
+    legs, realised, credit = [], 0, 0
     tokens = {token.asset: token.address for token in chain.tokens}
     try:
-        for leg in now[0]:
+        for leg in now.legs:
             if leg.kind is LegKind.COLLATERAL:
                 vault = FinalValues(connection, chain, leg.venue)
                 (balance,) = vault.read("balance_of", tokens[leg.market])
@@ -167,6 +185,11 @@ def _final_state(
             for market in read_venue(connection, chain, "markets")[0]:
                 size, quote, funding = final.read("position", market)
                 legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, funding))
+            with suppress(UnreachableError):  # it decides only a credit's spare and expected wait
+                limit, _, expiry, *_ = final.read("credit")
+                credit = (
+                    limit if connection.spec.clock(head.number, head.timestamp) <= expiry else 0
+                )
     except ConfigError:  # the contracts are newer than the final block
-        return frozenset(), 0
-    return frozenset(leg for leg in legs if leg.size), realised
+        return _ChainState(frozenset())
+    return _ChainState(frozenset(leg for leg in legs if leg.size), realised, credit)

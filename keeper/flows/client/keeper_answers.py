@@ -300,7 +300,9 @@ def _at_final_blocks(sealed: SealedState, final: SealedState) -> SealedState:
     unknown = {Missing.REQUESTS: f"{sealed.keeper} runs an older release"}
     if cause := final.unknown.get(Missing.FINAL_STATE):
         unknown[Missing.FINAL_STATE] = cause
-    return replace(sealed, cut=final.cut, realised=final.realised, unknown=unknown)
+    return replace(
+        sealed, cut=final.cut, realised=final.realised, credits=final.credits, unknown=unknown
+    )
 
 
 def _without_proof_of_margins(sealed: SealedState, engine: Engine, requirement: int) -> SealedState:
