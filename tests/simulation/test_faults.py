@@ -42,10 +42,11 @@ def test_a_bridged_rescue_survives_a_slice_of_the_sweep():
 def test_the_guard_follows_lives_of_a_borrower():
     """Life 7003 loses its endpoint in a repayment. In 7109, a suspended stop suits no new loan.
 
-    In 7303, the keeper stops for two days soon after its own sale.
+    In 7303, the keeper stops for two days soon after its own sale. In 7453, a new loan has the
+    shares of a repaid one.
     """
     figures = {
-        row["name"]: row["value"] for row in harness("--seeds=7003,7109,7303", bench="lives")
+        row["name"]: row["value"] for row in harness("--seeds=7003,7109,7303,7453", bench="lives")
     }
     assert all(
         figures[f"lives_{name}"]
