@@ -36,7 +36,7 @@ _VALUE = re.compile(r"\w+://\S+|0x[0-9a-fA-F]+|\d[\d,.]*")
 
 
 @dataclass(slots=True)
-class _Entry:
+class _AgedWork:
     work: PendingWork
     since: float
     listed_at: Instant
@@ -64,7 +64,7 @@ class OverdueWork:
         self._has_failed = has_failed
         self._clock = clock
         self._polls = Schedule(clock=clock)
-        self._entries: dict[tuple[str, ChainId, Hashable], _Entry] = {}
+        self._entries: dict[tuple[str, ChainId, Hashable], _AgedWork] = {}
         self._started_at: Instant | None = None
         self._conditions: Sequence[Condition] = ()
 
@@ -79,7 +79,7 @@ class OverdueWork:
             self._polls.start()
         return self._conditions
 
-    def _update(self, listed: Iterable[PendingWork]) -> list[_Entry]:
+    def _update(self, listed: Iterable[PendingWork]) -> list[_AgedWork]:
         """Take the listed work, and return its entries."""
         now = self._clock.now()
         if self._started_at is None:
@@ -88,7 +88,7 @@ class OverdueWork:
         current = {}
         for work in listed:
             key = work.name, work.chain, work.id
-            entry = self._entries.get(key) or _Entry(work, now, now, "", is_starting)
+            entry = self._entries.get(key) or _AgedWork(work, now, now, "", is_starting)
             entry.work = work
             entry.since = min(entry.since, now - work.age_s)
             entry.listed_at = now
@@ -100,9 +100,9 @@ class OverdueWork:
         self._entries = recent | current
         return list(current.values())
 
-    def _judge(self, entries: Sequence[_Entry]) -> Iterator[Condition]:
+    def _judge(self, entries: Sequence[_AgedWork]) -> Iterator[Condition]:
         now = self._clock.now()
-        groups: dict[tuple[str, ChainId], list[_Entry]] = defaultdict(list)
+        groups: dict[tuple[str, ChainId], list[_AgedWork]] = defaultdict(list)
         may_be_overdue = False
         for entry in entries:
             if now - entry.since >= entry.work.expected_s:
@@ -119,9 +119,9 @@ class OverdueWork:
         yield unknown(KIND) if may_be_overdue else ok(KIND)
 
 
-def _by_cause(entries: Iterable[_Entry]) -> dict[str, list[_Entry]]:
+def _by_cause(entries: Iterable[_AgedWork]) -> dict[str, list[_AgedWork]]:
     """Group work by its cause without the values in it. The oldest work comes first."""
-    groups: dict[str, list[_Entry]] = {}
+    groups: dict[str, list[_AgedWork]] = {}
     for entry in sorted(entries, key=lambda entry: entry.since):
         cause = _VALUE.sub("…", _printable(entry.cause))[:CAUSE_LENGTH]
         if cause not in groups and len(groups) >= MAX_CAUSES:
@@ -136,7 +136,7 @@ def _printable(cause: str) -> str:
     return " ".join(text.split()) or NO_CAUSE
 
 
-def _describe(alike: Sequence[_Entry], now: float) -> str:
+def _describe(alike: Sequence[_AgedWork], now: float) -> str:
     """Return a clause about the oldest of some overdue work."""
     oldest = alike[0]
     work = oldest.work
