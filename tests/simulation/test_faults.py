@@ -43,10 +43,11 @@ def test_the_guard_follows_lives_of_a_borrower():
     """Life 7003 loses its endpoint in a repayment. In 7109, a suspended stop suits no new loan.
 
     In 7303, the keeper stops for two days soon after its own sale. In 7453, a new loan has the
-    shares of a repaid one.
+    shares of a repaid one. In 7495, the guard sells before and after a long outage.
     """
     figures = {
-        row["name"]: row["value"] for row in harness("--seeds=7003,7109,7303,7453", bench="lives")
+        row["name"]: row["value"]
+        for row in harness("--seeds=7003,7109,7303,7453,7495", bench="lives")
     }
     assert all(
         figures[f"lives_{name}"]

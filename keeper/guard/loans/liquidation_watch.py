@@ -7,7 +7,7 @@ long or the endpoint no longer has them, the owner is told that the loan may hav
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -61,6 +61,7 @@ class _SeenLoan(msgspec.Struct, frozen=True):
 class _Search:
     """A loan that may have been liquidated, and the blocks that are left to search."""
 
+    key: bytes
     market: LendingMarket
     owner: bytes
     before: _SeenLoan
@@ -80,7 +81,8 @@ class LiquidationWatch:
         decode = msgspec.msgpack.Decoder(_SeenLoan, strict=False).decode
         rows = database.read("SELECT key, body FROM guard_seen WHERE chain = ?", (chain.id,))
         self._seen: dict[bytes, _SeenLoan] = {key: decode(body) for key, body in rows}
-        self._searches: dict[bytes, _Search] = {}
+        self._searches: dict[Hashable, _Search] = {}
+        """By its key, each loan's newest search. One from before an outage can go on beside it."""
         self._events: list[LiquidationEvent] = []
         self._saves, self._changed = Schedule(clock=clock), False
 
@@ -105,27 +107,37 @@ class LiquidationWatch:
             before, self._seen[key], self._changed = self._seen.get(key), now, True
             if before and before.after:  # that search needs none of the blocks of the outage
                 resumed = _Search(
-                    market, position.owner, before, before.after, before.block, self._clock.now()
+                    key,
+                    market,
+                    position.owner,
+                    before,
+                    before.after,
+                    before.block,
+                    self._clock.now(),
                 )
-                self._suspect(key, resumed)
+                self._suspect(resumed)
                 before = before.after
             if before is None:
                 self._saves.doubt()
             elif _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
                 search = _Search(
-                    market, position.owner, before, now, before.block, self._clock.now()
+                    key, market, position.owner, before, now, before.block, self._clock.now()
                 )
-                self._suspect(key, search)
+                self._suspect(search)
         events, self._events = self._events, []
         return events
 
-    def _suspect(self, key: bytes, search: _Search) -> None:
-        if earlier := self._searches.pop(key, None):
+    def _suspect(self, search: _Search) -> None:
+        earlier = self._searches.pop(search.key, None)
+        if earlier and search.before.block - earlier.after.block > SEARCH_PAGE_BLOCKS:
+            # Nothing shrank between the two, so those blocks need no search.
+            self._searches[search.key, earlier.after.block] = earlier
+        elif earlier:
             search.before, search.first = earlier.before, earlier.first
         if search.after.block - search.first > MAX_SEARCH_BLOCKS:
-            self._report_unsettled(key, search)
+            self._report_unsettled(search)
         elif search.after.block >= search.first:
-            self._searches[key] = search
+            self._searches[search.key] = search
             self._saves.doubt()
 
     async def search(self) -> None:
@@ -149,7 +161,7 @@ class LiquidationWatch:
             for key, search in page.items():
                 search.failures += 1
                 if search.failures >= MAX_FAILURES and self._searches.get(key) is search:
-                    self._report_unsettled(key, self._searches.pop(key))
+                    self._report_unsettled(self._searches.pop(key))
             raise
         for key, search in page.items():
             if self._searches.get(key) is not search:  # a reading has extended it meanwhile
@@ -159,7 +171,7 @@ class LiquidationWatch:
             if name := found.get((search.market, search.owner)):
                 debt = approx_dollars(search.before.debt)
                 detail = f"its debt was {debt} before transaction {name}"
-                self._events.append(LiquidationEvent(key, name, detail))
+                self._events.append(LiquidationEvent(search.key, name, detail))
                 del self._searches[key]
             elif last < end:
                 search.first = last + 1
@@ -187,14 +199,15 @@ class LiquidationWatch:
             )
         }
 
-    def _report_unsettled(self, key: bytes, search: _Search) -> None:
+    def _report_unsettled(self, search: _Search) -> None:
         before, after = search.before, search.after
         detail = (
             f"between blocks {before.block} and {after.block}, its collateral fell, and its debt"
             f" went from {approx_dollars(before.debt)} to {approx_dollars(after.debt)}. Unless you"
             " repaid and withdrew yourself, that was a liquidation; a block explorer shows it"
         )
-        self._events.append(LiquidationEvent(key, f"after {before.block}", detail, certain=False))
+        name = f"after {before.block}"
+        self._events.append(LiquidationEvent(search.key, name, detail, certain=False))
 
     def save(self) -> None:
         """Store the holdings once a minute. A loan keeps its earlier ones during its search."""
@@ -203,7 +216,8 @@ class LiquidationWatch:
         self._changed = False
         holdings = self._seen | {
             key: msgspec.structs.replace(search.before, after=search.after)
-            for key, search in self._searches.items()
+            for key in self._seen
+            if (search := self._searches.get(key))
         }
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:
