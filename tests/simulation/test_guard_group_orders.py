@@ -684,7 +684,7 @@ async def test_orders_inside_the_band_do_not_renew_the_limit(autojump_clock, env
     assert -env.size(SHORT) == pytest.approx(left, abs=Decimal("0.001"))
 
 
-@pytest.mark.parametrize("seed", [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116])
+@pytest.mark.parametrize("seed", [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456])
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
     assert verdict.uncalled + verdict.silent + verdict.hidden + verdict.advice_failed == []

@@ -37,6 +37,7 @@ GRACE_S, SETTLE_S, EVENTS = 15, 10, 6
 """The owner finishes each change in two steps within the grace period."""
 KINDS = "delta", "uneven"
 DANGER_KINDS = "floor", "funds", "limit"
+SOLD = "Only if you have sold those coins"
 SMALL_WITHDRAWAL = Decimal("0.7")
 THIN_MARGIN = Decimal("0.062")
 """With this share of its value as margin, the short is below its trigger, and not yet reduced."""
@@ -75,6 +76,7 @@ class Life:
         self._notified: dict[str, Alert] = {}
         self._has_alert, self._silent_s = False, 0
         self._cold = ZERO
+        self._has_sold_elsewhere = False
         self._declared: dict[str, Decimal] = {}
         self._told_delta = ZERO
         self._hidden_s = 0
@@ -177,6 +179,8 @@ class Life:
             self._change(place, -size, is_trade=False)
             if abs(self._delta()) > BAND:  # otherwise the owner has removed a surplus
                 self._change("cold", size)
+            else:
+                self._has_sold_elsewhere = True
 
     async def _change_outside(self) -> None:
         """Trade at another guarded address."""
@@ -200,9 +204,15 @@ class Life:
         if min(long, short) > 0 and (abs(long - short) <= BAND or "sides are equal" not in advice):
             steps["declare the pair again"] = self._declare
         words = self._rng.choice([words for words in steps if words in advice])
+        if self._has_sold_elsewhere and SOLD in advice:
+            if "delete the empty pair" in advice:  # the life goes on with the pair and its alert
+                self.verdict.alerts_ignored += 1
+                return
+            words = SOLD
+            steps[SOLD] = self._match_and_declare
         self._history.append(f"advice: {words}")
         before = abs(self._delta())
-        if steps[words] in (self._restore, self._match):
+        if steps[words] in (self._restore, self._match, self._match_and_declare):
             self._return_holdings()
         steps[words]()
         await self._wait(SETTLE_S + GRACE_S)
@@ -230,6 +240,10 @@ class Life:
         size = min(self._known[self._long], -self._known["short"])
         self._trade_to(size, -size)
 
+    def _match_and_declare(self) -> None:
+        self._match()
+        self._declare()
+
     async def _lose_margin(self) -> None:
         """Take the short below its trigger for a while. The guard has no funds for it."""
         if self._known["short"] > -1:
@@ -255,6 +269,7 @@ class Life:
     async def _rebuild(self) -> None:
         """Close everything, and open the pair again at another size."""
         held = [(place, -size) for place, size in self._known.items() if size]
+        self._has_sold_elsewhere |= any(self._known[place] for place in ("cold", "earn", "margin"))
         for step in self._rng.sample(held, len(held)):
             self._change(*step)
             await self._wait(self._rng.randrange((GRACE_S - 2) // len(held) + 1))
@@ -324,6 +339,7 @@ class Life:
     def _declare(self) -> None:
         """Declare the legs at their present sizes, as `keeper guard pair` does."""
         self._declared = dict(self._known)
+        self._has_sold_elsewhere = False
         env = self._env
         spot, perps = env.guard(SHORT, "binance/spot"), env.guard(SHORT, "binance")
         account, _ = spot if self._long == "coins" else perps, env.guard(LONG)
