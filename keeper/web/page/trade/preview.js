@@ -22,6 +22,7 @@ function figures({ intent, order } = {}) {
     ...(wanted.fields.form === "trade" ? trade : []),
     [intent?.routes.length ? "Fees, at most" : "Fees", usd(order?.fees_uusd ?? intent?.fees_uusd)],
     order?.spread_uusd && ["Spread if the feed is quiet", usd(order.spread_uusd)],
+    order?.discount_uusd && ["Discount on the tokens that pay", usd(order.discount_uusd)],
     ["Gas, about", usd(intent?.gas_uusd)],
     ["Expected wait", wait ? span(wait) : "–"],
   ].filter(Boolean);
@@ -36,7 +37,7 @@ function details({ intent, order }) {
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
-    ...[...intent.notes, order?.rates?.note].filter(Boolean).map((note) => html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`)),
+    ...[...intent.notes, order?.rates?.note, order?.payment].filter(Boolean).map((note) => html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`)),
   ];
 }
 
