@@ -37,7 +37,9 @@ SMALL_USD = 200
 LEFT_OVER_USD = 11
 """The hub's smallest transfer is $10."""
 MAX_ROUNDS = 8
-"""The finality periods after which a request must have ended, and the attempts to cash out."""
+"""The finality periods without progress after which a request has failed, and the attempts to cash out."""
+OTHERS = bytes(range(32))
+"""The account of the other customers, so that the owner does not have all of a vault."""
 SENT_S = 40
 """A request has been sent after this time."""
 CREDIT_S = 60
@@ -112,6 +114,8 @@ class Life:
             if token == "BTC":
                 await self.owner.deposit_bitcoin(int(dollars / BITCOIN_USD * 10**8))
             else:
+                others = int(2 * dollars / self._price_of(token) * 10 ** DECIMALS[token])
+                self.world.give(OTHERS, others, token, self.home)
                 await self._deposit(self.home, token, dollars)
         await self.world.skip()
 
@@ -469,11 +473,14 @@ class Life:
             await returned.wait()
 
     async def _finish_requests(self) -> None:
-        for round_ in range(MAX_ROUNDS):
+        idle_rounds = 0
+        while idle_rounds < MAX_ROUNDS:
             if not self._open_requests:
                 return
-            await self.world.skip(round_ // 3 * 3 * HOUR_S)  # a vault delays large amounts
+            changes = self.checker.changes()
+            await self.world.skip(3 * HOUR_S if idle_rounds else 0)  # a vault delays large amounts
             await trio.sleep(SENT_S / 2)
+            idle_rounds = idle_rounds + 1 if changes == self.checker.changes() else 0
         intents = await self.owner.use(lambda client: client.intents())
         waiting = "; ".join(str(one) for one in intents if one.state not in FINAL_STATES)
         if self._open_requests:

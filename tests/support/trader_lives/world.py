@@ -136,12 +136,12 @@ class World:
         """Create tokens in the next block."""
         self.chains[chain].send(self.tokens[token], calldata("mint(address,uint256)", to, units))
 
-    def give(self, account: bytes, dollars: int) -> None:
-        """Deposit new USDC for an account on the hub."""
-        hub, vault, token = self.chains[HUB], self.spec.chain(HUB).vault, self.tokens["USDC"]
-        self.mint(HUB, "USDC", bytes.fromhex(hub.admin[2:]), dollars * PPM)
-        hub.send(token, calldata("approve(address,uint256)", vault, dollars * PPM))
-        hub.send(vault, encode_call("Vault", "deposit_for", account, token, dollars * PPM))
+    def give(self, account: bytes, units: int, token: str = "USDC", chain: ChainId = HUB) -> None:
+        """Deposit new tokens for an account."""
+        node, vault, address = self.chains[chain], self.spec.chain(chain).vault, self.tokens[token]
+        self.mint(chain, token, bytes.fromhex(node.admin[2:]), units)
+        node.send(address, calldata("approve(address,uint256)", vault, units))
+        node.send(vault, encode_call("Vault", "deposit_for", account, address, units))
 
     def propose_higher_margins(self) -> None:
         """Propose the largest rise of the maintenance margins and the assumed jumps."""
@@ -199,9 +199,10 @@ class World:
         await self._create_tokens_and_feeds()
         await trio.sleep(FINAL_S)  # the deployment measures the chains
         await self._deploy()
-        self.give(system_account(self.spec, SystemAccount.INSURANCE), self.setting.pool_usd // 10)
+        pool = self.setting.pool_usd * PPM
+        self.give(system_account(self.spec, SystemAccount.INSURANCE), pool // 10)
         for venue in VENUES:
-            self.give(pool_account(self.spec, venue), self.setting.pool_usd)
+            self.give(pool_account(self.spec, venue), pool)
         launch.make_home(self.cluster, self.member, ())
         await launch.fund(self.cluster, [self.member])
         await launch.join(self.cluster, [self.member])
