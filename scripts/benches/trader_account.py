@@ -16,11 +16,13 @@ import json
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
@@ -40,6 +42,7 @@ from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import (
     DAY_S,
     FIRST_VENUE,
+    HUB_BLOCK_S,
     MARKET,
     SECOND_VENUE,
     Setting,
@@ -48,6 +51,9 @@ from tests.support.trader_lives.world import (
     write_private,
 )
 
+T = TypeVar("T")
+
+PROTECTED = "3m"
 START = Start(0, 6, ("USDC",), 10_000)
 RELEASES = {
     4: "e9c6f473fbe4036b9364de63a1d9d9ea3781dd7c",
@@ -56,8 +62,8 @@ RELEASES = {
 """The revisions of 0.4.0 and 0.5.0, by their rule sets."""
 
 
-async def _trader(world: World, name: str = "owner") -> Life:
-    life = Life(START, world, LifeOutcome(0), Owner(world, name))
+async def _trader(world: World) -> Life:
+    life = Life(START, world, LifeOutcome(0), Owner(world))
     await life.fund()
     return life
 
@@ -149,76 +155,81 @@ def _served(chain: LazyChain) -> Iterator[str]:
         yield f"http://127.0.0.1:{server.server_port}"
 
 
-async def releases(world: World) -> bool:
-    """Let one venue's feed fall by 9 % in a minute, while the other feeds are late."""
-    rule_set = world.setting.rule_set
-    old, new = await _trader(world, "old"), await _trader(world, "new")
-    for life in (old, new):
-        for size in ("16", "14", "12", "10", "8"):
-            if (await life.trade(FIRST_VENUE, "long", size)).state == "completed":
-                break
+async def crash(world: World, *, is_released: bool) -> float:
+    """Return the dollars kept if one venue's feed falls by 9 % in a minute, ahead of the others."""
+    life = await _trader(world)
     await world.skip()
-    assert old.checker.positions() == new.checker.positions() != {}
-    level = f"{(1 + 2 * (await new.checker.health() or 0)) / 3:.2f}"
+    await _open(life, FIRST_VENUE, "long", "14")
+    await world.skip()
+    level = f"{(1 + 2 * (await life.checker.health() or 0)) / 3:.2f}"
 
     async def fall() -> None:
         world.late_feeds = world.chains.keys() - {FIRST_VENUE}
-        for step in range(18):
-            await trio.sleep(10)
-            world.move_price(0.9845 if step < 6 else 1)
-            world.late_feeds = world.late_feeds if step < 9 else ()
+        for step in range(15):
+            await trio.sleep(HUB_BLOCK_S)
+            world.move_price(0.981 if step < 5 else 1)
+            world.late_feeds = world.late_feeds if step < 8 else ()
 
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fall)
+        if is_released:
+            await _protect_as_released(world, life.owner, level)
+        else:
+            await life.owner.press("protect", health=level, reduce="on", duration=PROTECTED)
+    await world.skip()
+    for row in (await life.owner.history())["entries"][::-1]:
+        progress(", ".join(f"{row[key]}" for key in ("kind", "size", "price_e8", "fee_uusd")))
+    return float((await life.checker.sealed())["equity_uusd"] / PPM)
+
+
+async def _protect_as_released(world: World, owner: Owner, level: str) -> None:
+    address, revision = hex_of(owner.address), RELEASES[world.setting.rule_set]
+    world.chains[FIRST_VENUE].call("anvil_impersonateAccount", address)
+    description = json.loads(await trio.Path("net.json").read_text())
+    write_private("old.json", json.dumps(description | {"api": []}))  # the member is blocked too
     with ExitStack() as stack:
         rpc = {int(at): stack.enter_context(_served(chain)) for at, chain in world.chains.items()}
-        owner = hex_of(old.owner.address)
-        world.chains[FIRST_VENUE].call("anvil_impersonateAccount", owner)
-        description = json.loads(await trio.Path("net.json").read_text())
-        write_private("old.json", json.dumps(description | {"api": []}))
-        arguments = str(Path.cwd() / "old.json"), owner, rpc, str(Path.cwd() / "old")
+        arguments = str(Path.cwd() / "old.json"), address, rpc, str(Path.cwd() / "old")
         trader = stack.enter_context(
-            started(ReleasedTrader, *arguments, baseline=True, revision=RELEASES[rule_set])
+            started(ReleasedTrader, *arguments, baseline=True, revision=revision)
         )
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(fall)
-            terms = {"health": level, "reduce": "on", "duration": "3m"}
-            nursery.start_soon(partial(new.owner.press, "protect", **terms))
-            pause = trader.call("protect", clock.now(), level, "3m")
-            while pause is not None:
-                await trio.sleep(pause)
-                pause = trader.call("resume", clock.now())
-    await world.skip()
-    kept = [(await life.checker.sealed())["equity_uusd"] / PPM for life in (old, new)]
-    for name, life, dollars in zip(("its own", "this"), (old, new), kept, strict=True):
-        entries = (await life.owner.history())["entries"][::-1]
-        progress(f"{name} client: {[(row['kind'], row['size'] / 10**8) for row in entries]}")
-        figure(f"trader_kept_on_rule_set_{rule_set} by {name} client", dollars, "USD")
-    return at_least(f"trader_kept_on_rule_set_{rule_set}", 100 * kept[1] / kept[0], "%", 99)
+        pause = trader.call("protect", clock.now(), level, PROTECTED)
+        while pause is not None:
+            await trio.sleep(pause)
+            pause = trader.call("resume", clock.now())
 
 
-PARTS: dict[str, list[tuple[Setting, Callable[[World], Awaitable[bool]]]]] = {
-    "profit": [(Setting(6, 50_000), profit)],
-    "cover": [(Setting(6, 5_000), cover)],
-    "cancel": [(Setting(6, 50_000, venue_block_s=2), cancel)],
-    "releases": [(Setting(rule_set, 500_000), releases) for rule_set in RELEASES],
+def releases() -> bool:
+    """Give each client the same crash, in a world of its own."""
+    goals = []
+    for rule_set in RELEASES:
+        name, setting = f"trader_kept_on_rule_set_{rule_set}", Setting(rule_set, 500_000)
+        old, new = (_run(setting, partial(crash, is_released=one)) for one in (True, False))
+        figure(f"{name}_as_released", old, "USD")
+        goals.append(at_least(name, 100 * new / old, "%", 99))
+    return all(goals)
+
+
+def _run(setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
+    """Return a story's result from a process of its own."""
+    with ProcessPoolExecutor(1, get_context("fork")) as process:
+        return process.submit(run_in_world, setting, story).result()
+
+
+PARTS: dict[str, Callable[[], bool]] = {
+    "profit": lambda: _run(Setting(6, 50_000), profit),
+    "cover": lambda: _run(Setting(6, 5_000), cover),
+    "cancel": lambda: _run(Setting(6, 50_000, venue_block_s=2), cancel),
+    "releases": releases,
 }
 
 
-def _measure(setting: Setting, story: Callable[[World], Awaitable[bool]]) -> None:
-    sys.exit(0 if run_in_world(setting, story) else 1)
-
-
 def main() -> bool:
-    """Run each part in a process of its own, and return whether all meet their goals."""
+    """Return whether the selected parts meet their goals."""
     parser = argparse.ArgumentParser(description="Measure what a trader is shown and told.")
     parser.add_argument("--part", action="extend", nargs="+", choices=PARTS, help="all by default")
-    statuses = []
-    for name in parser.parse_args().part or PARTS:
-        for arguments in PARTS[name]:
-            process = get_context("fork").Process(target=_measure, args=arguments)
-            process.start()
-            process.join()
-            statuses.append(process.exitcode)
-    return not any(statuses)
+    goals = [PARTS[name]() for name in parser.parse_args().part or PARTS]
+    return all(goals)
 
 
 if __name__ == "__main__":

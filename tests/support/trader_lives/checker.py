@@ -34,6 +34,8 @@ SUM_TOLERANCE_UUSD = PPM
 PRICE_TOLERANCE = 0.002
 """Of the WETH that has paid or was paid: the client values it at a feed's price of that time."""
 UNKNOWN_KEYS = ("unknown", "cover_unknown", "keepers_health_unknown", "unread_chains")
+_CENTS = {"USDC": 10**4, "WETH": 10**13}
+"""The budget of a `protect` that is only asked for its verdict. Such a deposit is no change."""
 _TRANSFER = keccak(b"Transfer(address,address,uint256)")
 
 
@@ -143,8 +145,9 @@ class Checker:
         for chain in self._world.chains.values():
             chain.catch_up()
             first, vault = (chain.final_block + 1) * unfinal, self._contract(chain.id, "Vault")
-            for token in self._world.tokens.values():
-                count += len(chain.logs(token, _TRANSFER, word(self._owner.address), first=first))
+            for name, token in self._world.tokens.items():
+                logs = chain.logs(token, _TRANSFER, word(self._owner.address), first=first)
+                count += sum(int(log["data"], 16) > _CENTS[name] for log in logs)
             count += len(chain.logs(vault, WITHDRAW_REQUESTED_TOPIC, account, first=first))
             if venue := self._contract(chain.id, "Perps"):
                 count += len(chain.logs(venue, POSITION_TOPIC, account, first=first))

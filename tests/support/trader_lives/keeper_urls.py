@@ -32,6 +32,8 @@ class KeeperUrl:
 
     async def answer(self, asked: HttpRequest) -> HttpReply:
         """Return the reply to a request."""
+        if self.conduct == "absent":
+            raise trio.BrokenResourceError("the keeper has closed an open connection")
         try:
             response = await request("GET", self._member + asked.target)
         except RemoteFault:
@@ -59,7 +61,7 @@ def _falsified(account: dict[str, Any], factor: float) -> dict[str, Any]:
 
 
 class _Forwarded(Connection):
-    """A connection for one request, whose reply needs a request of its own."""
+    """A connection on which each reply needs a request to the member."""
 
     def __init__(self, url: KeeperUrl) -> None:
         super().__init__(lambda _: lambda: self._reply)
