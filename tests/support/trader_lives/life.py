@@ -37,7 +37,7 @@ SMALL_USD = 200
 LEFT_OVER_USD = 11
 """The hub's smallest transfer is $10."""
 MAX_ROUNDS = 8
-"""The finality periods without progress after which a request has failed, and the attempts to cash out."""
+"""A request fails after so many waits without progress. It also bounds the attempts to cash out."""
 OTHERS = bytes(range(32))
 """The account of the other customers, so that the owner does not have all of a vault."""
 SENT_S = 40
@@ -129,12 +129,15 @@ class Life:
 
     async def _open(self) -> None:
         held, venue = self.checker.positions(), self.random.choice(VENUES)
+        is_alone = not (self._open_requests or self.checker.changes(unfinal=True))
         is_long = held[venue] > 0 if venue in held else self.random.random() < 0.6
         equity = (await self.checker.sealed()).get("equity_uusd", 0) / PPM
         sizes = [f"${max(1, equity * leverage):.0f}" for leverage in (2, 0.5)]
         for size in ["max"] * (self.random.random() < 0.25) + sizes:
-            if (await self.trade(venue, "long" if is_long else "short", size)).intent:
+            if (attempt := await self.trade(venue, "long" if is_long else "short", size)).intent:
                 break
+        is_free = not held and is_alone and equity > 2 * SMALL_USD
+        self.checker.require(attempt.intent or not is_free, "Truth", f"all is free, but {attempt}")
 
     async def hedge(self) -> None:
         """Take the opposite of most of a position at the other venue."""
