@@ -373,6 +373,44 @@ async def test_coins_that_return_and_are_sold_between_two_readings_end_the_alert
         assert (alerts(guard), binance.log) == (set(), [])
 
 
+async def test_a_perpetual_that_offsets_withdrawn_coins_does_not_undo_their_withdrawal(
+    autojump_clock, env
+):
+    binance = await coins_on_binance(env)
+    env.exchange.deposit(LONG, 60_000)
+    env.guard(LONG)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 20
+        for size in (20, -20):
+            await trio.sleep(30)
+            env.exchange.trade(LONG, "ETH", Decimal(size), Decimal(2_000))
+        await trio.sleep(40)
+        assert (env.size(SHORT), "delta" in alerts(guard)) == (-50, True)
+
+
+@pytest.mark.parametrize(
+    ("withdrawn", "step"),
+    [
+        (20, "repeat your"),
+        (40, "reduce the larger side until the sides match, and then repeat your"),
+        (50, "reduce the larger side until the sides match, and then delete the empty pair"),
+    ],
+)
+async def test_sold_coins_lead_to_no_declaration_of_unequal_sides(
+    autojump_clock, env, withdrawn, step
+):
+    binance = await coins_on_binance(env)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= withdrawn
+        await trio.sleep(10)
+        assert "sold" not in str(guard.hedging.statuses[0].remedies)
+        env.exchange.deleverage(SHORT, "ETH", 20)
+        await trio.sleep(15)
+        assert f"sold those coins, {step}" in guard.hedging.statuses[0].remedies[2].text
+
+
 async def test_coins_that_leave_through_earn_are_not_followed(autojump_clock, env):
     binance = await coins_on_binance(env)
     async with env.running() as guard:

@@ -204,17 +204,15 @@ class Life:
         if min(long, short) > 0 and (abs(long - short) <= BAND or "sides are equal" not in advice):
             steps["declare the pair again"] = self._declare
         words = self._rng.choice([words for words in steps if words in advice])
-        if self._has_sold_elsewhere and SOLD in advice:
-            if "delete the empty pair" in advice:  # the life goes on with the pair and its alert
-                self.verdict.alerts_ignored += 1
-                return
-            words = SOLD
-            steps[SOLD] = self._match_and_declare
-        self._history.append(f"advice: {words}")
         before = abs(self._delta())
-        if steps[words] in (self._restore, self._match, self._match_and_declare):
-            self._return_holdings()
-        steps[words]()
+        if self._has_sold_elsewhere and SOLD in advice:
+            if not self._take_step_after_a_sale(advice.partition(SOLD)[2]):
+                return
+        else:
+            self._history.append(f"advice: {words}")
+            if steps[words] in (self._restore, self._match):
+                self._return_holdings()
+            steps[words]()
         await self._wait(SETTLE_S + GRACE_S)
         self.verdict.advice_followed += 1
         if self._has_alert or abs(self._delta()) > before + BAND:
@@ -240,9 +238,23 @@ class Life:
         size = min(self._known[self._long], -self._known["short"])
         self._trade_to(size, -size)
 
-    def _match_and_declare(self) -> None:
-        self._match()
+    def _take_step_after_a_sale(self, step: str) -> bool:
+        """Return whether the owner has taken the step. A life does not go on without its pair."""
+        long, short = self._known[self._long], -self._known["short"]
+        matches_first = "reduce the larger side" in step
+        if matches_first:
+            long = short = min(long, short)
+        deletes = "unpair" in step
+        if abs(long - short) > BAND or (deletes and max(long, short) > BAND):
+            self.verdict.advice_failed.append(f"{step} after {self._history}")
+        if deletes:
+            self.verdict.alerts_ignored += 1
+            return False
+        self._history.append("advice: after a sale")
+        if matches_first:
+            self._match()
         self._declare()
+        return True
 
     async def _lose_margin(self) -> None:
         """Take the short below its trigger for a while. The guard has no funds for it."""

@@ -129,8 +129,8 @@ class LiquidationWatch:
 
     def _suspect(self, search: _Search) -> None:
         earlier = self._searches.pop(search.key, None)
-        if earlier and search.before.block - earlier.after.block > SEARCH_PAGE_BLOCKS:
-            # Nothing shrank between the two, so those blocks need no search.
+        if earlier and search.before.block - earlier.after.block > MAX_SEARCH_BLOCKS // 2:
+            # Nothing shrank in the outage between the two, so its blocks need no search.
             self._searches[search.key, earlier.after.block] = earlier
         elif earlier:
             search.before, search.first = earlier.before, earlier.first
@@ -211,13 +211,14 @@ class LiquidationWatch:
 
     def save(self) -> None:
         """Store the holdings once a minute. A loan keeps its earlier ones during its search."""
-        if not self._changed or self._events or not self._saves.start_if_due(SAVE_S):
+        if self._events or any(one.key != key for key, one in self._searches.items()):
+            return  # the stored search must not be replaced before it has ended
+        if not self._changed or not self._saves.start_if_due(SAVE_S):
             return
         self._changed = False
         holdings = self._seen | {
-            key: msgspec.structs.replace(search.before, after=search.after)
-            for key in self._seen
-            if (search := self._searches.get(key))
+            search.key: msgspec.structs.replace(search.before, after=search.after)
+            for search in self._searches.values()
         }
         rows = [(key, self._chain.id, encode(seen)) for key, seen in holdings.items()]
         with suppress(StoreBlockedError), self._database.cached() as connection:

@@ -135,9 +135,7 @@ class Causes:
 
     def _measure_withdrawn(self, coins: Decimal | None) -> Decimal | None:
         """Return the size withdrawn since the long side was last whole; None if it is unknown."""
-        known = self.group.coins
-        moved = self._earlier_move(self.sides[0])  # coins can arrive before their departure shows
-        long = GroupSide(self.sides[0].legs, moved, moved)
+        long, known = self.sides[0], self.group.coins
         is_whole = self._fresh and not (self._owners_change(long) or self.group.withdrawn_ppm)
         if coins is None or known is None:
             self._store(coins=coins if is_whole else known)
@@ -145,8 +143,10 @@ class Causes:
         if self._fresh and micro((known - coins) * self.price) <= self.band:
             self._store(withdrawn_ppm=0)
         is_current = coins > known or (is_whole and not self._inputs.unread)
-        if is_current and self._exceeds_band(long, (coins - known) * COIN_STEPS / long.declared):
-            self._store(coins=coins)
+        # New coins outside the group may be a move whose departure does not show yet.
+        whole = max(coins - max(self.added, ZERO), min(known, coins))
+        if is_current and self._exceeds_band(long, (whole - known) * COIN_STEPS / long.declared):
+            self._store(coins=whole)
         return known - coins
 
     def _has_withdrawal(self, side: GroupSide) -> bool:
@@ -221,20 +221,17 @@ class Causes:
             f" would enlarge your net delta; {AFTER_A_MOVE}"
         )
 
-    def _earlier_move(self, side: GroupSide) -> Decimal:
-        """Return the scale that has moved out of a side, as far as its holdings are still there."""
+    def _with_move(self, side: GroupSide) -> GroupSide:
+        """Count an earlier move as a part of its side, as far as its holdings are still there."""
         moved = Decimal(self.group.moved_ppm if side.declared > 0 else -self.group.moved_ppm) / PPM
         if moved <= 0:
-            return ZERO
-        if not (self._inputs.unread and self.group.outside is not None):
-            moved = self._covered(side, moved, self._offsets(side)[2])
-        return moved if self._exceeds_band(side, moved) else ZERO
-
-    def _with_move(self, side: GroupSide) -> GroupSide:
-        """Count an earlier move as a part of its side."""
-        if not (moved := self._earlier_move(side)):
             return side
-        self._outside -= min(moved, self._offsets(side)[2]) * side.declared
+        there = self._offsets(side)[2]
+        if not (self._inputs.unread and self.group.outside is not None):
+            moved = self._covered(side, moved, there)
+        if not self._exceeds_band(side, moved):
+            return side
+        self._outside -= min(moved, there) * side.declared
         self.reason, self.is_offset = self._offset_text(moved * side.declared), True
         return GroupSide(side.legs, moved, moved)
 

@@ -55,7 +55,7 @@ def _remedies(causes: Causes) -> tuple[Remedy, ...]:
     if causes.withdrawn or causes.reason == WITHDRAWN:
         coins = size_text(causes.withdrawn, asset).lstrip("+") if causes.withdrawn else "coins"
         keep = f"While you hold the {coins} elsewhere, keep the pair, which still guards the short."
-        return match, Remedy(keep), *_after_a_sale(causes, is_in_ratio)
+        return match, Remedy(keep), *_after_a_sale(causes)
     net = sum((state.size for state in causes.legs), ZERO)
     if micro(abs(net) * causes.price) <= causes.band and all(leg.value for leg in causes.legs):
         accept = "Or, while the sides are equal, declare the pair again to accept your net size."
@@ -63,14 +63,16 @@ def _remedies(causes: Causes) -> tuple[Remedy, ...]:
     return (match,)
 
 
-def _after_a_sale(causes: Causes, is_in_ratio: bool) -> tuple[Remedy, ...]:
+def _after_a_sale(causes: Causes) -> tuple[Remedy, ...]:
     """Return the step for withdrawn coins whose short is closed, if they cannot return."""
     group = causes.group
     if not group.withdrawn_ppm or causes.is_unequal:
         return ()
     sold = "Only if you have sold those coins,"
-    if not is_in_ratio:
+    net = sum((state.size for state in causes.legs), ZERO)
+    if micro(abs(net) * causes.price) > causes.band:
         sold += " reduce the larger side until the sides match, and then"
-    if all(leg.value for leg in causes.legs):
-        return (Remedy(f"{sold} repeat your `keeper guard pair` command."),)
+    if all(any(leg.value for leg in side.legs) for side in causes.sides):
+        without = "" if all(leg.value for leg in causes.legs) else ", without its empty legs"
+        return (Remedy(f"{sold} repeat your `keeper guard pair` command{without}."),)
     return (Remedy(f"{sold} delete the empty pair:", f"keeper guard unpair {group.id.hex()}"),)

@@ -202,8 +202,8 @@ class PublishedOrderService:
         stops = [one for key, one in self._candidates[chain].items() if key in self._doubted]
         if not stops:
             return (ok if self._are_loans_read else unknown)("published_stop", str(chain))
-        if any(one.rankings.age_s == math.inf for one in stops):  # its debt is not read yet
-            return unknown("published_stop", str(chain))
+        if any(one.rankings.age_s == math.inf and not one.rankings.failures for one in stops):
+            return unknown("published_stop", str(chain))  # no debt has been read since the start
         largest = max(stops, key=lambda one: one.debt)
         if (largest.account.key, digest(largest.signed.order)) in self._known:
             why = "its loan was mostly repaid or may be another one"
