@@ -4,15 +4,22 @@ import json
 import time
 from dataclasses import replace
 
+import msgspec
 import pytest
 from typer.testing import CliRunner
 
+from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.cli.main import app
 from keeper.common.legs import LegKind
 from keeper.common.units import symbol_text
+from keeper.contracts import encode_call
+from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import Client
 from keeper.flows.client.account import read_newest
+from keeper.flows.client.connection import ContractCall
 from keeper.flows.client.final_state import read_final
+from keeper.flows.client.statement import read_statement
+from keeper.flows.page.forms import AnyForm
 from keeper.margin.cover import CoverLevel
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.objects import AccountPool, AccountRequest, CutBalance, CutChain, QueuePlace
@@ -150,19 +157,110 @@ def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net,
     assert (state.unknown, state.warnings) == ({}, ())
 
 
+def with_bitcoin(owner):
+    """Add a Bitcoin chain to a client's network. Its coin is priced like the hub's token."""
+    link = owner.connection
+    coins = replace(link.chain(HUB), id=BITCOIN, ledger="bitcoin-regtest", feeds=())
+    founding = Parameters.devnet([HUB, VENUE, OTHER_VENUE, BITCOIN])
+    link.spec = replace(link.spec, chains=(*link.spec.chains, coins), parameters=founding.encode())
+    return owner
+
+
+def with_bitcoin_cut(answer):
+    block = answer["cut"][0] | {"chain": BITCOIN, "time": int(time.time())}
+    return answer | {"cut": [*answer["cut"], block]}
+
+
+def register_exit_key(client):
+    data = encode_call("Vault", "request_withdraw", 0, EXIT_KEY_TOKEN, 7, b"\x01" * 20)
+    client.connection.send(HUB, [ContractCall(client.connection.chain(HUB).vault, data)], "")
+
+
+def planned_close(client):
+    form = {
+        "form": "trade",
+        "market": "ETH-USD",
+        "chain": str(VENUE),
+        "side": "close",
+        "size": "100%",
+    }
+    return msgspec.convert(form, AnyForm).plan(client)[0]
+
+
+@pytest.mark.parametrize("honest", [0, 2])
+def test_an_invented_sealed_position_holds_up_no_close_and_no_stop_loss(net, trader, honest):
+    client, keeper = net
+    client.order("ETH-USD", "0.5", chain=OTHER_VENUE)
+    client.order("ETH-USD", "0.5", chain=OTHER_VENUE, close=True)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    good, venue = sealed(client), client.connection.chain(OTHER_VENUE).contract("Perps")
+    short = {"chain": OTHER_VENUE, "venue": "0x" + venue.hex(), "size": -400 * ETH}
+    invented = good["legs"][-1] | short | {"quote_uusd": 1_200_000 * USD}
+    named = {"first": good, "liar": good | {"legs": [*good["legs"], invented]}, "third": good}
+    owner = trader(**(named if honest else {"liar": named["liar"]}))
+    assert ("only by one keeper" in str(planned_close(owner).cautions)) == (not honest)
+    plan = owner.plan_protection(stop=2_950, duration=0)
+    publish(keeper, 2_900)
+    assert (owner.execute(plan).state, sizes(client)) == ("completed", {})
+
+
+def test_one_keeper_cannot_enlarge_a_sale(net, trader):
+    client, _ = net
+    state, founding = client.show(), Parameters.decode(client.connection.spec.parameters)
+    costly = replace(founding, margin=replace(founding.margin, leg_cost=20_000 * USD))
+    requirement = state.requirement_uusd + 20_000 * USD - founding.margin.leg_cost
+    gain = (requirement * (state.health_ppm + 2_000) // USD - state.equity_uusd) // USD
+    owner = trader(liar=sealed(client, debt=-gain, parameters=costly.encode().hex()))
+    assert state.health_ppm < owner.show().health_ppm < state.health_ppm * 1.01
+    protect(owner, f"{state.health_ppm * 1.03 / USD:.3f}", reduce=True)
+    assert 3 * ETH < sizes(client)[VENUE] < 4 * ETH
+
+
+def test_a_loss_that_is_paid_after_a_keepers_answer_counts_once(net, trader):
+    client, keeper = net
+    publish(keeper, 2_750)
+    answer, link = sealed(client), client.connection
+    client.order("ETH-USD", 2, chain=VENUE, close=True)
+    owner = trader(first=answer, second=answer)
+    before, loss = owner.show(), -read_statement(owner.connection).recent_result(VENUE)
+    hub = link.chain(HUB)
+    keeper.transfer(HUB, pool_account(link.spec, VENUE), hub.tokens[0].address, loss)
+    assert owner.show().equity_uusd == pytest.approx(before.equity_uusd, rel=0.01)
+
+
+def test_an_account_without_an_exit_key_is_protected_on_a_network_with_bitcoin(net, trader):
+    client, keeper = net
+    client.withdraw(10, chain=HUB)
+    publish(keeper, 2_700)
+    owner = with_bitcoin(trader())
+    assert owner.show().positions[0].liquidation_price_e8
+    protect(owner, "1.5", reduce=True)
+    assert 0 < sizes(client)[VENUE] < 4 * ETH
+    register_exit_key(client)
+    assert "coins" in owner.show().unknown
+
+
+def test_a_hedge_gets_a_warning_and_rounds_although_nothing_confirms_its_coins(net, trader):
+    client, keeper = net
+    client.deposit(500, chain=HUB)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    register_exit_key(client)
+    publish(keeper, 11_000)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    for named in ({}, {"only": with_bitcoin_cut(sealed(client))}):
+        owner = with_bitcoin(trader(**named))
+        assert "liquidate the other side (only by" in str(planned_close(owner).cautions)
+        assert [step.action for step in owner.plan_position("ETH-USD", 0).steps] == ["unwind"]
+
+
 def test_bitcoin_secures_a_position_and_nothing_is_reduced_while_it_is_unknown(net, trader):
     client, keeper = net
     publish(keeper, 2_520)
-    link, chain = client.connection, client.connection.chain(HUB)
-    coins = replace(chain, id=BITCOIN, ledger="bitcoin-regtest", feeds=())
-    founding = Parameters.devnet([HUB, VENUE, OTHER_VENUE, BITCOIN])
-    spec = replace(link.spec, chains=(*link.spec.chains, coins), parameters=founding.encode())
-    answer = sealed(client)
+    register_exit_key(client)
+    answer = with_bitcoin_cut(sealed(client))
     answer["legs"].append(answer["legs"][0] | {"chain": BITCOIN, "size": 50_000 * USD})
-    answer["cut"].append(answer["cut"][0] | {"chain": BITCOIN, "time": int(time.time())})
     for count, state in enumerate(("failed", "completed", "completed")):
-        owner = trader(**dict.fromkeys(("first", "second")[:count], answer))
-        owner.connection.spec = spec
+        owner = with_bitcoin(trader(**dict.fromkeys(("first", "second")[:count], answer)))
         ended, shown = protect(owner, "1.5", reduce=True), owner.show()
         assert (ended.state, sizes(client)) == (state, {VENUE: 4 * ETH})
         assert any("NOTHING IS REDUCED" in note for note in ended.notes) == (count < 2)

@@ -153,6 +153,11 @@ class ApprovingKeeper:
         change = symbol("ETH-USD"), int(RestrictedAction.INCREASE), int(BreakerLevel.STOP), 1
         self._decide(self.link.chain(chain_id), "Breaker", leaves.BREAKER_CHANGE, *change)
 
+    def transfer(self, chain_id: ChainId, to: bytes, token: bytes, amount: int) -> None:
+        """Pay another account from the account's balance."""
+        fields = self.account, to, token, amount, 1
+        self._decide(self.link.chain(chain_id), "Vault", leaves.TRANSFER_LEAF, *fields)
+
     def fire(self, chain_id: ChainId) -> None:
         """Queue the order of the account's stop loss."""
         chain = self.link.chain(chain_id)

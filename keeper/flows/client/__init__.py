@@ -7,6 +7,7 @@ chains.py       the keeper's endpoints, for blocking callers
 statement.py, figures.py   the account's statement, which all commands read, and its figures
 account.py, recent.py   the account at the chains' heads, and its changes above the cut
 sealed.py, keeper_answers.py, final_state.py   the account at the cut, from keepers or the chains
+coin_owners.py  whether an account can hold bitcoin
 keepers_view.py, standing.py   the health by which keepers decide, and liquidation prices
 account_logs.py, history.py   the account's events, fills and liquidations
 movements.py, past_values.py, discount.py, profit.py   its payments, and its profit after all costs

@@ -253,7 +253,7 @@ class Client:
     def _warn_of_liquidation(self, market: perps.Market, size: int) -> None:
         try:
             inputs = read_statement(self.connection, with_requests=False)
-            warning = closing.liquidation_warning(self.connection, inputs, [(market, size)])
+            warning = closing.close_risk(inputs, [(market, size)]).text
         except FlowkeeperError as error:  # another chain's outage must not prevent a close
             warning = f"the health after this close is unknown: {error}"
         if warning:

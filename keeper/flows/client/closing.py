@@ -1,7 +1,8 @@
 """Compute the margins that keepers may see until a trader's closes and deposits are final."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import combinations
 
 from keeper.common.errors import FlowkeeperError
@@ -21,17 +22,40 @@ from keeper.settings.network import ChainSpec
 _WAIT = "wait until the account's latest deposits and trades are final"
 
 
-def liquidation_warning(
-    connection: Connection, inputs: Statement, orders: Iterable[tuple[Market, int]]
-) -> str:
-    """Return a warning if closing these sizes can make keepers liquidate the account, or "".
+@dataclass(frozen=True, slots=True)
+class CloseRisk:
+    """A warning that a close can make keepers liquidate the account. `text` is empty if it cannot.
 
-    It can hold up a close, so one keeper's word does not cause it, and nor do unknown coins.
+    Args:
+        reading: the reading that gives the warning.
+        is_confirmed: whether two keepers give it, or the chains alone. Only then may it hold up a
+            close, which must not depend on one keeper.
     """
-    confirmed = inputs.confirmed()
-    if confirmed is None or confirmed.margin() is None:
+
+    text: str
+    reading: Statement
+    is_confirmed: bool = False
+
+
+def close_risk(statement: Statement, orders: Sequence[tuple[Market, int]]) -> CloseRisk:
+    """Return the risk of closing some sizes, by every reading of a statement."""
+    warned = [
+        CloseRisk(text, reading, reading.is_confirmed)
+        for reading in statement.readings or (statement,)
+        if (text := _warning_by(reading, orders))
+    ]
+    if not warned:
+        return CloseRisk("", statement)
+    risk = max(warned, key=lambda one: one.is_confirmed)
+    if risk.is_confirmed or len(warned) > 1:
+        return replace(risk, is_confirmed=True)
+    source = "one keeper" if risk.reading.sealed.keeper else "the chains, which show no bitcoin"
+    return replace(risk, text=f"{risk.text} (only by {source})")
+
+
+def _warning_by(inputs: Statement, orders: Iterable[tuple[Market, int]]) -> str:
+    if inputs.margin() is None:
         return ""
-    inputs = confirmed
     sizes, fees = {}, {}
     for market, size in orders:
         key = market.chain.id, symbol(market.name)

@@ -389,13 +389,13 @@ class Planner:
                 retained -= closed
             if closed:
                 closes.append((market, closed))
-        warning = closing.liquidation_warning(self.connection, inputs, closes)
-        if warning and self.check:
-            if not (rounds := planned_rounds(inputs.confirmed() or inputs, closes)):
-                raise RefusedError(warning, remedy="deposit collateral and wait until it is final")
+        risk = closing.close_risk(inputs, closes)
+        if risk.text and self.check and (rounds := planned_rounds(risk.reading, closes)):
             self._add_unwinding(closes, size_by_chain, slippage_ppm, rounds)
+        elif risk.is_confirmed and self.check:
+            raise RefusedError(risk.text, remedy="deposit collateral and wait until it is final")
         else:
-            self.warn(warning)
+            self.warn(risk.text)
             for market, closed in closes:
                 buys = size_by_chain[market.chain.id] < 0
                 self._add_trade(market, closed, slippage_ppm, buys=buys, close=True)

@@ -9,10 +9,10 @@ Health is equity divided by the maintenance margin requirement.
 
 import math
 import time
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
@@ -22,7 +22,7 @@ from keeper.common.units import PPM, ceil_div, symbol, symbol_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import vaults
 from keeper.flows.client.account_logs import AccountLogs
-from keeper.flows.client.closing import changes_are_final, liquidation_warning
+from keeper.flows.client.closing import changes_are_final, close_risk
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
@@ -275,10 +275,11 @@ def _exit(
             for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
                     fill_oldest(connection, connection.chain(queue.chain))
-        elif warning := liquidation_warning(connection, whole or inputs, orders):
-            problems = [warning]
+        elif (risk := close_risk(whole or inputs, orders)).is_confirmed:
+            problems = [risk.text]
         else:
-            report("acting", f"the price has reached {limit}; closing the position")
+            warning = risk.text and f"; warning: {risk.text}"
+            report("acting", f"the price has reached {limit}; closing the position{warning}")
             problems = _close(connection, orders)
             progress.is_filled = not problems
             inputs = _read_again(connection)
@@ -324,8 +325,8 @@ def _round(
     is_unmined = terms.reduce and _has_unmined_order(connection, inputs)
     inputs = read_statement(connection, with_requests=False)
     confirmed = inputs.confirmed() if terms.reduce else None
-    if confirmed and _is_below(confirmed := at_best_feeds(confirmed), floor):
-        problems += _reduce_unless_busy(connection, step, confirmed, report, is_unmined=is_unmined)
+    if confirmed and _is_below(at_best_feeds(confirmed), floor):
+        problems += _reduce_unless_busy(connection, step, inputs, report, is_unmined=is_unmined)
         inputs = read_statement(connection, with_requests=False)
     elif terms.reduce:
         problems.append("nothing is reduced, because no second source confirms that health")
@@ -431,7 +432,8 @@ def _reduce(
 ) -> list[str]:
     """Execute the next step of a reduction, and return what keeps it from reaching the target.
 
-    It leaves out the positions that have a stalled order.
+    It leaves out the positions that have a stalled order. Of each position it closes no more than
+    two readings ask for, so that one keeper cannot enlarge a sale.
     """
     stalled = {(queue.chain, market) for queue in queues for market in queue.stalled}
     markets = {
@@ -441,23 +443,44 @@ def _reduce(
     }
     if stalled and not markets:
         return []
-    fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
-    reducer, target = Reducer(inputs.engine, inputs.legs, fees), step.terms.target_ppm
-    reduction = reducer.next_step(list(markets), target, is_final=False)
-    if is_final := not reduction.reaches_target and changes_are_final(connection, inputs):
-        reduction = reducer.next_step(list(markets), target)
-    problems = []
-    if not reduction.reaches_target:
-        problems.append("the next reduction waits until earlier deposits and trades are final")
-        if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
-            return ["no reduction is safe without more collateral"] if is_final else problems
-    orders = [(markets[leg], size) for leg, size in reduction.closes]
-    if not is_final and (warning := liquidation_warning(connection, inputs, orders)):
-        return [warning]
-    report("acting", f"the health is {reduction.before.health_ppm / PPM:.2f}; reducing positions")
+    readings = [at_best_feeds(reading) for reading in inputs.readings or (inputs,)]
+    low = [reading for reading in readings if _is_below(reading, step.terms.floor_ppm)]
+    is_final = cache(partial(changes_are_final, connection, inputs))
+    plans = [_plan(reading, markets, step.terms.target_ppm, is_final) for reading in low]
+    needed = min(2, len(readings))
+    plans += [({}, "")] * (needed - len(plans))
+    asked = {leg: sorted(sizes.get(leg, 0) for sizes, _ in plans) for leg in markets}
+    orders = [(markets[leg], sizes[-needed]) for leg, sizes in asked.items() if sizes[-needed]]
+    problems = list(dict.fromkeys(problem for _, problem in plans if problem))
+    if not orders:
+        return problems or ["the sources disagree on the reduction"]
+    if (risk := close_risk(inputs, orders)).is_confirmed and not is_final():
+        return [risk.text]
+    health = max(reading.state.health_ppm or 0 for reading in low)
+    report("acting", f"the health is {health / PPM:.2f}; reducing positions")
     errors = _close(connection, orders)
     step.progress.reductions += len(orders) - len(errors)
     return problems + errors
+
+
+def _plan(
+    reading: Statement,
+    markets: Mapping[Leg, perps.Market],
+    target: int,
+    is_final: Callable[[], bool],
+) -> tuple[dict[Leg, int], str]:
+    """Return the sizes to close by one reading, and what keeps them from reaching the target."""
+    fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
+    reducer = Reducer(reading.engine, reading.legs, fees)
+    reduction = reducer.next_step(list(markets), target, is_final=False)
+    if not reduction.reaches_target and is_final():
+        reduction = reducer.next_step(list(markets), target)
+    if reduction.reaches_target:
+        return dict(reduction.closes), ""
+    waits = "the next reduction waits until earlier deposits and trades are final"
+    if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
+        return {}, "no reduction is safe without more collateral" if is_final() else waits
+    return dict(reduction.closes), waits
 
 
 def _close(connection: Connection, orders: Sequence[tuple[perps.Market, int]]) -> list[str]:

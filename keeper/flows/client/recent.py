@@ -89,21 +89,37 @@ def _follow(changes: BalanceChanges, sealed: Leg, newest: int, logs: Sequence[Lo
         changes.deposits.append(replace(sealed, size=size))
 
 
-def unsettled_legs(newest: Newest, sealed: SealedState, changes: BalanceChanges) -> list[Leg]:
-    """Return the sealed results that no transfer has settled since. None changes its sign."""
+def unsettled(
+    newest: Newest,
+    sealed: SealedState,
+    changes: BalanceChanges,
+    results: Mapping[ChainId, int],
+    *,
+    shows_deposits: bool,
+) -> tuple[list[Leg], dict[ChainId, int]]:
+    """Return the sealed results and the later `results`, less the transfers since the cut.
+
+    No result changes its sign. A later one can be paid already, because the cut may have advanced.
+    Unless the vaults' events show deposits, a rise of a balance is not taken for such a payment.
+    """
     values = [
         _settled_value(newest, sealed, asset, amount)
         for (_, asset), amount in changes.transfers.items()
+        if sealed.keeper
     ]
     settled = {side: sum(max(0, side * value) for value in values) for side in (1, -1)}
-    legs = []
-    for leg in sealed.legs:
-        if leg.kind is LegKind.PERP and not leg.size and leg.quote:
-            side = 1 if leg.quote > 0 else -1
-            part = min(abs(leg.quote), settled[side])
-            settled[side] -= part
-            legs.append(replace(leg, quote=leg.quote - side * part))
-    return [leg for leg in legs if leg.quote]
+
+    def unpaid(result: int) -> int:
+        side = 1 if result > 0 else -1
+        part = min(abs(result), settled[side])
+        settled[side] -= part
+        return result - side * part
+
+    debts = (leg for leg in sealed.legs if leg.kind is LegKind.PERP and not leg.size)
+    legs = [replace(leg, quote=unpaid(leg.quote)) for leg in debts]
+    if not (shows_deposits and changes.is_explained):
+        settled[1] = 0
+    return [leg for leg in legs if leg.quote], {at: unpaid(results[at]) for at in results}
 
 
 def _settled_value(newest: Newest, sealed: SealedState, asset: bytes, amount: int) -> int:

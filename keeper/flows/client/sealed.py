@@ -3,11 +3,11 @@
 A keeper's answer fills this (keeper_answers.py), or else the chains do (final_state.py).
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from keeper.common.legs import Leg
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.outstanding import Place
@@ -89,6 +89,16 @@ class SealedState:
     pools: tuple[AccountPool, ...] = ()
     deleveraging: tuple[QueuePlace, ...] = ()
     warnings: tuple[str, ...] = ()
+
+    @property
+    def positions(self) -> frozenset[Leg]:
+        """The open positions."""
+        return positions_among(self.legs)
+
+
+def positions_among(legs: Iterable[Leg]) -> frozenset[Leg]:
+    """Return the legs that are open positions."""
+    return frozenset(leg for leg in legs if leg.kind is LegKind.PERP and leg.size)
 
 
 def balance_key(leg: Leg) -> BalanceKey:

@@ -22,6 +22,7 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.flows.client.account import Newest, read_newest
 from keeper.flows.client.account_logs import AccountLogs, ChainLogs
+from keeper.flows.client.coin_owners import may_hold_coins
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.figures import Statement as Statement
 from keeper.flows.client.figures import with_result
@@ -29,7 +30,7 @@ from keeper.flows.client.final_state import read_final
 from keeper.flows.client.keeper_answers import ask_keepers, sealed_by
 from keeper.flows.client.keepers_view import KeepersView, venue_change
 from keeper.flows.client.reader import LOG_SPAN
-from keeper.flows.client.recent import Events, balance_changes, requests_of, unsettled_legs
+from keeper.flows.client.recent import Events, balance_changes, requests_of, unsettled
 from keeper.flows.client.sealed import Missing as Missing
 from keeper.flows.client.sealed import SealedState, balance_key
 from keeper.margin.engine import AccountMargin, Engine
@@ -63,9 +64,8 @@ def read_statement(
     answers = [sealed_by(connection, newest, reply, final) for reply in replies]
     sources = [answer for answer in answers if isinstance(answer, SealedState)]
     cause = "; ".join(dict.fromkeys(answer for answer in answers if isinstance(answer, str)))
-    events = _read_events(
-        logs or AccountLogs(connection), newest, sources or [final()], with_requests=with_requests
-    )
+    logs = logs or AccountLogs(connection)
+    events = _read_events(logs, newest, sources or [final()], with_requests=with_requests)
     reading = partial(continued, connection, newest, events=events, with_requests=with_requests)
     readings = list(map(reading, sources))
     agreeing = max(
@@ -80,24 +80,24 @@ def read_statement(
         # An older keeper lacks keys.
         statement = min(agreeing, key=lambda one: len(one.unknown))
         return _completed(statement, readings=agreeing, keepers=readings)
-    own = reading(_without_keepers(connection, newest, final(), cause))
+    own = reading(_without_keepers(logs, newest, final(), cause))
+    own = replace(own, is_confirmed=Missing.COINS not in own.unknown)
     if not readings:
-        own = replace(own, is_confirmed=Missing.COINS not in own.unknown)
         return _completed(own, readings=(), keepers=())
     statement = min(readings, key=partial(_distance, own))
     names = " and ".join(one.sealed.keeper for one in readings)
     doubt = f"{names} disagree" if len(readings) > 1 else f"only {names} answers"
     doubt += f" ({cause})" if cause else ""
     statement = replace(statement, unknown={**statement.unknown, Missing.CONFIRMATION: doubt})
-    counted = readings if Missing.COINS in own.unknown else [*readings, own]
+    counted = [*readings, own] if own.is_confirmed else readings
     return _completed(statement, readings=counted, keepers=readings)
 
 
 def _without_keepers(
-    connection: Connection, newest: Newest, final: SealedState, cause: str
+    logs: AccountLogs, newest: Newest, final: SealedState, cause: str
 ) -> SealedState:
     """Return the chains' reading with the parts that only keepers know."""
-    parts = [Missing.COINS] if connection.spec.has_bitcoin_chain else []
+    parts = [Missing.COINS] if may_hold_coins(logs, newest) else []
     parts += [Missing.COVER] if newest.traded and newest.rules.counts_payable_gains else []
     parts += [Missing.PARAMETERS, Missing.DEBTS, Missing.REQUESTS]
     return replace(final, unknown={**final.unknown, **dict.fromkeys(parts, cause)})
@@ -153,11 +153,13 @@ def continued(
         for leg in sealed.legs
         if leg.kind is LegKind.COLLATERAL and connection.spec.chain(leg.chain).ledger
     ]
-    legs = [*newest.legs, *coins, *unsettled_legs(newest, sealed, changes)]
     results = {
         chain: total - sealed.realised.get(chain, total) for chain, total in newest.realised.items()
     }
-    for chain, result in results.items():
+    shows_deposits = all(connection.spec.contracts_on(at.id).logs_deposits for at in chains)
+    debts, unpaid = unsettled(newest, sealed, changes, results, shows_deposits=shows_deposits)
+    legs = [*newest.legs, *coins, *debts]
+    for chain, result in unpaid.items():
         legs = list(with_result(engine, legs, newest.vaults, chain, result))
     reported = reported_chains(connection.spec, newest.rules)
     trades = [
@@ -219,7 +221,11 @@ def _distance(one: Statement, other: Statement) -> int:
     ]
     if one.sealed.requests is not None and other.sealed.requests is not None:
         figures += zip(_funds(one), _funds(other), strict=True)
-    return max(
+    # Equal figures can hide other positions or margins, by which a close would be judged.
+    is_unlike = one.sealed.positions != other.sealed.positions
+    if one.sealed.keeper and other.sealed.keeper:
+        is_unlike |= one.sealed.parameters.margin != other.sealed.parameters.margin
+    return PPM * is_unlike + max(
         (max(0, abs(a - b) - PPM) * PPM // max(1, abs(a), abs(b)) for a, b in figures), default=0
     )
 

@@ -5,18 +5,20 @@ of every position that one side alone can bear, and the next round waits until k
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from keeper.common.formatting import count
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.flows.client import perps
-from keeper.flows.client.closing import liquidation_warning
+from keeper.flows.client.closing import close_risk
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import release_after_close
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.final_state import read_final
 from keeper.flows.client.order_queue import wait_for_orders
+from keeper.flows.client.sealed import positions_among
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.steps import UnwindStep
 from keeper.flows.client.waits import slowest_decision_s
@@ -93,22 +95,23 @@ def _next_orders(connection: Connection, step: UnwindStep) -> Orders | None:
         if size * first > 0 and abs(size) > abs(last):
             market = perps.read_market(connection, connection.chain(chain), name)
             orders.append((market, abs(size) - abs(last)))
-    if not liquidation_warning(connection, statement, orders):
+    if not (risk := close_risk(statement, orders)).text:
         return orders
-    confirmed = statement.confirmed() or statement
-    if _positions(confirmed.sealed.legs) != _positions(confirmed.legs):
+    # The chains show when a round is final, so that no keeper can make the next one wait.
+    final = read_final(connection, statement.newest)
+    if final.unknown or _sizes(final.positions) != _sizes(positions_among(statement.legs)):
         return None
-    if step.progress.rounds >= 2 * MAX_ROUNDS or not planned_rounds(confirmed, orders):
+    if step.progress.rounds >= 2 * MAX_ROUNDS or not planned_rounds(risk.reading, orders):
         raise RefusedError(
-            "the account can no longer bear one side of the hedge alone, even in parts",
+            f"the account can no longer bear one side alone, even in parts: {risk.text}",
             remedy="deposit collateral, and hold the size again once that is final",
         )
-    part = [(market, size) for market, size in _safe_part(confirmed, orders) if size]
-    return None if liquidation_warning(connection, statement, part) else part or None
+    part = [(market, size) for market, size in _safe_part(risk.reading, orders) if size]
+    return None if close_risk(statement, part).is_confirmed else part or None
 
 
-def _positions(legs: Sequence[Leg]) -> Mapping[object, int]:
-    return {leg.key: leg.size for leg in legs if leg.kind is LegKind.PERP and leg.size}
+def _sizes(positions: Iterable[Leg]) -> Mapping[object, int]:
+    return {leg.key: leg.size for leg in positions}
 
 
 def _reducer(statement: Statement, orders: Orders) -> tuple[Reducer, Closes]:

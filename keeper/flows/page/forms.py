@@ -20,7 +20,7 @@ from keeper.flows.client import Client, RefusedError, TraderIntent, perps, vault
 from keeper.flows.client.account import read_venue
 from keeper.flows.client.account_plans import AccountPlanner
 from keeper.flows.client.cash_out import kept_for_losses
-from keeper.flows.client.closing import liquidation_warning
+from keeper.flows.client.closing import close_risk
 from keeper.flows.client.largest_order import largest_opening, pool_room
 from keeper.flows.client.preview import (
     OrderPreview,
@@ -149,10 +149,9 @@ class _OrderForm(_Form, tag="trade"):
             size = _amount(self.size, market.decimals, closed, "Size")
         else:
             size = self._opening_size(client, market, sign, closed)
-        if warning := liquidation_warning(
-            connection, read_statement(connection), [(market, closed)]
-        ):
-            raise RefusedError(warning, remedy=_HEDGE_REMEDY)
+        if (risk := close_risk(read_statement(connection), [(market, closed)])).is_confirmed:
+            raise RefusedError(risk.text, remedy=_HEDGE_REMEDY)
+        planner.warn(risk.text)
         order = preview_reversal(connection, market, held, sign * size)
         _refuse_uncovered(client, market, order, sign, closed)
         slippages = self._slippage_ppm(close=True), self._slippage_ppm(close=False)
@@ -165,16 +164,15 @@ class _OrderForm(_Form, tag="trade"):
             raise RefusedError(f"the position's size is only {whole}")
         try:
             planner = _planner(client)
-            warning = liquidation_warning(
-                connection, read_statement(connection, with_requests=False), [(market, size)]
-            )
+            risk = close_risk(read_statement(connection, with_requests=False), [(market, size)])
+            if risk.is_confirmed:
+                raise RefusedError(risk.text, remedy=_HEDGE_REMEDY)
+            warning = risk.text
             order = preview_order(connection, market, size, close=True)
         except UnreachableError as error:  # another chain's outage must not prevent a close
             others = frozenset(chain.id for chain in connection.chains) - {market.chain.id}
             planner, order = AccountPlanner(replace(connection, skipped=others), check=False), None
             warning = f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}"
-        if warning and planner.check:
-            raise RefusedError(warning, remedy=_HEDGE_REMEDY)
         planner.warn(warning)
         change = -size if held > 0 else size
         return planner.trade(market, change, self._slippage_ppm(close=True), close=True), order

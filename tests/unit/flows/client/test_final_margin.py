@@ -56,6 +56,7 @@ def test_a_frozen_endpoint_is_notified_once_even_after_another_warning(monkeypat
         "read_statement": Mock(side_effect=[UnreachableError("HTTP 503"), *[frozen] * 3]),
         "AccountLiquidations": Mock(return_value=watch),
         "CLOCK": clock,
+        "POLL_S": 100,
         "time": clock,
     }.items():
         monkeypatch.setattr(protection, name, value)
