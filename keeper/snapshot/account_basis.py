@@ -66,7 +66,7 @@ def account_basis(
         shares = ledger.pool_shares.get(spec.id, PoolShares())
         if credit := account_requests.credit_request(budget, spec, account, search=search):
             requests.append(credit)
-        requests += account_requests.pool_requests(context, spec, shares, account, memory)
+        requests += account_requests.pool_requests(context, spec, ledger, account, memory)
         if cover and (account in shares.lenders or shares.unpriced_deposits(account)):
             loans.append(AccountLoan(spec.id, **lender_share(shares, account, cover.value)))
     legs = budget.left(account, context.legs.get(account, ()))

@@ -10,6 +10,7 @@ from msgspec.structs import replace as with_fields
 
 from keeper.common.units import symbol_text
 from keeper.contracts.records import perps
+from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import (
     REQUEST_SLOTS,
     Lender,
@@ -17,6 +18,7 @@ from keeper.contracts.records.pool import (
     PoolShares,
     requests_of,
 )
+from keeper.contracts.records.positions import unsettled
 from keeper.contracts.records.vault import listed_requests
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.budget import Budget
@@ -31,6 +33,10 @@ from keeper.snapshot.outcomes import RecentOutcomes, Refusal, RequestKind, Reque
 
 SEARCH_STEPS = 16
 """Halvings in the search for a servable amount. Each values the account, and anyone can ask."""
+_LEAVING_REASONS = {
+    RequestState.WAITING: Refusal.NO_LIQUIDITY,
+    RequestState.REFUSED: Refusal.NO_SHARES,
+}
 
 
 def withdrawal_requests(
@@ -102,9 +108,10 @@ def _waiting(
 
 
 def pool_requests(
-    context: Context, spec: ChainSpec, shares: PoolShares, account: bytes, memory: RecentOutcomes
+    context: Context, spec: ChainSpec, ledger: LossLedger, account: bytes, memory: RecentOutcomes
 ) -> Iterator[AccountRequest]:
-    """Yield the account's last requests to one pool, oldest first."""
+    """Yield the account's last requests to one pool, oldest first. `ledger` is after this view."""
+    shares = ledger.pool_shares.get(spec.id, PoolShares())
     requests = requests_of(spec, context.tables[spec.id], account)
     committed = {request.place for request in shares.committed if request.account == account}
     for request in requests:
@@ -133,8 +140,18 @@ def pool_requests(
             judged = [one for one in judged if one.place not in committed]
             is_complete = len(requests) < REQUEST_SLOTS
             state = _state_by_shares(request, judged, shares.lenders.get(account), is_complete)
-            reason = Refusal.NO_LIQUIDITY if state is RequestState.WAITING else None
+            if request.part and state is RequestState.SERVED:
+                is_shown = _shows_results(context, spec, ledger, account)
+                state = state if is_shown else RequestState.ACCEPTED
+            reason = _LEAVING_REASONS.get(state) if request.part else None
             yield with_fields(row, state=state, reason=reason)
+
+
+def _shows_results(context: Context, spec: ChainSpec, ledger: LossLedger, account: bytes) -> bool:
+    """Return whether the legs show all that a pool owes. They lack this view's entries."""
+    owed = unsettled(spec, context.tables[spec.id], ledger, {account}).get(account, 0)
+    legs = context.legs.get(account, ())
+    return owed <= max(0, sum(leg.quote for leg in legs if leg.chain == spec.id and not leg.size))
 
 
 def _state_by_shares(
@@ -146,6 +163,8 @@ def _state_by_shares(
     """
     has_left_since = any(one.part for one in judged if one != request and one.at >= request.at)
     if request.part:
+        if lender is None and is_complete and not any(one.lend for one in judged):
+            return RequestState.REFUSED
         if lender is None or not lender.leaving:
             return RequestState.SERVED
         return RequestState.UNKNOWN if has_left_since else RequestState.WAITING

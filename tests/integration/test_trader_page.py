@@ -255,11 +255,15 @@ def test_an_expired_stop_a_failed_order_and_a_liquidation_warn_until_dismissed(
     client.deposit(5_000, chain=HUB)
     trade(client, keeper, 2)
     client.execute(client.plan_protection(stop=2_500, duration=0))
+    asleep, store = client.plan_protection(stop=2_400), IntentStore(client.state_dir / "intents")
+    asleep.steps[0].result = dict.fromkeys(("gap", "missed"), "nothing was watched")
+    store.save(asleep)
     close = planned(client, ORDER | {"side": "close", "size": "100%"})
     keeper.liquidate(VENUE, 2 * 10**8)
     client.execute(close)
-    with serving(client) as url:
+    with store.lock(asleep.id), serving(client) as url:
         (user := PageUser(browser)).open(url)
+        user.sees("#warnings", "A price limit was missed: close the")
         for text in ("Keepers liquidated ETH-USD", "Expired: close the", "Failed: close 2"):
             user.sees("#warnings", text)
         user.click("#warnings button")

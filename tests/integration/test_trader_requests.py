@@ -9,12 +9,12 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.flows.client import Client, RefusedError, StillPendingError, request_delays
+from keeper.flows.client import Client, RefusedError, StillPendingError, pool_steps, request_delays
 from keeper.flows.client.statement import read_statement
 from keeper.flows.page import forms
 from keeper.snapshot.outcomes import Refusal, RequestState
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, sizes
-from tests.integration.test_trader_statement import answers, sealed
+from tests.integration.test_trader_statement import answers, older, sealed
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
 
@@ -59,6 +59,31 @@ def test_a_request_to_a_pool_completes_only_once_it_is_served(net, informed, for
         assert (shown.state, text in shown.detail) == ("waiting", True), shown.detail
     served = informed(requests, state=RequestState.SERVED, reason=None)
     assert served.status(intent.id).state == "completed"
+
+
+def test_leaving_waits_until_the_pools_debt_is_paid(net, informed, answers):
+    client, _ = net
+    client.order("ETH-USD", 1, chain=VENUE)
+    intent = client.execute(plan(client, LOAN | {"side": "leave", "amount": "100%"})[0])
+    requests = read_statement(client.connection).requests
+    trader = informed(requests, state=RequestState.SERVED, reason=None)
+    paid = answers["first"]
+    answers["first"] = sealed(client, debt=-700, requests=paid["requests"])
+    waiting = trader.status(intent.id)
+    assert (waiting.state, "$700.00 has not arrived" in waiting.detail) == ("waiting", True)
+    answers["first"] = paid
+    assert trader.status(intent.id).state == "completed"
+
+
+def test_a_wait_ends_if_no_keeper_reports_the_request(net, informed, answers, monkeypatch):
+    client, _ = net
+    intent = client.execute(plan(client, LOAN)[0])
+    trader = informed()
+    answers["first"] = older(answers["first"])
+    monkeypatch.setattr(pool_steps, "time", SimpleNamespace(monotonic=count(0, 50).__next__))
+    trader.connection.timeout_s = 10**6
+    ended = trader.execute(intent.id)
+    assert (ended.state, "not confirmed" in ended.detail) == ("waiting", True)
 
 
 def test_a_refused_loan_fails_with_its_reason_and_the_amount_that_is_served(net, folder, informed):

@@ -169,11 +169,15 @@ class IntentStore:
             )
         path = self._folder / f"{ids[0]}.json"
         try:
-            return msgspec.json.decode(read_text(path), type=TraderIntent)
+            intent = msgspec.json.decode(read_text(path), type=TraderIntent)
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(
                 f"the intent's file is damaged: {error}", where=str(path), remedy="remove the file"
             ) from None
+        if intent.state == "failed" and not intent.condition:  # an earlier release stored it
+            has_failed_step = any(step.state == "failed" for step in intent.steps)
+            intent.condition = "refused" if has_failed_step else "discarded"
+        return intent
 
     @contextmanager
     def lock(self, intent_id: str) -> Iterator[bool]:

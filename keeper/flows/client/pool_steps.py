@@ -14,10 +14,10 @@ from keeper.chain.evm import codec
 from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.pool import WISHED_TOPIC, logged_request
+from keeper.contracts.records.pool import WISHED_TOPIC, PoolRequest, logged_request
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import StillPendingError
-from keeper.flows.client.statement import Missing, read_statement
+from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.flows.client.steps import PoolStep
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import AccountRequest
@@ -25,6 +25,8 @@ from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 
 MIN_PAUSE_S, MAX_PAUSE_S = 2.0, 30.0
 """The pause between two readings is a tenth of the wait so far. Each takes a whole statement."""
+UNANSWERED_S = 120.0
+"""A wait ends once no keeper has reported a final request for this long."""
 _NOT_FINAL = "keepers judge the request once every chain is final"
 _FORGOTTEN = "keepers no longer know its outcome; `keeper trade account show` lists your shares"
 
@@ -32,16 +34,17 @@ _FORGOTTEN = "keepers no longer know its outcome; `keeper trade account show` li
 def follow(connection: Connection, step: PoolStep, save: Callable[[], None]) -> None:
     """Observe a sent step until it ends, the wait times out, or no keeper can tell its outcome."""
     progress = step.progress
-    began = due_at = time.monotonic()
+    began = due_at = reported_at = time.monotonic()
 
     def has_ended() -> bool | None:
-        nonlocal due_at
+        nonlocal due_at, reported_at
         if (now := time.monotonic()) < due_at:
             return None
         due_at = now + min(MAX_PAUSE_S, (now - began) / 10)
         before = progress.state, progress.delay
-        observe(connection, step)
-        if step.record.state != "sent" or not connection.api:
+        if observe(connection, step):
+            reported_at = now
+        if step.record.state != "sent" or not connection.api or now > reported_at + UNANSWERED_S:
             return True
         if (progress.state, progress.delay) != before:
             connection.progress(progress.delay or "")
@@ -58,20 +61,39 @@ def follow(connection: Connection, step: PoolStep, save: Callable[[], None]) -> 
         )
 
 
-def observe(connection: Connection, step: PoolStep) -> None:
-    """Update a sent step from the account's statement. A failed read leaves it sent."""
+def observe(connection: Connection, step: PoolStep) -> bool:
+    """Update a sent step from the account's statement. A failed read leaves it sent.
+
+    Returns:
+        False if the request is final, and no keeper reports it.
+    """
     progress = step.progress
     try:
-        found = _find(connection, step)
+        wish = _final_request(connection, step)
+        if isinstance(wish, str):
+            progress.delay = wish
+            return True
+        statement = read_statement(connection)
     except FlowkeeperError as error:
-        found = f"its outcome cannot be read: {error}"
-    if isinstance(found, str):
-        progress.delay = found
-        return
+        progress.delay = f"its outcome cannot be read: {error}"
+        return True
+    found = statement.request(RequestKind(step.action), step.record.chain, wish.place, wish.at)
+    if found is None or statement.sealed.requests is None:
+        cause = statement.unknown.get(Missing.REQUESTS, "keepers do not list it")
+        progress.delay = f"the request is sent, but its outcome is not confirmed: {cause}"
+        return False
+    _record(step, found, statement)
+    return True
+
+
+def _record(step: PoolStep, found: AccountRequest, statement: Statement) -> None:
+    progress = step.progress
     progress.state = found.state
     progress.reason = found.reason and found.reason.value
     progress.delay = None
     match found.state:
+        case RequestState.SERVED if step.action == "leave" and (owed := _unpaid(statement)):
+            progress.delay = f"the shares are redeemed, and {dollars(owed)} has not arrived yet"
         case RequestState.SERVED:
             step.record.state = "done"
             progress.outcome = (
@@ -95,8 +117,20 @@ def observe(connection: Connection, step: PoolStep) -> None:
             progress.delay = _NOT_FINAL
 
 
-def _find(connection: Connection, step: PoolStep) -> AccountRequest | str:
-    """Return a step's request as keepers report it, or why they do not."""
+def _unpaid(statement: Statement) -> int:
+    """Return the µUSD that keepers owe the account and will transfer, also from a vault's queue."""
+    parameters = statement.sealed.parameters
+    minimums = (chain.transfer_minimum for chain in parameters.margin.chains)
+    least = max(parameters.clearing.transfer_minimum, *minimums)
+    # The newest legs lack what has arrived, and the sealed ones lack the gains of later trades.
+    return min(
+        sum(leg.quote for leg in legs if not leg.size and leg.quote > least)
+        for legs in (statement.legs, statement.sealed.legs)
+    )
+
+
+def _final_request(connection: Connection, step: PoolStep) -> PoolRequest | str:
+    """Return a step's request as its contract has logged it, or why keepers cannot know it yet."""
     assert step.progress.transaction is not None
     chain = connection.chain(step.record.chain)
     transaction = codec.data(step.progress.transaction)
@@ -109,13 +143,7 @@ def _find(connection: Connection, step: PoolStep) -> AccountRequest | str:
         return "the chain does not show the request's transaction; a reorg may have removed it"
     if connection.api and connection.final_head(chain.id).number < log.block.number:
         return _NOT_FINAL
-    statement = read_statement(connection)
-    cause = statement.unknown.get(Missing.REQUESTS, "keepers do not list it")
-    wish = logged_request(connection.account, unsigned(log.topics[2], 0), log.data)
-    request = statement.request(RequestKind(step.action), chain.id, wish.place, wish.at)
-    if request is None or statement.sealed.requests is None:
-        return f"the request is sent, but its outcome is not confirmed: {cause}"
-    return request
+    return logged_request(connection.account, unsigned(log.topics[2], 0), log.data)
 
 
 def _refusal(step: PoolStep, request: AccountRequest) -> str:

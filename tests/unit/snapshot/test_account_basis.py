@@ -99,17 +99,26 @@ def test_a_dropped_loan_names_what_would_be_served(scene, dollars, size, lend, r
     assert last(scene) == ("refused", reason, servable * USD)
 
 
-def test_a_leaving_lender_waits_for_liquidity_and_a_stranger_is_refused(scene):
+def test_an_account_without_shares_cannot_leave_even_after_a_restart(scene):
     scene.request_pool(ALICE, part=USD)
     serve(scene)
     assert last(scene) == ("refused", "no_shares", None)
     scene.memory = RecentOutcomes()
+    assert last(scene) == ("refused", "no_shares", None)
+
+
+def test_a_leaving_lender_waits_for_liquidity_and_for_legs_that_show_its_payment(scene):
+    scene.request_pool(ALICE, lend=1, age_s=2)  # it stands for the loan that has bought the shares
+    scene.request_pool(ALICE, part=USD)
     scene.ledger = replace(
         scene.ledger, pool_shares={scene.here: PoolShares(0, 0, {ALICE: Lender(WORTH)})}
     )
     serve(scene, reserved=WORTH)
     assert last(scene) == ("waiting", "no_liquidity", None)
+    paying_view = scene.context()
     serve(scene)
+    after = account_basis(paying_view, {LEDGER_STATE: scene.ledger.encode()}, ALICE, scene.memory)
+    assert after["requests"][-1]["state"] == "accepted"
     assert last(scene) == ("served", None, None)
 
 

@@ -24,12 +24,20 @@ function conditions({ intents, sections: { account: { value: account, error }, l
   ];
 }
 
-/** Return the newest liquidation, and the intents that have ended without their goal. */
+/** Return the gaps in the watch of a protection whose position is still open. */
+function gaps({ id, kind, state, goal, steps }) {
+  const { missed, gap, exit } = kind === "protect" && state === "running" ? steps[0].result : {};
+  return exit ? [] : [...new Set([missed, gap])].filter(Boolean).map((text) => (
+    { id: `${id} ${text}`, text: `${text === missed ? "a price limit was missed" : "a protection had a gap"}: ${goal}. ${title(text)}` }));
+}
+
+/** Return the newest liquidation, the protections' gaps, and the intents that have ended without their goal. */
 function events({ intents, sections: { history } }) {
   const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
   return [
     ...liquidations.slice(0, 1).map(({ transaction, market, price_e8: e8, time }) => (
       { id: transaction, text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}` })),
+    ...intents.flatMap(gaps),
     ...intents.filter((intent) => ["failed", "refunded", "expired"].includes(outcome(intent))).map((intent) => (
       { id: intent.id, text: `${outcome(intent)}: ${intent.goal}. ${outcome(intent) === "expired" ? "It protects nothing now" : title(intent.detail)}` })),
   ].filter(({ id }) => !localStorage.getItem(storageKey(id)));

@@ -5,6 +5,7 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.flows.client import IntentStep, TraderIntent
+from keeper.flows.client.intent import IntentStore
 from keeper.flows.client.steps import planned_step, read_step
 
 BIG = 2**70 + 1
@@ -53,6 +54,13 @@ def test_a_released_step_is_stored_unchanged(action, terms, result):
 def test_a_damaged_step_is_named(terms):
     with pytest.raises(ConfigError, match="a step of the intent is damaged"):
         read_step(IntentStep("lend", 1, "", terms))
+
+
+@pytest.mark.parametrize(("state", "condition"), [("planned", "discarded"), ("failed", "refused")])
+def test_a_failed_intent_of_an_earlier_release_gets_its_condition(tmp_path, state, condition):
+    step = IntentStep("lend", 1, "", {"amount": "5"}, state)
+    IntentStore(tmp_path).save(intent := TraderIntent("lend", "", [step], state="failed"))
+    assert IntentStore(tmp_path).load(intent.id).condition == condition
 
 
 def test_an_intent_of_an_earlier_release_has_no_condition():
