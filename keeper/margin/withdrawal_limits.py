@@ -142,6 +142,14 @@ def largest_payment(limits: VaultLimits, wait_s: int) -> int | None:
     return min(bounds, default=None)
 
 
+def can_queue(limits: VaultLimits) -> bool:
+    """Return whether the lane lets enough through for a release to exceed the hourly limit."""
+    lane = limits.lane
+    return bool(limits.hourly) and (
+        lane is None or max(lane.capacity, lane.rate * HOUR_S) > limits.hourly
+    )
+
+
 def payable_at(limits: VaultLimits, amount: int, wait_s: int) -> int | None:
     """Return the first time from `wait_s` on at which the Breaker allows a payment, if any."""
     at = limits.now + wait_s

@@ -12,7 +12,11 @@ FILE = "margin-requests.json"
 
 
 class MarginRequest(msgspec.Struct, frozen=True):
-    """A mined request, with its block and the unix time."""
+    """A mined request, with its block and the unix time.
+
+    If it is a part of an unfinished `--amount`, that is its `total`, of which `earlier` was paid
+    before.
+    """
 
     chain: int
     vault: bytes
@@ -21,6 +25,8 @@ class MarginRequest(msgspec.Struct, frozen=True):
     recipient: bytes
     block: int
     time_s: int
+    total: int = 0
+    earlier: int = 0
 
 
 def read_requests(home: Path) -> dict[tuple[int, bytes, bytes], MarginRequest]:

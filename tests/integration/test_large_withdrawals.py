@@ -11,8 +11,9 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.errors import UnreachableError
+from keeper.common.units import symbol
 from keeper.contracts import encode_call
-from keeper.flows.client import Client, RefusedError, StillPendingError, vault
+from keeper.flows.client import Client, RefusedError, StillPendingError, vault, withdrawal_parts
 from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contracts import deploy_chain
 from tests.support import trader_chains
@@ -129,6 +130,8 @@ def test_parts_are_resumed_and_leave_room_for_another_trader(net):
     intent = json.loads(net.command(line).stdout)
     assert "0 USDC of 100,000 USDC is paid, and 54,000 USDC is requested" in intent["detail"]
     net.keeper.work()
+    assert net.client.status(intent["id"]).detail.startswith("54,000 USDC of 100,000 USDC is paid;")
+    assert f"resume {intent['id']}" in str(net.client.plan_withdrawal(100_000, chain=HUB))
     sent = net.nonce()
     resumed = net.client.execute(intent["id"], wait=False)
     assert (resumed.state, net.nonce()) == ("interrupted", sent)
@@ -177,23 +180,66 @@ def test_an_outage_during_a_request_neither_ends_the_schedule_nor_repeats_it(net
     assert net.cash() == 50_000 * USD
 
 
-def test_a_part_that_another_lender_has_made_unpayable_is_sized_again(net):
+@pytest.mark.parametrize("loses_answer", [False, True])
+def test_a_part_that_another_lender_has_made_unpayable_is_sized_again(
+    net, monkeypatch, loses_answer
+):
     other, others_keeper = net.other_trader()
     net.deposit(200_000)
     net.deposit(200_000, other)
     net.skip(HOUR_S)
-    plan = net.client.plan_withdrawal(120_000, chain=HUB, to=PAYEE)
+    plan = net.client.plan_withdrawal(125_000, chain=HUB, to=PAYEE)
     net.client.execute(plan, wait=False)  # it requests 108,000
     other.withdraw(120_000, chain=HUB, wait=False)
     others_keeper.work()
     with pytest.raises(RefusedError, match="too much outflow"):
         net.keeper.work()
-    done = net.client.execute(plan.id)
-    assert [int(part["amount"]) // USD for part in done.steps[0].result["parts"]] == [
-        75_600,
-        44_400,
-    ]
-    assert net.cash() == 120_000 * USD
+    if loses_answer:
+        real = vault.cancel_withdrawal
+
+        def cancel(*arguments):
+            real(*arguments)
+            raise KeyboardInterrupt
+
+        with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+            patch.setattr(vault, "cancel_withdrawal", cancel)
+            net.client.execute(plan.id)
+    parts = net.client.execute(plan.id).steps[0].result["parts"]
+    assert [int(part["amount"]) // USD for part in parts] == [75_600, 49_400]
+    assert net.cash() == 125_000 * USD
+
+
+def test_an_amount_that_one_request_could_pay_is_awaited_even_without_wait(net):
+    net.deposit(400_000)
+    net.skip(HOUR_S)
+    plan = net.client.plan_withdrawal(110_000, chain=HUB, to=PAYEE)
+    assert net.client.execute(plan, wait=False).state == "completed"
+    assert net.cash() == 110_000 * USD
+
+
+def test_a_token_that_has_risen_meets_the_keepers_threshold_earlier(net, monkeypatch):
+    net.deposit(80_000)
+    net.skip(HOUR_S)
+    monkeypatch.setattr(withdrawal_parts, "DOLLAR_TOKENS", ())
+    monkeypatch.setattr(withdrawal_parts, "prices", lambda _: {symbol("USDC"): 15 * 10**7})
+    (step,) = net.client.plan_withdrawal("all", chain=HUB).steps
+    assert [int(part["amount"]) // USD for part in step.terms["schedule"]] == [21_600, 58_400]
+
+
+def test_nothing_is_paid_to_a_token_contract(net):
+    net.client.deposit(100, chain=HUB)
+    to = "0x" + net.client.connection.chain(HUB).tokens[0].address.hex()
+    for line in ("account exit", f"account withdraw 5 --chain {HUB}"):
+        assert "is a token or a contract" in str(net.command(f"{line} --to {to}").exception)
+
+
+def test_an_exit_takes_back_a_release_that_keepers_left_in_the_queue(net):
+    net.deposit(850_000)
+    net.client.withdraw(850_000, chain=HUB, wait=False)
+    net.keeper.work()
+    assert "850,000 USDC waits in the vault's queue" in net.command("account exit --dry").stdout
+    assert net.client.exit(to=PAYEE, wait=True).state == "paid"
+    assert net.cash() == 850_000 * USD
 
 
 def test_a_move_to_another_chain_takes_its_tokens_out_in_parts(net):
@@ -217,7 +263,7 @@ def test_a_queued_part_that_can_never_leave_is_taken_back_and_sized_again(net):
     net.deposit(2_000_000)
     net.deposit(1_500_000, other)
     net.skip(HOUR_S)
-    plan = net.client.plan_withdrawal(900_000, chain=HUB, to=PAYEE)
+    plan = net.client.plan_withdrawal(1_100_000, chain=HUB, to=PAYEE)
     net.client.execute(plan, wait=False)
     net.keeper.work()
     assert (net.cash(), net.client.show().balances[0].deposited) == (0, 1_100_000 * USD)

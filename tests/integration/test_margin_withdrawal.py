@@ -1,6 +1,8 @@
 """`keeper wallet withdraw` and `keeper network verify` beside a vault that limits payments."""
 
 import json
+from itertools import chain as chain_of
+from itertools import repeat
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +11,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.cli.wallet import margin_parts
+from keeper.common.errors import LocalError
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
 from keeper.flows.client.connection import ContractCall
@@ -46,7 +49,9 @@ def net(anvil_binary, tmp_path, monkeypatch):
         spec = network.load(tmp_path / "network.json")
         keeper = ApprovingKeeper(tmp_path, spec.account(operator))
         keeper.link.request(HUB, "anvil_setBalance", "0x" + operator.hex(), hex(10**18))
-        yield SimpleNamespace(folder=tmp_path, spec=spec, keeper=keeper, endpoints=endpoints)
+        yield SimpleNamespace(
+            folder=tmp_path, spec=spec, keeper=keeper, endpoints=endpoints, operator=operator
+        )
 
 
 def skip(net, seconds):
@@ -66,35 +71,68 @@ def give(net, account, dollars):
     skip(net, 3_600)
 
 
-def test_a_large_margin_balance_is_requested_in_parts(net, monkeypatch):
-    def withdraw(*options):
-        arguments = ["wallet", "withdraw", "0x" + PAYEE.hex(), "--account", "margin", *options]
-        home = "--home", str(net.folder / "home")
-        return CliRunner().invoke(app, [*arguments, *home, "--yes", "--json"])
+def withdraw(net, *options):
+    arguments = ["wallet", "withdraw", "0x" + PAYEE.hex(), "--account", "margin", *options]
+    home = "--home", str(net.folder / "home")
+    return CliRunner().invoke(app, [*arguments, *home, "--yes", "--json"])
 
+
+def test_a_large_margin_balance_is_requested_in_parts(net, monkeypatch):
     async def pause(_):
         await trio.to_thread.run_sync(net.keeper.work)
         await trio.to_thread.run_sync(skip, net, 1_200)
 
     give(net, net.keeper.account, 150_000)
-    refusal = str(withdraw("--amount", "50000").exception)
+    refusal = str(withdraw(net, "--amount", "50000").exception)
     assert "at most 45,000 USDC" in refusal
     assert "add --wait" in refusal
 
-    first = withdraw()
+    first = withdraw(net)
     assert (first.exit_code, json.loads(first.stdout)[0]["amount"]) == (1, "40500")
     assert "part 3 of 3: 79,935 USDC" in first.stderr
     net.keeper.work()
-    early = withdraw()
+    early = withdraw(net)
     assert (early.exit_code, json.loads(early.stdout)) == (1, [])
     assert "repeat this command in about 60 minutes" in early.stderr
 
     monkeypatch.setattr(margin_parts, "trio", SimpleNamespace(sleep=pause))
-    rest = withdraw("--wait")
+    rest = withdraw(net, "--wait")
     assert [row["amount"] for row in json.loads(rest.stdout)] == ["29565", "79935"]
     token = net.spec.chain(HUB).tokens[0].address
     cash = net.keeper.link.read_word(HUB, token, "balanceOf(address)", PAYEE)
     assert (rest.exit_code, cash) == (0, 150_000 * USD)
+
+
+def test_an_interrupted_amount_is_continued_and_a_cancellation_is_no_payment(net, monkeypatch):
+    link, chain = net.keeper.link, net.spec.chain(HUB)
+    token = chain.tokens[0].address
+
+    def work():
+        net.keeper.work()
+        skip(net, 1_200)
+
+    def interrupt():
+        work()
+        raise LocalError("interrupted")
+
+    def cancel():
+        owner = "0x" + net.operator.hex()
+        data = "0x" + encode_call("Vault", "cancel_withdraw", 0, token).hex()
+        link.request(HUB, "anvil_impersonateAccount", owner)
+        call = {"from": owner, "to": "0x" + chain.vault.hex(), "data": data}
+        link.receipt(HUB, link.request(HUB, "eth_sendTransaction", call))
+
+    def run(dollars, *pauses):
+        steps = chain_of(pauses, repeat(work))
+        clock = SimpleNamespace(sleep=lambda _: trio.to_thread.run_sync(next(steps)))
+        monkeypatch.setattr(margin_parts, "trio", clock)
+        result = withdraw(net, "--amount", str(dollars), "--wait")
+        return result.exit_code, link.read_word(HUB, token, "balanceOf(address)", PAYEE) // USD
+
+    give(net, net.keeper.account, 400_000)
+    assert run(150_000, interrupt) == (1, 108_000)
+    assert run(150_000) == (0, 150_000)
+    assert run(1_000, cancel, *[lambda: skip(net, 1)] * 50) == (1, 150_000)
 
 
 def test_verify_gives_the_time_of_the_largest_lender(net):

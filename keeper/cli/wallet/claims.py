@@ -129,9 +129,17 @@ def claim_row(claim: KeeperClaim) -> dict[str, Any]:
 
 
 async def collect(
-    settings: Config, keys: Keys, claim: KeeperClaim, recipient: bytes
+    settings: Config,
+    keys: Keys,
+    claim: KeeperClaim,
+    recipient: bytes,
+    total: int = 0,
+    earlier: int = 0,
 ) -> dict[str, Any]:
-    """Send a claim to the recipient, or request that, and return its row with the outcome."""
+    """Send a claim to the recipient, or request that, and return its row with the outcome.
+
+    `total` and `earlier` are stored with a `MarginRequest`.
+    """
     role, token = ROLE_BY_ACCOUNT_NAME[claim.account], claim.token.address
     if claim.kind is ClaimKind.MARGIN:
         data = encode_call("Vault", "request_withdraw", 0, token, claim.units, recipient)
@@ -148,6 +156,8 @@ async def collect(
         return claim_row(replace(claim, units=0)) | {"transaction": "", "error": str(error)}
     if claim.kind is ClaimKind.MARGIN:
         balance, block = (claim.chain, claim.contract, token), receipt.block.number
-        request = MarginRequest(*balance, claim.units, recipient, block, CLOCK.unix_s())
+        request = MarginRequest(
+            *balance, claim.units, recipient, block, CLOCK.unix_s(), total, earlier
+        )
         add_request(settings.home, request)
     return claim_row(claim) | {"transaction": f"0x{receipt.transaction.hex()}", "error": ""}

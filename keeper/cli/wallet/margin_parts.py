@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import msgspec
 import trio
 
 from keeper.bridges import known
@@ -12,9 +13,12 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
 from keeper.cli.common.onchain import print_progress, session_of
 from keeper.cli.wallet.claims import claim_row, collect
+from keeper.common.abi import word
 from keeper.common.errors import ConfigError, FlowkeeperError
-from keeper.common.units import symbol
+from keeper.common.units import BlockNumber, symbol
 from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.events import address_at, unsigned
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.flows import vault_limits
 from keeper.margin.withdrawal_limits import (
     PaidPart,
@@ -24,7 +28,7 @@ from keeper.margin.withdrawal_limits import (
     schedule,
 )
 from keeper.network.claims import KeeperClaim
-from keeper.network.margin_requests import read_requests
+from keeper.network.margin_requests import add_request, read_requests
 from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME
 from keeper.settings import network
 from keeper.settings.config import Config
@@ -55,6 +59,7 @@ class MarginWithdrawal:
         self._due_at = 0
         self._is_queued = False
         self._first = 0
+        self._total = 0
         self.is_whole = True
         """Whether the first request is for all of the claim."""
 
@@ -78,6 +83,14 @@ class MarginWithdrawal:
                 remedy="add --wait, which requests all of it in parts",
             )
         last = read_requests(self._settings.home).get(self._place)
+        self._total = units if is_exact and wait else 0
+        if last and self._total and (last.total, last.recipient) == (units, self._recipient):
+            self._open = last  # `advance` finds out whether it has been paid
+            self._wanted = units - last.earlier
+            self._due_at = limits.now + limits.waits.decision_s
+            self.is_whole = False
+            self._say("continuing the unfinished withdrawal of this amount")
+            return
         if last and not self._open and limits.outflow:  # an earlier command may have begun this
             paid_at = min(limits.now, last.time_s + limits.waits.decision_s)
             if paid_at + limits.outflow.length_s > limits.now:
@@ -116,13 +129,13 @@ class MarginWithdrawal:
     async def advance(self) -> list[dict[str, Any]]:
         """Note a payment, or request the next part if it is due. Return any new row."""
         limits = await self._limits()
-        balance, is_open = await session_of(self._settings).read(self._claim.chain, self._state)
-        if self._open and not is_open:
+        balance, released = await session_of(self._settings).read(self._claim.chain, self._state)
+        if self._open and released is not None:
+            if not released:
+                self._forget_total()
+                return self._fail("the request was cancelled")
             if not self._is_queued or limits.now >= self._due_at:
-                self._paid.append(PaidPart(self._open.units, limits.now))
-                self._wanted = max(0, self._wanted - self._open.units)
-                self._say(f"{vault_limits.amount_text(self._open.units, self._token)} is released")
-                self._open = None
+                self._note_release(released, limits.now)
             return []
         largest = largest_payment(limits, 0)
         if self._open and self._open.units <= min(balance, balance if largest is None else largest):
@@ -130,6 +143,8 @@ class MarginWithdrawal:
                 return []
             delay = vault_limits.delay_text(limits, self._open.units, 0)
             return self._fail(f"the request stays open: {delay or 'keepers have not released it'}")
+        if self._total and balance < self._wanted:
+            return self._fail("the balance has fallen below the rest")
         self._wanted = min(self._wanted, balance)
         if not self._wanted:
             return []
@@ -140,13 +155,31 @@ class MarginWithdrawal:
         self._expect(limits, part.paid_at, part.request_at)
         return await self._request(part.amount)
 
+    def _note_release(self, units: int, now: int) -> None:
+        self._paid.append(PaidPart(units, now))
+        self._wanted = max(0, self._wanted - units)
+        self._open = None
+        if not self._wanted:
+            self._forget_total()
+        released, rest = (vault_limits.amount_text(it, self._token) for it in (units, self._wanted))
+        self._say(f"{released} is released, and {rest} remains")
+
+    def _forget_total(self) -> None:
+        """Make the next command with this amount a new withdrawal."""
+        last = read_requests(self._settings.home).get(self._place)
+        if last and last.total:
+            add_request(self._settings.home, msgspec.structs.replace(last, total=0, earlier=0))
+
     def _expect(self, limits: VaultLimits, paid_at: int, request_at: int) -> None:
         self._due_at = paid_at
         self._is_queued = paid_at > request_at + limits.waits.decision_s
 
     async def _request(self, units: int) -> list[dict[str, Any]]:
         claim = replace(self._claim, units=units)
-        row = await collect(self._settings, self._keys, claim, self._recipient)
+        earlier = self._total and self._total - self._wanted
+        row = await collect(
+            self._settings, self._keys, claim, self._recipient, self._total, earlier
+        )
         if row["error"]:
             self._wanted = 0
         else:
@@ -154,6 +187,7 @@ class MarginWithdrawal:
         return [row]
 
     def _fail(self, error: str) -> list[dict[str, Any]]:
+        error += f"; {vault_limits.amount_text(self._wanted, self._token)} is not paid"
         self._wanted = 0
         return [claim_row(replace(self._claim, units=0)) | {"transaction": "", "error": error}]
 
@@ -168,16 +202,27 @@ class MarginWithdrawal:
         )
         return await session_of(self._settings).read(chain.id, read)
 
-    async def _state(self, client: EvmChain) -> tuple[int, bool]:
-        """Return the balance, and whether the last request is still open."""
+    async def _state(self, client: EvmChain) -> tuple[int, int | None]:
+        """Return the balance, and once the last request has ended, the amount released since."""
         owner = account_of(self._keys, ROLE_BY_ACCOUNT_NAME[self._claim.account])
-        vault, token, head = self._claim.contract, self._token.address, await client.head()
-        data = encode_call("Vault", "balance_of", self._spec.account(owner), token)
-        (balance,) = decode_result("Vault", "balance_of", await client.call(vault, data, head.ref))
-        if self._open is None or head.ref.number < self._open.block:
-            return balance, self._open is not None
+        account, vault, token = self._spec.account(owner), self._claim.contract, self._token.address
+        head = (await client.head()).ref
+        data = encode_call("Vault", "balance_of", account, token)
+        (balance,) = decode_result("Vault", "balance_of", await client.call(vault, data, head))
+        if self._open is None or head.number < self._open.block:
+            return balance, None
         cancel = Call(vault, encode_call("Vault", "cancel_withdraw", 0, token), owner)
-        return balance, (await client.simulate(cancel, head.ref)).ok
+        if (await client.simulate(cancel, head)).ok:
+            return balance, None
+        topics = WITHDRAW_REQUESTED_TOPIC, account, word(token)
+        logs = await client.history([vault], BlockNumber(self._open.block), head, topics[:1])
+        requested, released = 0, None
+        for log in (log for log in logs if log.topics == topics):
+            if not (amount := unsigned(log.data, 0)) and requested:  # 0 ends a request
+                is_paid = address_at(log.data, 1) == self._recipient
+                released = (released or 0) + (requested if is_paid else 0)
+            requested = amount
+        return balance, None if requested else released  # the logs can lag
 
     def _say(self, text: str) -> None:
         if text:

@@ -24,7 +24,7 @@ largest_order.py   the largest opening that the collateral and the pool allow
 pool_steps.py, request_delays.py   the outcome of a loan, and why other requests stay open
 withdrawal_parts.py, withdrawal_payment.py   a withdrawal in parts, and the wait for each
 vault_exit.py, keeper_silence.py   the withdrawal without keepers, and when to offer it
-unpaid_withdrawals.py   why a withdrawal is not paid
+unpaid_withdrawals.py, queued_releases.py   why a withdrawal is not paid
 cash_out.py, flow_legs.py   the withdrawal of a whole balance, and a payer's legs of a flow
 transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders

@@ -46,6 +46,7 @@ from keeper.flows.client.transfers.choice import KEEPERS, trust_class
 from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
 from keeper.flows.client.transfers.routing import RoutePreference
 from keeper.flows.client.vault_exit import AccountExit, Exits
+from keeper.flows.client.withdrawal_parts import unfinished_warnings
 from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.settings import keys
 from keeper.settings import network as descriptor
@@ -373,11 +374,13 @@ class Client:
         "all" is the balance of that chain's vault. A large amount is requested in parts.
         `within`, `fee`, `via` and `trust` apply to each transfer of the plan, as for a delivery.
         """
-        return self.planner(via, trust).withdraw(
+        plan = self.planner(via, trust).withdraw(
             arguments.decimal_text(amount), token, self.connection.chain(chain),
             arguments.address(to or self.address),
             arguments.seconds(within), "" if fee is None else arguments.decimal_text(fee),
         )  # fmt: skip
+        plan.warn(*unfinished_warnings(plan, self._store))
+        return plan
 
     def plan_position(self, market: str, size: Amount, *, slippage: Amount = 2) -> TraderIntent:
         """Plan to hold a total size, negative for a short, opening at the cheapest venue.

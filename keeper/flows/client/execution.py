@@ -113,6 +113,8 @@ class IntentExecution:
                 self._bridge(step).observe()
             elif isinstance(step, PoolStep) and state == "sent":
                 pool_steps.observe(self.connection, step)
+            elif isinstance(step, WithdrawalStep) and state == "sent":
+                self._parts(step).observe()
         self._conclude()
 
     def discard(self) -> None:
@@ -172,8 +174,7 @@ class IntentExecution:
             case BridgedDepositStep():
                 bridging.deposit(self._payment(step))
             case WithdrawalStep():
-                save = partial(self._save, "running")
-                PartRequests(self.connection, step, save, check=self.check).run(wait=wait)
+                self._parts(step).run(wait=wait)
                 return
             case TradeStep():
                 self._trade(step)
@@ -192,6 +193,9 @@ class IntentExecution:
                     self.connection, step, self._report, self.notify
                 )
         step.record.state = "done"
+
+    def _parts(self, step: WithdrawalStep) -> PartRequests:
+        return PartRequests(self.connection, step, partial(self._save, "running"), check=self.check)
 
     def _payment(self, step: TransferStep | BridgedDepositStep) -> StepPayment:
         tag = keccak(f"{self.intent.id}/{self._steps.index(step)}".encode())[:8]

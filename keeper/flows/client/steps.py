@@ -99,7 +99,7 @@ class WithdrawalTerms(StepTerms, frozen=True, kw_only=True):
     """A withdrawal from one vault to the address `to`.
 
     It has a `schedule` if the vault's limits split or delay it. With `all`, it shrinks to the
-    balance that unsettled losses leave.
+    balance that unsettled losses leave. With `needs_parts`, no single request could pay it.
     """
 
     token: str
@@ -107,19 +107,21 @@ class WithdrawalTerms(StepTerms, frozen=True, kw_only=True):
     to: str
     schedule: list[ScheduledPart] | None = None
     all: bool | None = None
+    needs_parts: bool | None = None
 
 
 class WithdrawalProgress(CallProgress, kw_only=True):
     """The fields of the newest `request` are stored beside the others.
 
     `part` is the amount of a request that may have been sent, and `next_at` is the chain's time at
-    which the next one is due.
+    which the next one is due. `is_ending` means that the client may have cancelled the request.
     """
 
     request: Withdrawal | None = None
     parts: list[ReceivedPart] | None = None
     part: Units | None = None
     next_at: int | None = None
+    is_ending: bool | None = None
 
 
 class TradeTerms(StepTerms, frozen=True, kw_only=True):

@@ -185,6 +185,17 @@ def above_limit(
     )
 
 
+def check_receiver(connection: Connection, to: bytes) -> None:
+    """Raise `RefusedError` for a token or contract of the network, which could not return funds."""
+    for chain in connection.chains:
+        if to in (*(token.address for token in chain.tokens), *dict(chain.contracts).values()):
+            raise RefusedError(
+                f"{to_checksum_address(to)} is a token or a contract of the network",
+                where="--to",
+                remedy="give a wallet's address",
+            )
+
+
 def request_withdrawal(
     connection: Connection, chain: ChainSpec, token: Token, amount: int, to: bytes, *, check: bool
 ) -> Withdrawal:
@@ -193,6 +204,7 @@ def request_withdrawal(
     Raises:
         RefusedError: the vault holds less or can never pay it, or positions need the collateral.
     """
+    check_receiver(connection, to)
     balance, vault = largest_balance(connection, chain, token)
     if balance < amount:
         raise BalanceTooLowError(

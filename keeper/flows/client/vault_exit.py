@@ -21,10 +21,12 @@ from keeper.common.errors import FlowkeeperError, LocalError, UnreachableError
 from keeper.common.files import replace_file
 from keeper.common.units import ChainId, symbol_text
 from keeper.flows.client.account import pending_orders, read_venue, vaults
+from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.credit import lower_credit
 from keeper.flows.client.errors import RefusedError, StillPendingError
-from keeper.flows.client.vault import cancel_withdrawal, has_open_request
+from keeper.flows.client.queued_releases import queued_releases
+from keeper.flows.client.vault import cancel_withdrawal, check_receiver, has_open_request
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import amount_text, delay_s
 from keeper.settings.network import ChainSpec, Token
@@ -79,6 +81,7 @@ class VaultExit:
         ready_in_s: the time until it can be paid; for one that has not started, the whole delay.
         held, paid: the account's balances, and the payments of this call.
         reason: why it has this state, and what the owner can do.
+        queued: released withdrawals in the vault's queue, which the exit takes back first.
     """
 
     chain: ChainId
@@ -88,11 +91,14 @@ class VaultExit:
     held: tuple[ExitAmount, ...] = ()
     paid: tuple[ExitAmount, ...] = ()
     reason: str = ""
+    queued: tuple[ExitAmount, ...] = ()
 
     def __str__(self) -> str:
         facts = [f"paid {', '.join(map(str, self.paid))}"] if self.paid else []
         if self.held:
             facts.append(f"the exit of {', '.join(map(str, self.held))} is {self.state}")
+        if self.queued:
+            facts.append(f"{', '.join(map(str, self.queued))} waits in the vault's queue")
         return f"chain {self.chain}: {'; '.join(filter(None, [*facts, self.reason]))}"
 
 
@@ -120,6 +126,7 @@ class Exits:
     def __init__(self, connection: Connection, folder: Path, chains: Sequence[ChainSpec]) -> None:
         self._connection = connection
         self._folder = folder / "exits"
+        self._logs = AccountLogs(connection, folder / "events")
         self._chains = [chain for chain in chains if chain.vault]
 
     def read(self) -> AccountExit:
@@ -131,7 +138,12 @@ class Exits:
 
         A challenged exit is reported once, and started by the next call or with `restart`.
         """
+        check_receiver(self._connection, to)
         exits = list(self._read_all())
+        if queued := [one for one in exits if one.queued]:
+            for one in queued:
+                self._take_back(one)
+            exits = list(self._read_all())
         if any(one.state in (*DUE, "blocked") for one in exits):
             self._give_back_credits()
         return self._summary([self._advance(one, to, restart) for one in exits])
@@ -216,8 +228,10 @@ class Exits:
             for token in chain.tokens
             if (balance := view("balance_of", account, token.address)[0])
         )
-        found = VaultExit(chain.id, hex_of(address), "empty", held=held)
-        if not held:
+        releases = queued_releases(self._logs, chain, address)
+        queued = tuple(_amount(release.token, release.amount) for release in releases)
+        found = VaultExit(chain.id, hex_of(address), "empty", held=held, queued=queued)
+        if not (held or queued):
             return found
         head = connection.head(chain.id)
         now = connection.spec.clock(head.number, head.timestamp)
@@ -247,6 +261,8 @@ class Exits:
     def _advance(self, one: VaultExit, to: bytes, restart: bool) -> VaultExit:
         chain, address = self._place(one)
         try:
+            if one.queued and not one.held:
+                raise RefusedError("the queued withdrawal could not be taken back")
             if one.state == "ready":
                 return self._finish(one, to)
             if one.state in ("not started", "expired") or (one.state == "challenged" and restart):
@@ -258,6 +274,17 @@ class Exits:
         except FlowkeeperError as error:
             return _failed(one, error)
         return one
+
+    def _take_back(self, one: VaultExit) -> None:
+        """Return a vault's queued releases to the account, because only keepers finish them."""
+        connection, (chain, address) = self._connection, self._place(one)
+        try:
+            for release in queued_releases(self._logs, chain, address):
+                data = call_data("Vault", "take_back", connection.index, release.leaf)
+                description = f"take {amount_text(release.amount, release.token)} out of the queue"
+                connection.send(chain.id, [ContractCall(address, data)], description)
+        except FlowkeeperError as error:
+            connection.progress(f"warning: a queued withdrawal was not taken back: {error}")
 
     def _start(self, chain: ChainSpec, address: bytes) -> VaultExit:
         connection = self._connection
@@ -284,6 +311,8 @@ class Exits:
             if payment.amount < held.amount:
                 rest.append(replace(held, amount=held.amount - payment.amount))
         one = replace(one, state="paid", held=tuple(rest), paid=tuple(paid), reason="")
+        if one.queued and not failure:
+            failure = RefusedError("the queued withdrawal could not be taken back")
         if failure:  # a new start would delay the token that has failed
             return _failed(one, failure)
         try:

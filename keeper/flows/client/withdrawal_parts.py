@@ -4,19 +4,21 @@ The schedule in the step's terms is an estimate. Each part is sized from a new r
 limits, and a part that others' withdrawals have made unpayable is cancelled and sized again.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from keeper.common.amounts import DOLLAR_TOKENS
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.formatting import utc_time
 from keeper.common.units import symbol_text
 from keeper.contracts import topic
 from keeper.flows.client import vault
-from keeper.flows.client.account import vaults
+from keeper.flows.client.account import parameters, prices, vaults
 from keeper.flows.client.cash_out import kept_for_losses
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.intent import IntentStep
+from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
 from keeper.flows.client.steps import (
     ReceivedPart,
     ScheduledPart,
@@ -24,10 +26,18 @@ from keeper.flows.client.steps import (
     WithdrawalStep,
     WithdrawalTerms,
     planned_step,
+    read_step,
 )
-from keeper.flows.client.withdrawal_payment import payment_time
+from keeper.flows.client.withdrawal_payment import WithdrawalEndedError, payment_time
 from keeper.flows.vault_limits import STOPPED, schedule_lines
-from keeper.margin.withdrawal_limits import HOUR_S, PaidPart, VaultLimits, next_part, schedule
+from keeper.margin.withdrawal_limits import (
+    HOUR_S,
+    PaidPart,
+    VaultLimits,
+    largest_payment,
+    next_part,
+    schedule,
+)
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
 
@@ -61,7 +71,8 @@ def plan_withdrawal(
     """
     address = vault.largest_balance(connection, chain, token)[1]
     limits = vault.limits_of(connection, chain, address, token)
-    parts = schedule(limits, amount)
+    largest = largest_payment(limits, limits.waits.decision_s)
+    parts = schedule(_with_keepers_threshold(connection, token, limits), amount)
     if (possible := sum(part.amount for part in parts)) < amount:
         raise RefusedError(
             f"even in parts, the circuit breaker lets only {vault.amount_text(possible, token)}"
@@ -85,6 +96,7 @@ def plan_withdrawal(
         to=hex_of(to),
         schedule=None if is_usual else scheduled,
         all=is_all or None,
+        needs_parts=(largest is not None and amount > largest) or None,
     )
     text += f", in {len(parts)} parts" if len(parts) > 1 else ""
     step = planned_step("withdraw", chain.id, text, terms)
@@ -98,6 +110,40 @@ def plan_withdrawal(
         )
     notes = schedule_lines(parts, limits.now, token) if len(parts) > 1 else []
     return WithdrawalPlan(step, notes, "; ".join(cautions))
+
+
+def _with_keepers_threshold(
+    connection: Connection, token: Token, limits: VaultLimits
+) -> VaultLimits:
+    """Lower the threshold to the keepers', which is in dollars at the token's present price."""
+    if limits.outflow is None or symbol_text(token.asset) in DOLLAR_TOKENS:
+        return limits
+    if (price_e8 := prices(connection).get(token.asset, 0)) <= 0:
+        return limits
+    tokens = parameters(connection).breakers.outflow_begin * 10 ** (token.decimals + 2) // price_e8
+    threshold = min(limits.outflow.threshold, tokens)
+    return replace(limits, outflow=replace(limits.outflow, threshold=threshold))
+
+
+def unfinished_warnings(plan: TraderIntent, store: IntentStore) -> Iterator[str]:
+    """Yield a warning for each stored intent that still withdraws from one of a plan's balances."""
+
+    def balances(intent: TraderIntent) -> set[tuple[int, int, str]]:
+        return {
+            (intent.index, step.record.chain, step.terms.token)
+            for step in map(read_step, intent.steps)
+            if isinstance(step, WithdrawalStep) and step.record.state in ("planned", "sent")
+        }
+
+    for name in store.ids():
+        with suppress(ConfigError):  # `intent status` reports a damaged file
+            other = store.load(name)
+            if other.state not in FINAL_STATES and balances(other) & balances(plan):
+                yield (
+                    f"AN EARLIER WITHDRAWAL IS UNFINISHED ({other.goal}), and this plan comes on"
+                    " top of what that one has paid. To continue it instead, run"
+                    f" `keeper trade intent resume {other.id}`"
+                )
 
 
 def progress_text(connection: Connection, step: WithdrawalStep) -> str:
@@ -144,13 +190,13 @@ class PartRequests:
         self._to = bytes.fromhex(step.terms.to[2:])
 
     def run(self, *, wait: bool) -> None:
-        """Run the step until it is done. Without `wait`, one with a schedule does what is due.
+        """Run the step until it is done. Without `wait`, one that `needs_parts` does what is due.
 
         Raises:
             RefusedError: a part is refused. The earlier parts stay paid.
         """
         step, progress = self._step, self._progress
-        wait = wait or not step.terms.schedule
+        wait = wait or not step.terms.needs_parts
         self._find_interrupted_request()
         while True:
             request = progress.request
@@ -163,6 +209,24 @@ class PartRequests:
                 self._request(amount)
             else:
                 break
+        self._conclude()
+
+    def observe(self) -> None:
+        """Record the payment of a schedule's open request. Nothing is sent."""
+        step, request = self._step, self._progress.request
+        if not (step.terms.schedule and request and request.state == "requested"):
+            return
+        with suppress(FlowkeeperError):  # running the step reports the cause
+            address = bytes.fromhex(request.vault[2:])
+            if vault.has_open_request(self._connection, self._chain, address, self._token):
+                return
+            if paid_at := payment_time(self._connection, request, None, wait=False):
+                self._note_payment(request, paid_at)
+            if _paid(step) == step.terms.amount:
+                self._conclude()
+
+    def _conclude(self) -> None:
+        step, progress = self._step, self._progress
         paid = vault.amount_text(_paid(step), self._token)
         count = len(progress.parts or ())
         progress.next_at = None
@@ -216,6 +280,7 @@ class PartRequests:
     def _record(self, request: vault.Withdrawal) -> None:
         self._progress.request = request
         self._progress.part = None
+        self._progress.is_ending = None
         self._progress.from_block = None
         self._step.record.state = "sent"
         self._save()
@@ -226,7 +291,14 @@ class PartRequests:
         # Others' withdrawals can fill a window, or make the keepers stop payments for its length.
         extra_s = HOUR_S if self._step.terms.schedule else 0
         try:
-            paid_at = payment_time(connection, request, wait=wait, extra_s=extra_s)
+            paid_at = payment_time(
+                connection, request, self._note_ending, wait=wait, extra_s=extra_s
+            )
+        except WithdrawalEndedError:
+            if not progress.is_ending:
+                raise
+            progress.request = None
+            return True
         except (vault.AboveLimitError, vault.BalanceTooLowError) as error:
             progress.request = None
             self._save()
@@ -238,11 +310,19 @@ class PartRequests:
             return True
         if paid_at is None:
             return False
+        self._note_payment(request, paid_at)
+        self._save()
+        return True
+
+    def _note_ending(self) -> None:
+        self._progress.is_ending = True
+        self._save()
+
+    def _note_payment(self, request: vault.Withdrawal, paid_at: int) -> None:
+        progress = self._progress
         progress.request = replace(request, state="paid")
         part = ReceivedPart(amount=Units(request.amount), paid_at=paid_at)
         progress.parts = [*(progress.parts or ()), part]
-        self._save()
-        return True
 
     def _due_amount(self, *, wait: bool) -> int | None:
         """Return the next part once it is due, or 0 at the end. Without `wait`, it may be None."""
@@ -278,7 +358,8 @@ class PartRequests:
             wanted = max(0, min(wanted, free))
             if not (wanted or self._progress.parts):
                 raise RefusedError("the balance has left, or unsettled losses and fees need it")
-        return wanted, vault.limits_of(connection, chain, address, token)
+        limits = vault.limits_of(connection, chain, address, token)
+        return wanted, _with_keepers_threshold(connection, token, limits)
 
     def _wait_until(self, due_at: int, now: int) -> None:
         connection = self._connection

@@ -30,6 +30,10 @@ POLLS_PER_READING = 10
 """The limits take nine calls, so not every poll reads them."""
 
 
+class WithdrawalEndedError(RefusedError):
+    """A request was cancelled, or a queued payment has returned to the account."""
+
+
 def wait_for_payment(connection: Connection, withdrawal: vault.Withdrawal) -> vault.Withdrawal:
     """Wait until the vault has paid a withdrawal, including any time in the vault's queue.
 
@@ -37,15 +41,23 @@ def wait_for_payment(connection: Connection, withdrawal: vault.Withdrawal) -> va
         BalanceTooLowError, AboveLimitError: it can no longer be paid, and has been ended.
         RefusedError: something else has cancelled, replaced or stopped it.
     """
-    _PaymentWatch(connection, withdrawal, wait=True).payment()
+    _PaymentWatch(connection, withdrawal, lambda: None, wait=True).payment()
     return replace(withdrawal, state="paid")
 
 
 def payment_time(
-    connection: Connection, withdrawal: vault.Withdrawal, *, wait: bool, extra_s: int
+    connection: Connection,
+    withdrawal: vault.Withdrawal,
+    before_ending: Callable[[], None] | None,
+    *,
+    wait: bool,
+    extra_s: int = 0,
 ) -> int | None:
-    """Like `wait_for_payment`, but return the chain's time. Without `wait`, it may be None."""
-    payment = _PaymentWatch(connection, withdrawal, wait=wait).payment(extra_s)
+    """Like `wait_for_payment`, but return the chain's time. Without `wait`, it may be None.
+
+    `before_ending` is called before a request is cancelled or taken back. Without it, none is.
+    """
+    payment = _PaymentWatch(connection, withdrawal, before_ending, wait=wait).payment(extra_s)
     if payment is None:
         return None
     return connection.wait(
@@ -55,7 +67,15 @@ def payment_time(
 
 
 class _PaymentWatch:
-    def __init__(self, connection: Connection, withdrawal: vault.Withdrawal, *, wait: bool) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        withdrawal: vault.Withdrawal,
+        before_ending: Callable[[], None] | None,
+        *,
+        wait: bool,
+    ) -> None:
+        self._before_ending = before_ending
         self._connection = connection
         self._withdrawal = withdrawal
         self._wait = wait
@@ -123,12 +143,14 @@ class _PaymentWatch:
             if nonce == own_nonce and not amount and to:
                 return log
             if nonce > own_nonce or (nonce == own_nonce and not amount):
-                raise RefusedError(
-                    "the withdrawal was cancelled or replaced", where=f"chain {chain.id}"
-                )
+                kind = RefusedError if amount else WithdrawalEndedError
+                raise kind("the withdrawal was cancelled or replaced", where=f"chain {chain.id}")
+        if self._before_ending is None:
+            return None
         place = self._vault, self._token
         obstacle = self._confirmed(self._low_balance() or self._above_limit(is_queued=False))
         if obstacle and vault.has_open_request(connection, chain, *place):
+            self._before_ending()
             try:
                 vault.cancel_withdrawal(connection, chain, self._token, self._vault)
             except RefusedError:
@@ -152,15 +174,18 @@ class _PaymentWatch:
             if logs := finished():
                 return logs[0]
             if stopped():
-                raise RefusedError(
+                raise WithdrawalEndedError(
                     "the queued withdrawal was stopped, and the tokens are back in the account",
                     where=f"chain {chain}",
                 )
-            if obstacle := self._confirmed(self._above_limit(is_queued=True)):
+            if self._before_ending and (
+                obstacle := self._confirmed(self._above_limit(is_queued=True))
+            ):
                 try:
                     connection.call(chain, take_back.to, take_back.data)
                 except RefusedError:  # it has been paid, or contract version 1 lacks the function
                     return None
+                self._before_ending()
                 connection.send(chain, [take_back], "take the withdrawal out of the queue")
                 raise obstacle
             return None

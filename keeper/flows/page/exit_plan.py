@@ -15,7 +15,7 @@ from keeper.settings.waits import wait_text
 
 def exit_notices(client: Client) -> list[str]:
     """Return the page's notices. It shows the exit's form only while there is one."""
-    held = [one for one in client.exit_status().vaults if one.held]
+    held = [one for one in client.exit_status().vaults if one.held or one.queued]
     notices = [str(one) for one in held if one.state != "not started"]
     if any(one.state == "not started" for one in held) and (
         silence := silence_text(client.connection)
@@ -45,7 +45,7 @@ class _ExitPlanner(Planner):
         if not due:
             raise RefusedError("; ".join(map(str, status.vaults)) or "the account holds no tokens")
         for one in due:
-            tokens = ", ".join(map(str, one.held))
+            tokens = ", ".join(map(str, (*one.held, *one.queued)))
             text = f"pay {tokens} on chain {one.chain} to your wallet"
             if one.state != "ready":
                 text = (

@@ -1,0 +1,57 @@
+"""Find an account's withdrawals that keepers have released and that wait in a vault's queue.
+
+The vault has debited them, and shows one only by its leaf, which the release's receipt names.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from keeper.contracts import topic
+from keeper.contracts.records.events import address_at, unsigned
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
+from keeper.flows.client.account_logs import AccountLogs
+from keeper.flows.client.connection import hex_of
+from keeper.flows.client.vault import limits_of
+from keeper.margin.withdrawal_limits import can_queue
+from keeper.settings.network import ChainSpec, Token
+
+MAX_RELEASES = 16
+"""The newest releases whose receipts are read. Each took a finality period to request."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueuedRelease:
+    """A release in the queue."""
+
+    leaf: bytes
+    token: Token
+    amount: int
+
+
+def queued_releases(logs: AccountLogs, chain: ChainSpec, vault: bytes) -> Iterator[QueuedRelease]:
+    """Yield the queued releases. No event is read if the lane keeps them below the hourly limit."""
+    connection, account = logs.connection, logs.connection.account
+    if not connection.read(chain.id, vault, "Vault", "request_nonce", account)[0]:
+        return
+    tokens = {
+        token.address: token
+        for token in chain.tokens
+        if can_queue(limits_of(connection, chain, vault, token))
+    }
+    if not tokens:
+        return
+    releases = [
+        log.transaction
+        for log in logs.read(chain, chain.start_block).since(chain.start_block)
+        if (log.address, log.topics[0]) == (vault, WITHDRAW_REQUESTED_TOPIC)
+        and not unsigned(log.data, 0)
+        and unsigned(log.data, 1)  # a cancellation has no receiver
+    ]
+    for transaction in dict.fromkeys(releases[-MAX_RELEASES:]):
+        for log in connection.receipt(chain.id, hex_of(transaction)).logs:
+            if log.address != vault or log.topics[:3:2] != (topic("Vault", "Queued"), account):
+                continue
+            leaf, token = log.topics[1], tokens.get(address_at(log.data, 0))
+            # Word 5 of a queue's entry is its receiver, which is 0 for a transfer or no entry.
+            if token and connection.read_word(chain.id, vault, "queued(bytes32)", leaf, index=5):
+                yield QueuedRelease(leaf, token, unsigned(log.data, 1))
