@@ -25,7 +25,7 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol, symbol_text
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
-from keeper.contracts.records.pool import WISHED_TOPIC
+from keeper.contracts.records.pool import WISHED_TOPIC, logged_request
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.flows.client.account import MarginAccountState, PerpPosition
 from keeper.flows.client.account_logs import ChainLogs
@@ -36,6 +36,7 @@ from keeper.flows.client.movements import BalanceChange, Movement, balance_chang
 from keeper.flows.client.past_values import PastValues, PastValueStore
 from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.outcomes import RequestKind, RequestState
 
 SHOW_REQUESTS, HISTORY_REQUESTS = 30, 200
 """The look-ups of one call. A page repeats `show` every few seconds."""
@@ -94,6 +95,7 @@ class ProfitReader:
         for leg in statement.legs:
             if leg.kind is LegKind.PERP and not leg.size:
                 results[leg.chain] += leg.quote
+        total -= sum(_unpayable(statement, chain, result) for chain, result in results.items())
         total -= discount_on(statement, sum(max(0, -result) for result in results.values()))
         positions = (self._with_costs(position, statement, past) for position in state.positions)
         return replace(state, total_profit_uusd=total, positions=tuple(positions))
@@ -172,6 +174,7 @@ class ProfitReader:
         share = fee * sum(one.weight(now) for one in own) // weights if weights else 0
         opening_fees = replace(market, price_e8=position.entry_price_e8).fees(position.size)
         total = self._closing_result(position) - opening_fees - share
+        total -= _unpayable(statement, chain.id, total)
         return replace(position, total_profit_uusd=total - discount_on(statement, -total))
 
     def _movements(
@@ -222,7 +225,7 @@ def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals
             raise UnreachableError(f"the oldest events of chain {chain.id} are not read yet")
     if any(_registers_exit_key(log) for log in events):
         raise UnreachableError("the account can pay in bitcoin, which only keepers see")
-    is_lender = bool(sealed.loans) or any(log.topics[0] == WISHED_TOPIC for log in events)
+    is_lender = bool(sealed.loans) or any(_may_have_lent(statement, log) for log in events)
     if is_lender and sealed.requests is None:
         raise UnreachableError(f"{sealed.keeper} runs an older release, which omits loans")
     unsettled = sum(leg.quote for leg in sealed.legs if leg.kind is LegKind.PERP and not leg.size)
@@ -259,6 +262,22 @@ def _valued(
 
 def _lent(statement: Statement) -> int:
     return sum(loan.yours_uusd + loan.joining_uusd for loan in statement.sealed.loans)
+
+
+def _may_have_lent(statement: Statement, log: Log) -> bool:
+    """Return whether an event is a final request to lend that is not known to be refused."""
+    chain, sealed = log.block.chain, statement.sealed
+    if log.topics[0] != WISHED_TOPIC or log.block.number > sealed.cut[chain]:
+        return False
+    wish = logged_request(log.topics[1], unsigned(log.topics[2], 0), log.data)
+    refused = (at for at in sealed.requests or () if at.state is RequestState.REFUSED)
+    keys = {(at.kind, at.chain, at.number, at.time) for at in refused}
+    return not wish.part and (RequestKind.LEND, chain, wish.place, wish.at) not in keys
+
+
+def _unpayable(statement: Statement, chain: ChainId, result: int) -> int:
+    """Return the part of a gain that its pool cannot pay."""
+    return ppm_ceil(max(0, result), PPM - statement.sealed.payable.get(chain, PPM))
 
 
 def _registers_exit_key(log: Log) -> bool:

@@ -134,10 +134,10 @@ class Life:
         equity = (await self.checker.sealed()).get("equity_uusd", 0) / PPM
         sizes = [f"${max(1, equity * leverage):.0f}" for leverage in (2, 0.5)]
         for size in ["max"] * (self.random.random() < 0.25) + sizes:
-            if (attempt := await self.trade(venue, "long" if is_long else "short", size)).intent:
-                break
+            if (await self.trade(venue, "long" if is_long else "short", size)).intent:
+                return
         is_free = not held and is_alone and equity > 2 * SMALL_USD
-        self.checker.require(attempt.intent or not is_free, "Truth", f"all is free, but {attempt}")
+        self.checker.require(not is_free, "Truth", f"${equity:,.0f} are free, but nothing opens")
 
     async def hedge(self) -> None:
         """Take the opposite of most of a position at the other venue."""

@@ -65,6 +65,8 @@ def print_state(state: MarginAccountState) -> None:
     ]
     if state.total_profit_uusd is not None:
         rows.append(("profit after all costs", dollars(state.total_profit_uusd)))
+    elif state.positions and "debts" not in state.unknown:
+        rows.append(("profit after all costs", f"unknown: {state.total_profit_unknown}"))
     rows += [("unknown", part) for part in unknown_parts(state.unknown)]
     rows += [("warning", text) for text in state.warnings]
     print_rows("Account", rows)

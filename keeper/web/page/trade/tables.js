@@ -73,11 +73,12 @@ function showTable(place, columns, rows, notes) {
 }
 
 export function showTables({ sections: { account, history, pools } }) {
-  const { equity_uusd, total_profit_uusd: profit } = account.value ?? {}, { entries, movements = [], notes = [] } = history.value ?? {};
+  const { equity_uusd, total_profit_uusd: profit, total_profit_unknown: cause } = account.value ?? {}, { entries, movements = [], notes = [] } = history.value ?? {};
   const events = entries && [...entries, ...movements].sort((one, other) => other.time - one.time);
   const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
   showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.",
-    positions?.some((row) => row.total_profit_uusd == null) && "the profit is before the spread and the borrowing fee, which are not known.", profit && `the account's profit after all costs is ${usd(profit)}.`]);
+    positions?.some((row) => row.total_profit_uusd == null) && `the profit is before the spread and the borrowing fee, which are not known${cause && `: ${cause}`}.`,
+    profit && `the account's profit after all costs is ${usd(profit)}.`]);
   showTable($("#history"), HISTORY, events, [entries?.length === 0 && "no trade was found.", events?.length && totalsText(history.value), history.error, ...notes]);
   showTable($("#pools"), POOLS, pools.value, [pools.error]);
 }

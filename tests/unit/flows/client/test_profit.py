@@ -10,6 +10,7 @@ from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import UnreachableError
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.pool import WISHED_TOPIC
 from keeper.contracts.records.vault import (
     BALANCE_TOPIC,
     DEPOSITED_TOPIC,
@@ -27,7 +28,8 @@ from keeper.flows.client.reader import Head
 from keeper.flows.client.sealed import Missing
 from keeper.settings.network import Feed, Token
 from keeper.settings.rules import rules_of
-from keeper.snapshot.objects import AccountLoan
+from keeper.snapshot.objects import AccountLoan, AccountRequest
+from keeper.snapshot.outcomes import RequestKind, RequestState
 from tests.support.clearing_model import E8, ETH, UNIT, USD, USDC, WETH, A, B, address, chain_spec
 from tests.support.statements import cash, ether, position, statement_of, unsettled
 
@@ -177,6 +179,25 @@ def test_a_lenders_fee_merges_with_the_result_of_its_loan(history_of):
     loans = (AccountLoan(B, 5_100 * USD, 0, 0),)
     totals = history_of(chains, sealed(cash(4_990), loans=loans)).totals
     assert (totals.borrowing_fee_uusd, totals.pools_uusd, totals.profit_uusd) == (None, *[90e6] * 2)
+
+
+@pytest.mark.parametrize(("state", "fee"), [("refused", 0), ("unknown", None)])
+def test_a_refused_loan_makes_no_lender(history_of, state, fee):
+    chains = Chains()
+    chains.add(5, (WISHED_TOPIC, b"\x01", 500, 100 * USD, 0), chain=B)
+    request = AccountRequest(RequestKind.LEND, B, 1, 100 * USD, RequestState(state), time=500)
+    statement = sealed()
+    statement = replace(statement, sealed=replace(statement.sealed, requests=(request,)))
+    assert history_of(chains, statement).totals.borrowing_fee_uusd == fee
+
+
+def test_a_gain_counts_as_far_as_its_pool_can_pay():
+    chains = Chains()
+    chains.add(3, (REALISED_TOPIC, b"", 1_000 * USD), chain=B)
+    statement = sealed(unsettled(1_000), realised=1_000, payable={B: 250_000})
+    reader = profit.ProfitReader(chains, PastValueStore(None))
+    state = reader.with_profit(replace(statement.state, positions=()), statement)
+    assert state.total_profit_uusd == 250 * USD
 
 
 def test_only_a_fill_at_a_quiet_feed_has_a_spread(history_of):
