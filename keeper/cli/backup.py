@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_value
-from keeper.node.backup import not_backed_up, save
+from keeper.node.backup import not_backed_up, save, state_note
 from keeper.node.backup import restore as restore_home
 
 app = typer.Typer(no_args_is_help=True, help="Create or restore a backup.")
@@ -41,5 +41,7 @@ def restore(
     old one can have voted. The backup lacks those votes, and a conflicting vote would be slashed.
     """
     restore_home(file.expanduser(), home.expanduser())
+    if note := state_note(home.expanduser()):
+        typer.echo(note, err=True)
     value = {"home": str(home), "next": f"keeper doctor --home {home}; keeper run --home {home}"}
     print_value("The keeper was restored", value, as_json=as_json)

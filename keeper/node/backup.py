@@ -25,8 +25,9 @@ from pathlib import Path
 from typing import IO, cast
 
 from keeper.common.errors import ConfigError
+from keeper.common.store import Store
 from keeper.common.text import printable
-from keeper.node.backup_state import add_newest_state
+from keeper.node.backup_state import BackupState, add_newest_state
 from keeper.node.earlier_home import RESTORED_FILE, mark_restored
 from keeper.settings import config
 from keeper.settings.home_files import Backup, backup_of
@@ -162,6 +163,22 @@ def restore(source: Path, home: Path) -> None:
             reason = printable(str(error))
             raise ConfigError(f"cannot read the backup: {reason}", where=str(source)) from error
         raise
+
+
+def state_note(home: Path) -> str:
+    """Say whether a restored home of a network has an agreed state. It is empty for other homes."""
+    if not (home / "network.json").exists():
+        return ""
+    view = None
+    if (home / "keeper.db").exists():
+        with closing(Store(home / "keeper.db", read_only=True)) as store:
+            view = BackupState(store).view()
+    if view is not None:
+        return f"The backup holds the agreed state of view {view:,}."
+    return (
+        "WARNING: this backup holds no agreed state. If no keeper has one, the network halts for"
+        " good. Keep the old home, without starting it, until this keeper has a final view."
+    )
 
 
 def _contents(home: Path) -> list[Path]:

@@ -56,6 +56,11 @@ class BackupState:
         self._store = store
         store.table(SCHEMA, _VERSION, _CREATE, added=True)
 
+    def view(self) -> int | None:
+        """Return the state's view, or None without a state."""
+        rows = self._store.read("SELECT view FROM backup_state")
+        return int(rows[0][0]) if rows else None
+
     def certified_block(self) -> tuple[bytes, bytes] | None:
         """Return the encoded block and its encoded certificate, or None without a state."""
         rows = self._store.read("SELECT block, certificate FROM backup_state")

@@ -84,6 +84,24 @@ class WindDownNetwork(Journey):
         """Run a command of `keeper trade`."""
         return await self.run(f"trade {line} --network net.json {self.endpoints} --key {owner}.key")
 
+    async def run_while_settling(self, line: str) -> str:
+        """Run a command that may wait for finality, and let that time pass cheaply."""
+        outputs, done = list[str](), trio.Event()
+
+        async def command() -> None:
+            outputs.append(await self.run(line))
+            done.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(command)
+            with trio.move_on_after(4 * BLOCK_S[HUB]):
+                await done.wait()
+            while not done.is_set():
+                await self.settle()
+                with trio.move_on_after(BLOCK_S[HUB]):
+                    await done.wait()
+        return outputs[0]
+
     def from_page(self, step: int, number: int = 0, *, who: int | Path, **values: object) -> str:
         """Return a line of the page for an owner, or for the keeper of a home."""
         self.typed.add(line := self.page[step][number])

@@ -63,15 +63,21 @@ class Withdrawal:
 
 
 async def withdraw_all(net: WindDownNetwork, owners: Iterable[int]) -> list[Withdrawal]:
-    """Let owners begin to withdraw every token that they hold, as the page says."""
+    """Let owners begin to withdraw every token that they hold, as the page says.
+
+    The command returns at once for an amount that needs parts, and otherwise waits for it.
+    """
     started = []
     for owner in owners:
-        for token, dollars in (await net.held(net.account_of(owner))).items():
+        for token, dollars in reversed((await net.held(net.account_of(owner))).items()):
             if dollars:
                 line = net.from_page(3, who=owner, TOKEN=token, CHAIN=HUB)
                 plan, began = json.loads(await net.run(f"{line} --dry --json")), clock.now()
-                intent = json.loads(await net.run(f"{line} --yes --no-wait --json"))
-                started.append(Withdrawal(owner, intent["id"], plan["expected_s"], began))
+                intent = json.loads(await net.run_while_settling(f"{line} --yes --no-wait --json"))
+                ended = clock.now() if intent["state"] == "completed" else 0
+                started.append(
+                    Withdrawal(owner, intent["id"], plan["expected_s"], began, ended=ended)
+                )
     return started
 
 
@@ -154,17 +160,17 @@ async def end(net: WindDownNetwork, lent_usd: int) -> Results:
     await net.settle(2)
     await leave_pool(net)
     withdrawals = await withdraw_all(net, (WINNER, LOSER, LENDER))
-    largest = max(withdrawals, key=lambda one: one.shown_s)
+    largest = withdrawals[-1]
     results: Results = {}
 
     async def small_withdrawal() -> None:
         """Request it right after the first large part, which leaves the least room."""
         if "small_s" not in results and (largest.parts or largest.ended):
             results["small_s"] = await _time_small_withdrawal(net)
-            withdrawals.extend(await withdraw_all(net, [BYSTANDER]))
 
     await finish(net, withdrawals, small_withdrawal)
     progress(f"{largest}, and {results}")
+    await withdraw_all(net, [BYSTANDER])
     left = await _keepers_leave(net)
     for owner in (WINNER, LOSER, BYSTANDER):
         left[f"trader {owner}"] = await _left_usd(net, net.account_of(owner))

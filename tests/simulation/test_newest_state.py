@@ -87,9 +87,18 @@ async def test_a_backup_has_the_newest_view_with_a_certificate(tmp_path, autojum
     home = restored(home, 32, signers=())
     with closing(Store(home / "keeper.db")) as store:
         assert Archive(store).newest() is None, "only the command adopts it"
+    assert backup.state_note(home) == ""
+    (home / "network.json").touch()
+    assert "state of view 31" in backup.state_note(home)
     found, _ = await survey(home)
     assert found.newer.snapshot.state == large_state(31)
     assert (await survey(home, own=(1, 31)))[0].newer is None
+
+
+def test_the_restore_of_a_backup_without_a_state_warns(tmp_path):
+    home = restored(tmp_path / "a")
+    (home / "network.json").touch()
+    assert "holds no agreed state" in backup.state_note(home)
 
 
 @pytest.mark.parametrize(("later", "kept"), [((), 30), ((20,), 30), ((40,), 40)])

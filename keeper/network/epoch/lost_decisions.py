@@ -35,7 +35,7 @@ class LostDecisions:
 
     Args:
         forged: how the rules will see them, with times counted from 0.
-        unfinal: how many of them are in blocks that are not final yet.
+        unfinal: how many payments between accounts are in blocks that are not final yet.
         unread: chain → why its logs could not be read.
     """
 
@@ -57,6 +57,9 @@ async def find_lost_decisions(
     for chain, watcher in watchers.items():
         if watcher.spec.ledger:  # a Bitcoin-family chain logs no decision
             continue
+        if not network.contracts_on(chain).counts_seconds:  # only version 1 counts blocks
+            unread[chain] = "contract version 1 does not log them, so they may be paid again"
+            continue
         cut = snapshot.cut.get(chain)
         try:
             logs = await _logs_from(watcher, cut.number + 1 if cut else watcher.spec.start_block)
@@ -71,7 +74,8 @@ async def find_lost_decisions(
         *forgery.unspent_leaves(snapshot.state.rules.get(forgery.UNSPENT_KEY, b"")),
     )
     forged = forgery.advance(b"", network, tables, known, now_s=0)
-    return LostDecisions(forged, sum(one.leaf in unfinal for one in forged.new_effects), unread)
+    payments = (one for one in forged.new_effects if one.source.strip(b"\0"))
+    return LostDecisions(forged, sum(one.leaf in unfinal for one in payments), unread)
 
 
 async def _logs_from(watcher: Watcher, first: int) -> tuple[Log, ...]:
@@ -87,10 +91,13 @@ def describe(network: NetworkSpec, lost: LostDecisions) -> Iterator[str]:
     """Yield lines that list the decisions and their consequences."""
     for chain, cause in lost.unread.items():
         yield f"{chain_name(chain)} may have executed later decisions: {printable(cause)}."
+    for spec in network.chains:
+        if spec.ledger:
+            yield f"Payments on {chain_name(spec.id)} are not compared with this state."
     effects = sorted(lost.forged.new_effects, key=lambda one: not one.token.strip(b"\0"))
     if not effects:
         if not lost.unread:
-            yield "The chains have executed no decision that this state lacks."
+            yield "The contracts have executed no decision that this state lacks."
         return
     yield f"The chains have executed {count(len(effects), 'decision')} that this state lacks:"
     for effect in effects[:MAX_LISTED]:
@@ -99,6 +106,7 @@ def describe(network: NetworkSpec, lost: LostDecisions) -> Iterator[str]:
         yield f"  and {len(effects) - MAX_LISTED:,} more"
     yield "The rules will take them for forged:"
     yield "- The members revoke the group key, and report `stolen` until a new one has taken over."
+    yield "  Create new backups once that key is generated, because the present ones lack it."
     if any(effect.source.strip(b"\0") for effect in effects):
         yield (
             "- The receiver of a transfer or a bonus owes it back, and the rules decide again what"

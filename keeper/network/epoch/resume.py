@@ -106,6 +106,13 @@ class Resumer:
         plan = ResumeAnswer(request.id, snapshot.header.view, lines)
         if survey.newer and (refusal := self._obstacle(request, session.committee, survey, lost)):
             return _refused(plan, *refusal)
+        if lost.unfinal:
+            return _refused(
+                plan,
+                f"{count(lost.unfinal, 'lost payment is', 'lost payments are')} not final yet."
+                " The rules would not see that, and could pay twice",
+                "run the command again once the chains have finalized their present blocks",
+            )
         if request.view is None:
             return plan
         if request.view != plan.view or session is not self._session():
@@ -140,12 +147,6 @@ class Resumer:
             return (
                 "this state may lack decisions that the chains have executed",
                 f"find a newer backup or database, or accept the consequences with {OPTION}",
-            )
-        if lost.unfinal:
-            return (
-                f"{count(lost.unfinal, 'lost decision is', 'lost decisions are')} not final yet."
-                " The rules would not see those, and could make the same payment again",
-                "run the command again once the chains have finalized their present blocks",
             )
         return None
 
