@@ -15,6 +15,7 @@ from keeper.cli.common.onchain import print_progress, session_of
 from keeper.cli.wallet.claims import claim_row, collect
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.formatting import utc_time
 from keeper.common.units import BlockNumber, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.events import address_at, unsigned
@@ -89,7 +90,11 @@ class MarginWithdrawal:
             self._wanted = units - last.earlier
             self._due_at = limits.now + limits.waits.decision_s
             self.is_whole = False
-            self._say("continuing the unfinished withdrawal of this amount")
+            self._say(
+                "continuing the withdrawal of this amount whose last request was at"
+                f" {utc_time(last.time_s)}; to withdraw the amount again, repeat the command"
+                " afterwards"
+            )
             return
         if last and not self._open and limits.outflow:  # an earlier command may have begun this
             paid_at = min(limits.now, last.time_s + limits.waits.decision_s)
