@@ -45,7 +45,7 @@ from keeper.flows.client.credit import Credit
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.flows.client.history import HistoryEntry, ProfitTotals, TradeHistory
 from keeper.flows.client.intent import IntentStep, TraderIntent
-from keeper.flows.client.movements import Movement
+from keeper.flows.client.movements import BalanceMovement
 from keeper.flows.client.perps import Trade
 from keeper.flows.client.preview import OrderPreview
 from keeper.flows.client.rates import TradeQuote
@@ -58,13 +58,13 @@ from keeper.flows.client.vault_exit import AccountExit, VaultExit
 
 __all__ = [
     "AccountExit",
+    "BalanceMovement",
     "Client",
     "Credit",
     "HistoryEntry",
     "IntentStep",
     "LockedOrder",
     "MarginAccountState",
-    "Movement",
     "OrderPreview",
     "OutcomeUnknownError",
     "PerpPosition",

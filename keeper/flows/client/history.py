@@ -30,7 +30,7 @@ from keeper.contracts.records.perps import (
 from keeper.flows.client.account import read_venue
 from keeper.flows.client.account_logs import AccountLogs, ChainLogs
 from keeper.flows.client.connection import hex_of
-from keeper.flows.client.movements import Movement
+from keeper.flows.client.movements import BalanceMovement
 from keeper.flows.client.perps import market_terms
 from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
@@ -104,7 +104,7 @@ class TradeHistory:
 
     entries: tuple[HistoryEntry, ...]
     notes: tuple[str, ...]
-    movements: tuple[Movement, ...] = ()
+    movements: tuple[BalanceMovement, ...] = ()
     totals: ProfitTotals | None = None
     totals_unknown: str = ""
 

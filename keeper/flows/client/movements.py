@@ -39,7 +39,7 @@ _CAUSES = {LEAF_USED_TOPIC: _PAYOUT, FINISHED_TOPIC: _PAYOUT, STOPPED_TOPIC: _RE
 
 
 @dataclass(frozen=True, slots=True)
-class Movement:
+class BalanceMovement:
     """A change of a balance.
 
     Args:

@@ -32,7 +32,7 @@ from keeper.flows.client.account_logs import ChainLogs
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.discount import discount_on, discount_ppm
 from keeper.flows.client.history import HistoryReader, ProfitTotals, TradeHistory
-from keeper.flows.client.movements import BalanceChange, Movement, balance_changes
+from keeper.flows.client.movements import BalanceChange, BalanceMovement, balance_changes
 from keeper.flows.client.past_values import PastValues, PastValueStore
 from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.settings.network import ChainSpec
@@ -179,13 +179,13 @@ class ProfitReader:
 
     def _movements(
         self, statement: Statement, logs: _Logs, past: PastValues, limit: int
-    ) -> tuple[Movement, ...]:
+    ) -> tuple[BalanceMovement, ...]:
         rows = []
         times = PastValues(self._connection, self._store, limit * len(logs))
         for chain, chain_logs in logs.items():
             for change in balance_changes(chain, chain_logs, past)[::-1][:limit]:
                 log, token = change.log, change.token
-                row = Movement(
+                row = BalanceMovement(
                     chain.id, log.block.number, times.time(log), hex_of(log.transaction),
                     change.kind, symbol_text(token.asset), token.decimals, change.amount,
                 )  # fmt: skip
