@@ -229,6 +229,11 @@ class Anvil:
         """Mine blocks now, including any pending transactions."""
         await self.rpc.call("anvil_mine", [hex(blocks)])
 
+    async def skip_finality(self) -> None:
+        """Mine the blocks after which the present ones are final."""
+        for _ in range(self.spec.slots_in_an_epoch):  # prices are published in between
+            await self.mine(2)
+
     def market_fees(self) -> dict[str, int]:
         """Return a transaction's fee fields on a chain like a real one; empty on any other."""
         if self.spec.like is None:
@@ -325,7 +330,7 @@ async def run_anvil(
             await anvil.rpc.call("evm_setNextBlockTimestamp", [hex(spec.timestamp + 1)])
         await anvil.mine()
         if spec.own_block_s:
-            async with _mined_here(anvil):
+            async with mined_here(anvil):
                 yield anvil
         else:
             yield anvil
@@ -336,7 +341,7 @@ async def run_anvil(
 
 
 @asynccontextmanager
-async def _mined_here(anvil: Anvil) -> AsyncIterator[None]:
+async def mined_here(anvil: Anvil) -> AsyncIterator[None]:
     """Mine at intervals inside the context, and at the fees of the real chain that it is like."""
     like, call = anvil.spec.like, anvil.rpc.call
     if like is not None:

@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -192,14 +191,9 @@ class Cluster:
         return self.hub.spec.state is not None
 
     async def skip_finality(self) -> None:
-        """Mine the blocks after which the present ones are final, if that takes more than two."""
-
-        async def mine(anvil: Anvil) -> None:
-            for _ in range(anvil.spec.slots_in_an_epoch):  # prices are published in between
-                await anvil.mine(2)
-
+        """Make the present blocks final, if that would take more than two further ones."""
         slow = [anvil for anvil in self.chains.values() if anvil.spec.slots_in_an_epoch > 1]
-        await gather([partial(mine, anvil) for anvil in slow])
+        await gather([anvil.skip_finality for anvil in slow])
 
     async def finish_auctions(self, announce: Callable[[str], None]) -> None:
         """Wait a short time for the open auctions, because a stopped winner pays a penalty."""

@@ -32,10 +32,12 @@ from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import previous_release
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.beacon_node import run_beacon
-from keeper.devnet.chains import Anvil, ensure_anvil, free_port, run_anvil
+from keeper.devnet.chains import Anvil, free_port
+from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster, KeeperProcess, Strategy
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
+from keeper.devnet.gas_faucet import give_gas
 from keeper.devnet.lending import deploy_lending
 from keeper.devnet.litecoind import (
     FIRST_PRICE,
@@ -116,12 +118,13 @@ async def run_cluster(
     saves: bool = False,
     finality_s: int = 0,
     bond_wei: int | None = None,
+    client: ChainClient = ChainClient.ANVIL,
 ) -> AsyncIterator[Cluster]:
     """Run a local network inside the context.
 
     Args:
         folder: where homes, descriptor and logs go; it exists.
-        cache: where the anvil binary is kept.
+        cache: where the client is kept.
         keepers: how many keepers, all in the first committee.
         chains: how many chains; the first is the hub, the others are venues.
         announce: receives progress messages.
@@ -143,9 +146,10 @@ async def run_cluster(
         saves: the chains are saved when they stop, so that saved.py can continue them.
         finality_s: the time until a block is final, without `providers`; 0 for two blocks.
         bond_wei: each keeper's bond; by default, one that the traders cannot exhaust.
+        client: runs the chains.
     """
-    announce("starting chains (the first time, anvil is fetched)")
-    binary = await trio.to_thread.run_sync(ensure_anvil, cache)
+    announce(client.starting)
+    run_chain = await client.prepare(folder, cache)
     async with AsyncExitStack() as stack:
         guard = await stack.enter_async_context(run_reaper())
         anvils, size = {}, DevnetSize(accounts - SPARE_ACCOUNTS, finality_s)
@@ -157,7 +161,7 @@ async def run_cluster(
             if saves:
                 spec = replace(spec, state=state_file(folder, chain))
                 state_file(folder, chain).parent.mkdir(exist_ok=True)
-            anvils[spec.chain] = await stack.enter_async_context(run_anvil(binary, spec, guard))
+            anvils[spec.chain] = await stack.enter_async_context(run_chain(spec, guard))
         daemons: list[Litecoind] = []
         if coin_history:
             announce(f"mining {coin_history:,} past Litecoin blocks")
@@ -335,9 +339,9 @@ async def _make_keepers(cluster: Cluster, count: int, bond_wei: int) -> None:
         cluster.keepers.append(make_home(cluster, process, bootstrap))
     await fund(cluster, cluster.keepers)
     if bond_wei > BOND_WEI:  # the deployer's funds would not suffice
-        funds = hex(KEEPER_FUNDS_WEI + bond_wei)
+        funds = KEEPER_FUNDS_WEI + bond_wei
         for keys in filter(None, (keeper.keys for keeper in cluster.keepers)):
-            await cluster.hub.rpc.call("anvil_setBalance", ["0x" + keys.address.hex(), funds])
+            await give_gas(cluster.hub.rpc, cluster.hub.chain, keys.address, funds)
     await join(cluster, cluster.keepers, bond_wei)
 
 

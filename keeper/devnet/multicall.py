@@ -80,4 +80,5 @@ CODE = assemble(_program())
 
 async def install_multicall(anvil: Rpc) -> None:
     """Place the stand-in at Multicall3's address. It is part of the state from the next block."""
-    await anvil.call("anvil_setCode", [to_hex(MULTICALL3), to_hex(CODE)])
+    if await anvil.call("eth_getCode", [to_hex(MULTICALL3), "latest"]) != to_hex(CODE):
+        await anvil.call("anvil_setCode", [to_hex(MULTICALL3), to_hex(CODE)])

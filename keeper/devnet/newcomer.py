@@ -4,6 +4,7 @@ from keeper.chain.http import HttpRpc
 from keeper.devnet import control, playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import mnemonic_key
+from keeper.devnet.gas_faucet import give_gas
 from keeper.devnet.launch import BOND_FILE, BOND_WEI, KEEPER_FUNDS_WEI, SENDER_FUNDS_WEI
 from keeper.settings import network
 from keeper.transactions.calls import BatchCall
@@ -40,10 +41,8 @@ async def fund_newcomer(
         # These calls mint the test tokens with which the keeper fills orders and pays rebates.
         sends += playground.keeper_calls(spec, chain, funder.address, operator)
         try:
-            await funder.send(*sends)
             if chain.id == spec.hub and bond_wei > BOND_WEI:  # the funder's ether would not last
-                bonded = "0x" + role_address(operator, SenderRole.URGENT).hex()
-                await rpc.call("anvil_setBalance", [bonded, hex(KEEPER_FUNDS_WEI + bond_wei)])
-                await rpc.call("evm_mine")
+                await give_gas(rpc, chain.id, role_address(operator, SenderRole.URGENT), bond_wei)
+            await funder.send(*sends)
         finally:
             await rpc.aclose()

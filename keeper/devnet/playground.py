@@ -28,6 +28,7 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, DevBridge, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.faucet_amounts import FAUCET_WEI
+from keeper.devnet.gas_faucet import give_gas
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -202,7 +203,7 @@ async def faucet(
         # A new sender each time, so that concurrent requests do not compete for a nonce.
         sender = BatchSender(rpc, chain.id, secrets.token_bytes(32))
         try:
-            await rpc.call("anvil_setBalance", ["0x" + sender.address.hex(), hex(2 * FAUCET_WEI)])
+            await give_gas(rpc, chain.id, sender.address, 2 * FAUCET_WEI)
             gas = BatchCall(receiver, value=FAUCET_WEI, gas=_GAS_LIMIT)
             await sender.send(gas, *mint_calls(chain, receiver, whole_tokens))
         finally:

@@ -9,21 +9,23 @@ named "mine".
 import shlex
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.concurrent import gather
+from keeper.chain.port import RECENT_STATES
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
+from keeper.devnet.chains import Anvil
+from keeper.devnet.clients import ChainClient
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
 from keeper.devnet.litecoind import CHAIN, LEDGER, Litecoind, run_litecoind
 from keeper.devnet.reaper import RegisterChild, run_reaper
+from keeper.devnet.sizing import DevnetSize
 from keeper.network.deploy import network_plan
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.keys import address_of
@@ -132,24 +134,35 @@ async def _deploy_assets(wallet: BatchSender, priced: Sequence[str]) -> ChainSpe
 
 @asynccontextmanager
 async def run_chains(
-    folder: Path, cache: Path, host: str = "127.0.0.1", *, with_litecoin: bool = False
+    folder: Path,
+    cache: Path,
+    host: str = "127.0.0.1",
+    *,
+    with_litecoin: bool = False,
+    client: ChainClient = ChainClient.ANVIL,
+    finality_s: int = 0,
 ) -> AsyncIterator[Rehearsal]:
     """Run the chains inside the context. The caller publishes the prices.
 
     Args:
         folder: receives the files; it exists.
-        cache: where the anvil binary is kept.
+        cache: where the client is kept.
         host: another address at which the chains listen besides loopback.
         with_litecoin: also run a Litecoin daemon and its feed on the hub. The caller mines blocks.
+        client: runs the chains. geth listens only on loopback.
+        finality_s: the time until a block is final; 0 for two blocks.
     """
-    binary = await trio.to_thread.run_sync(ensure_anvil, cache)
+    run_chain = await client.prepare(folder, cache)
+    size = DevnetSize(traders=0, finality_s=finality_s)
     async with AsyncExitStack() as stack:
         register_child = await stack.enter_async_context(run_reaper())
         extra = () if host == "127.0.0.1" else ("--host", host)
-        specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
+        specs = [
+            replace(size.chain(ChainId(FIRST_CHAIN + at), RECENT_STATES), extra=extra)
+            for at in (0, 1)
+        ]
         anvils = [
-            await stack.enter_async_context(run_anvil(binary, spec, register_child))
-            for spec in specs
+            await stack.enter_async_context(run_chain(spec, register_child)) for spec in specs
         ]
         wallets = {
             anvil.chain: BatchSender(anvil.rpc, anvil.chain, anvil.key(0)) for anvil in anvils

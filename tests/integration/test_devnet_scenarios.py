@@ -42,7 +42,9 @@ def _anvil() -> None:
         pytest.skip(f"no anvil: {error}")
 
 
-def up(folder: Path, *arguments: str, program: str = REAL) -> tuple[int, dict[str, Any]]:
+def up(
+    folder: Path, *arguments: str, program: str = REAL, limit_s: float = LIMIT_S
+) -> tuple[int, dict[str, Any]]:
     """Run one devnet; return its exit status and report."""
     done = subprocess.run(
         [sys.executable, "-m", program, "devnet", "up", "--json", "--dir", str(folder), *arguments],
@@ -50,7 +52,7 @@ def up(folder: Path, *arguments: str, program: str = REAL) -> tuple[int, dict[st
         env=os.environ | {MARK: str(folder)},
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=limit_s,
         check=False,
     )
     lines = done.stdout.strip().splitlines()

@@ -28,6 +28,7 @@ from keeper.cli.common.output import (
 from keeper.cli.devnet import coins as devnet_coins
 from keeper.cli.devnet import running
 from keeper.cli.devnet.bond import parse_bond
+from keeper.cli.devnet.chain_options import Client, Finality, require_anvil
 from keeper.cli.devnet.chains import only_chains
 from keeper.cli.devnet.control import advance, down, fund, parse_price_change_ppm, shock, status
 from keeper.cli.devnet.lifetime import CACHE as CACHE
@@ -36,6 +37,7 @@ from keeper.cli.devnet.running import FIXED_OPTIONS, was_given
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ceil_div
 from keeper.devnet import control, lending, saved
+from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import (
     read_series,
@@ -63,11 +65,11 @@ from keeper.devnet.scenarios import (
 )
 from keeper.devnet.scenarios.report_text import report_rows
 from keeper.devnet.scenarios.trader_prices import crash_steps
-from keeper.devnet.sizing import MAX_FINALITY_S, MAX_TRADERS, ORDINARY_TRADERS, SPARE_ACCOUNTS
+from keeper.devnet.sizing import KEYED_TRADERS, MAX_TRADERS, ORDINARY_TRADERS, SPARE_ACCOUNTS
 from keeper.network.deploy.contracts import HOURLY_LIMIT_UUSD
 
 app = typer.Typer(
-    no_args_is_help=True, help="Run a test network on local chains (anvil), with test funds only."
+    no_args_is_help=True, help="Run a test network on local chains, with test funds only."
 )
 
 SCENARIOS = {
@@ -111,6 +113,8 @@ STANDALONE = {
 AT_SIZE = ("cross-chain-liquidation", "calm", "idle")
 """The scenarios that support more than `ORDINARY_TRADERS` traders."""
 WITH_FINALITY = (*AT_SIZE, "trader")
+ON_ANVIL = ("arena", "basis", "crash-night", "guard", "protect", "standby")
+"""The scenarios that save their chains, or set code and balances on them."""
 NOT_IN_REPLAYS = (_RPC_PROFILE, "--light-client", "--coins", "--shock")
 
 
@@ -177,13 +181,8 @@ def up(
             min=1, help="Divide the times of --rpc-profile by this: 100 turns 15 min into 9 s."
         ),
     ] = 100,
-    finality: Annotated[
-        int,
-        duration_option(
-            "The time until a block is final, such as 2m; by default, two blocks.",
-            maximum=MAX_FINALITY_S,
-        ),
-    ] = 0,
+    finality: Finality = 0,
+    client: Client = ChainClient.ANVIL,
     bond: Annotated[
         str,
         typer.Option(
@@ -264,6 +263,15 @@ def up(
     previous = _release(from_release, old_keeper) if scenario == "upgrade" else None
     if scenario in ("arena", "trader") and not was_given(context, "tick"):
         tick = arena.TICK_S
+    needs_anvil = {
+        f"the scenario {scenario}": scenario in ON_ANVIL,
+        f"more than {KEYED_TRADERS} traders": traders > KEYED_TRADERS,
+        "--aave": aave,
+        "--light-client": light_client,
+        _RPC_PROFILE: rpc_profile,
+        "a saved devnet": directory is not None and saved.read(directory) is not None,
+    }
+    require_anvil(client, needs_anvil)
     fixed = {name: context.params[name] for name in FIXED_OPTIONS} | {"tick": tick}
     if directory is not None and (setup := saved.read(directory)) is not None:
         raise typer.Exit(_continue(context, directory, setup, prices, report, as_json))
@@ -352,7 +360,7 @@ def up(
                 exit_status = run_until_stopped(folder, play, progress, value, report)
             elif scenario in STANDALONE:
                 runs = {"basis": guarded_basis_trade.run, "protect": protect.run}
-                run = runs.get(scenario, founding.run)
+                run = runs.get(scenario, partial(founding.run, client=client))
                 play = partial(run, folder, CACHE, progress.announce)
                 exit_status = run_until_stopped(folder, play, progress, value, report)
             else:
@@ -360,6 +368,7 @@ def up(
                 # The states of Litecoin daemons, beacons and providers are not saved.
                 may_continue = directory is not None if keep else is_arena
                 saves = may_continue and not (has_coins or light_client or profiles)
+                saves &= client is ChainClient.ANVIL
                 loans = lending.TUTORIAL_LOANS if aave else {}
                 new_cluster = partial(
                     run_cluster, folder, CACHE, keepers=keepers, announce=progress.announce,
@@ -371,7 +380,7 @@ def up(
                     hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                     playground=keep or is_arena or scenario == "orders",
                     previous=previous,
-                    bond_wei=bond_wei,
+                    bond_wei=bond_wei, client=client,
                     loans=standby.LOANS if scenario == "standby" else loans, saves=saves,
                 )  # fmt: skip
                 if is_arena:

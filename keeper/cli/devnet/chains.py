@@ -10,9 +10,11 @@ import typer
 from keeper.cli.common.output import (
     JsonFlag,
 )
+from keeper.cli.devnet.chain_options import Client, Finality, require_anvil
 from keeper.cli.devnet.lifetime import CACHE, devnet_folder, run_devnet, stop_on_signal
 from keeper.common.errors import ConfigError
 from keeper.devnet import control, guard_trial, rehearsal
+from keeper.devnet.clients import ChainClient
 from keeper.devnet.feeds import (
     PLAYGROUND_REPUBLISH_S,
     Feeds,
@@ -37,6 +39,8 @@ def only_chains(
             "--loan", help="Instead, set up an Aave v3 loan and a keeper's home, to try the guard."
         ),
     ] = False,
+    client: Client = ChainClient.ANVIL,
+    finality: Finality = 0,
     as_json: JsonFlag = False,
 ) -> None:
     """Run two chains with test tokens and price feeds, to rehearse deploying a network.
@@ -49,8 +53,15 @@ def only_chains(
         raise ConfigError(
             "these options exclude each other", where="--loan, --coins", remedy="give one of them"
         )
+    require_anvil(client, {"--loan": loan})
+    if finality and (loan or coins):
+        raise ConfigError("it cannot be combined with --loan or --coins", where="--finality")
     with devnet_folder(directory) as folder, Progress(as_json=as_json) as progress:
-        run = _run_trial if loan else partial(_run_chains, coins=coins)
+        run = (
+            _run_trial
+            if loan
+            else partial(_run_chains, coins=coins, client=client, finality_s=finality)
+        )
         run_devnet(partial(run, folder, progress))
 
 
@@ -60,12 +71,16 @@ async def _run_trial(folder: Path, progress: Progress) -> None:
         await guard_trial.run(folder, CACHE, progress.announce)
 
 
-async def _run_chains(folder: Path, progress: Progress, coins: bool) -> None:
+async def _run_chains(
+    folder: Path, progress: Progress, coins: bool, client: ChainClient, finality_s: int
+) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_on_signal, folder, nursery.cancel_scope)
-        progress.announce("starting chains (the first time, anvil is fetched)")
+        progress.announce(client.starting)
         async with (
-            rehearsal.run_chains(folder, CACHE, with_litecoin=coins) as chains,
+            rehearsal.run_chains(
+                folder, CACHE, with_litecoin=coins, client=client, finality_s=finality_s
+            ) as chains,
             mining(chains.litecoin_daemons),
         ):
             chains.write_files(REHEARSAL_WAIT_S)

@@ -26,6 +26,7 @@ from keeper.devnet import control, playground
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.faucet_amounts import FAUCET_TOKENS, FAUCET_WEI
 from keeper.devnet.feeds import published_prices
+from keeper.devnet.gas_faucet import is_anvil
 from keeper.settings import keys
 
 Folder = Annotated[Path | None, typer.Argument(help="Directory of a running devnet.")]
@@ -242,6 +243,10 @@ async def _advance(running: control.Control, seconds: int) -> list[tuple[str, in
     times = []
     for chain, url in running.chains.items():
         async with aclosing(HttpRpc(url)) as rpc:
+            if not await is_anvil(rpc):
+                raise ConfigError(
+                    "only anvil's clock can advance", remedy="leave out --client geth"
+                )
             await rpc.call("evm_increaseTime", [seconds])
             await rpc.call("anvil_mine", ["0x1"])
             head = await rpc.call("eth_getBlockByNumber", ["latest", False])

@@ -17,6 +17,7 @@ from keeper.cli.common.output import (
 from keeper.cli.devnet import running
 from keeper.devnet import control
 from keeper.devnet.clock import RunningTime
+from keeper.devnet.geth import node_report
 from keeper.devnet.progress import Progress
 from keeper.devnet.results import logged_failures
 
@@ -52,10 +53,13 @@ def record_report(
     report: Path | None,
     result: dict[str, Any],
 ) -> None:
-    """Put a scenario's result and the keepers' logged failures into `value` and the report file."""
+    """Put a scenario's result and all logged failures into `value` and the report file."""
     progress.finished = True
-    value |= result
-    if failures := logged_failures(folder):
+    value |= result | node_report(folder)
+    failures = logged_failures(folder)
+    if value.get("unexpected_rpc_errors"):
+        failures.append("geth has answered with errors that no code expects")
+    if failures:
         value |= {"ok": False, "failed": [*value.get("failed", ()), *failures]}
     if report is not None:
         report.write_text(json.dumps(value, indent=2) + "\n")

@@ -43,7 +43,7 @@ def not_empty(directory: Path) -> ConfigError:
     return ConfigError(
         "the directory is not empty, and this command cannot continue its devnet. `keeper devnet"
         " up` continues a network that it started with --keep, and without --coins,"
-        " --light-client or --rpc-profile",
+        " --light-client, --rpc-profile or --client geth",
         where=str(directory),
         remedy=control.new_start(directory),
     )

@@ -22,8 +22,10 @@ import trio
 
 from keeper.common.units import PPM, symbol
 from keeper.devnet.chains import free_port
+from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
+from keeper.devnet.gas_faucet import give_gas
 from keeper.devnet.operators import Machine, Operator
 from keeper.devnet.rehearsal import Rehearsal, run_chains
 from keeper.devnet.scenarios.liquidation import (
@@ -104,7 +106,7 @@ class FoundingScenario:
         for other in self.operators if not operator.index else ():
             other.variables["PEER"] = init_output["bootstrap"]
         for anvil in self._chains.anvils:
-            await anvil.rpc.call("anvil_setBalance", [operator.address, hex(10 * 10**18)])
+            await give_gas(anvil.rpc, anvil.chain, bytes.fromhex(operator.address[2:]), 10 * 10**18)
 
     async def check(self, operator: Operator) -> None:
         """Run `keeper doctor`, and record whether peers can connect to the keeper (dial back)."""
@@ -147,9 +149,11 @@ def _waiting_for(code: str) -> Callable[[KeeperStatuses], bool]:
 
 
 @asynccontextmanager
-async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[FoundingScenario]:
+async def prepared(
+    folder: Path, cache: Path, hosts: Hosts, client: ChainClient = ChainClient.ANVIL
+) -> AsyncIterator[FoundingScenario]:
     """Run two chains without a network, and yield operators that have typed nothing yet."""
-    async with run_chains(folder, cache, hosts.chains) as chains:
+    async with run_chains(folder, cache, hosts.chains, client=client) as chains:
         operators, listed = [], list[str]()
         for at, machine in enumerate((*hosts.machines, Machine())):
             home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
@@ -184,10 +188,15 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
 
 
 async def run(
-    folder: Path, cache: Path, announce: Announce, hosts: Hosts | None = None
+    folder: Path,
+    cache: Path,
+    announce: Announce,
+    hosts: Hosts | None = None,
+    *,
+    client: ChainClient = ChainClient.ANVIL,
 ) -> dict[str, Any]:
     """Play the scenario and return its report."""
-    async with prepared(folder, cache, hosts or Hosts()) as scenario:
+    async with prepared(folder, cache, hosts or Hosts(), client) as scenario:
         announce("the founder writes the plan and deploys it")
         cluster = await scenario.deploy()
         report: dict[str, Any] = {}

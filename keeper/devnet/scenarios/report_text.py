@@ -278,6 +278,13 @@ _TRADER: Lines = {
 }
 ALIAS_KEYS = ("late_auctions",)
 """Released names of figures that a report also has under a clearer one."""
+_NODES: Lines = {
+    "client": ("Chains' node", str),
+    "unexpected_rpc_errors": (
+        "Unexpected RPC errors",
+        lambda errors: "; ".join(f"{times} × {text}" for text, times in errors.items()) or "none",
+    ),
+}
 LINES: Mapping[str, Lines] = {
     "arena": {**_SHARED, **_ARENA},
     "cross-chain-liquidation": {**_SHARED, **_LIQUIDATION},
@@ -307,5 +314,5 @@ def report_rows(scenario: str, report: Mapping[str, Any]) -> Iterator[tuple[str,
     """
     for key, value in report.items():
         if key not in (*VERDICT_KEYS, *ALIAS_KEYS):
-            label, format_value = LINES[scenario].get(key, (key, json.dumps))
+            label, format_value = {**_NODES, **LINES[scenario]}.get(key, (key, json.dumps))
             yield label, format_value(value)
