@@ -12,6 +12,7 @@ clock.install()
 
 import json
 import os
+import re
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Iterable
@@ -45,6 +46,8 @@ MOVE_USD = 60
 DISTANT_MEMBER, ONE_WAY_S, OBSERVED_S = 3, 0.15, 200
 FEES_USD = 10_000
 MAX_ROUNDS = 80
+PROBE_HOURS = 0, 0, 1, 2, 3, 50, 50, 50, 166, 168
+"""When keepers run after a restore: around the ends of the rules' waits and of the timelock."""
 Results = dict[str, Any]
 
 
@@ -202,6 +205,7 @@ async def _time_small_withdrawal(net: WindDownNetwork) -> float:
     final_at = net.steps.final_at(clock.now())
 
     async def is_paid() -> bool:
+        await trio.sleep(BLOCK_S[HUB])  # a backup relayer's transaction needs another block
         return await net.wallet_usd(net.owner(BYSTANDER)) >= SMALL_USD
 
     await net.settle_until("the small withdrawal is paid", is_paid)
@@ -295,31 +299,19 @@ async def old_backups(net: WindDownNetwork, lent_usd: int) -> Results:
     wallets = {name: await net.wallet_usd(net.owner(at)) for name, (at, _) in probes.items()}
     for owner, amount in probes.values():
         await net.as_owner(owner, f"account withdraw {amount} --chain {HUB} --no-wait")
-    for moment_s in (
-        0,
-        0,
-        0,
-        HOUR_S,
-        2 * HOUR_S,
-        3 * HOUR_S,
-        2.1 * DAY_S,
-        0,
-        0,
-        6.9 * DAY_S,
-        7 * DAY_S,
-    ):
-        await net.sleep_until(resumed_at + moment_s)
+    for hours in PROBE_HOURS:
+        await net.sleep_until(resumed_at + hours * HOUR_S)
         await net.settle()
+        await trio.sleep(BLOCK_S[HUB])  # a backup relayer's transaction needs another block
         for name, (owner, _) in probes.items():
             if await net.wallet_usd(net.owner(owner)) > wallets[name]:
                 waits.setdefault(name, clock.now() - resumed_at)
         progress(f"{(clock.now() - resumed_at) / HOUR_S:.1f} h: {await _wealth(net)} {waits}")
-    await net.settle()
     after = await _wealth(net)
     return {
         "age_s": age_s,
         "discount_usd": discount_usd,
-        "lost_decisions": plan.count("\n  ") - plan.count("\n  An owner"),
+        "lost_decisions": len(re.findall(r"(?m)^  .*: (a|decision) ", plan)),
         "change_usd": {name: after[name] - before[name] for name in before},
         "waits_s": waits,
         "stolen": sum(["stolen" in str(await member.ready()) for member in net.members]),
