@@ -20,7 +20,7 @@ from unittest.mock import patch
 import trio
 
 from keeper.common.abi import calldata
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.devnet import launch
@@ -184,6 +184,14 @@ class World:
             for chain in self.chains.values():
                 chain.mine_skipped()
             self.move_price(factor)
+            if seconds >= DAY_S and moment < end:
+                self._record_funding()
+
+    def _record_funding(self) -> None:
+        """Make the call that a running member makes every hour. Margins omit funding until then."""
+        for venue in VENUES:
+            data = encode_call("Perps", "settle", bytes(32), symbol(MARKET))
+            self.chains[venue].send(self.spec.chain(venue).contract("Perps"), data)
 
     async def start_member(self) -> None:
         """Start the member, and wait until it has acted on the newest final blocks."""
