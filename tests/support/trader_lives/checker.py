@@ -108,6 +108,14 @@ class Checker:
         """Return the open positions."""
         return {venue: size for venue in VENUES if (size := self.position(venue))}
 
+    def funding(self, sizes: Mapping[ChainId, int]) -> int:
+        """Return the µUSD of funding that positions would have paid since their markets began."""
+        getter = "funding_index(bytes32)", symbol(MARKET)
+        return sum(
+            size * self._world.chains[venue].read(self._contract(venue, "Perps"), *getter) // 10**12
+            for venue, size in sizes.items()
+        )
+
     def has_order(self) -> bool:
         """Return whether an order waits for its price."""
         chains, account = self._world.chains, self._owner.account

@@ -308,8 +308,10 @@ class Life:
         await self._finish_requests()
         await self._settle()
         shown = shown_profit(await self.owner.show(), await self.owner.history())
-        fees = checker.borrowing_fees
+        sizes, fees = checker.positions(), checker.borrowing_fees
+        funding = checker.funding(sizes)
         is_comparable = await self._close_all()
+        funding = checker.funding(sizes) - funding  # it stops when a market's only position closes
         for _ in range(MAX_ROUNDS):
             await self.world.skip()
             if await self._left_usd() <= LEFT_OVER_USD and not checker.changes(unfinal=True):
@@ -325,7 +327,7 @@ class Life:
             total = shown_profit(await self.owner.show(), history)
             checker.check_amount("the profit at the end", total, profit, in_ether)
             if is_comparable:
-                profit += checker.borrowing_fees - fees
+                profit += funding + checker.borrowing_fees - fees  # they have accrued since
                 checker.check_amount("the profit before the close", shown, profit, in_ether)
 
     async def _close_all(self) -> bool:
