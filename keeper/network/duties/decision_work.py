@@ -33,7 +33,11 @@ NEEDLESS = (
 subject has ended or was replaced."""
 _WITHDRAWAL = "withdrawal"
 _NAMES = {"Release": _WITHDRAWAL, "Credit": "credit", "Transfer": "transfer between accounts"}
-_BREAKER = Remedy("See the limits of outflows:", "keeper audit breaker explain")
+_BREAKER = Remedy("See when the breaker resets:", "keeper audit breaker explain")
+_OWNER = Remedy(
+    "Its owner sees the reason in `keeper trade account show`, and can take a large amount in parts"
+    " with `keeper trade intent withdraw`."
+)
 
 
 def withdrawal_id(release: Decision) -> Hashable:
@@ -54,6 +58,9 @@ def work_id(decision: Decision, failed: Mapping[object, Hashable]) -> Hashable:
 
 def decision_work(decision: Decision, key: Hashable, expected_s: float, cause: str) -> PendingWork:
     """Return the work of a decision. `cause` is its last refusal."""
+    remedy = CHECK_ENDPOINTS
+    if "breaker: " in cause:
+        remedy = _OWNER if decision.kind == "Release" else _BREAKER
     account = decision.fields[0] if decision.kind in _NAMES else b""
     return PendingWork(
         name=_NAMES.get(decision.kind, f"decision {decision.kind}"),
@@ -62,7 +69,7 @@ def decision_work(decision: Decision, key: Hashable, expected_s: float, cause: s
         expected_s=expected_s,
         cause=cause,
         about=account if isinstance(account, bytes) else b"",
-        remedy=_BREAKER if "breaker: " in cause else CHECK_ENDPOINTS,
+        remedy=remedy,
     )
 
 
@@ -74,5 +81,5 @@ def lapsed_withdrawal(request: WithdrawRequest) -> PendingWork:
         id=(request.vault, request.account, request.token, request.nonce),
         expected_s=0,
         about=request.account,
-        remedy=_BREAKER,
+        remedy=_OWNER,
     )
