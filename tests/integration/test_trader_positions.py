@@ -25,6 +25,7 @@ from keeper.flows.client import (
     perps,
     protection,
 )
+from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.statement import read_statement
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.objects import PoolStatus, SealedPools
@@ -375,6 +376,9 @@ def test_a_close_at_a_far_worse_feed_needs_a_price_limit(net):
     client, keeper = net
     client.order("ETH-USD", 2, chain=VENUE)
     keeper.publish(OTHER_VENUE, 3_000)
+    connection = client.connection
+    outdated = close_warning(connection, connection.chain(VENUE), "ETH-USD", 2_900 * 10**8)
+    assert outdated == "", "the price has risen at every feed since the plan"
     keeper.publish(VENUE, 2_730)
     with pytest.raises(RefusedError, match=r"would close ETH-USD at \$2,730"):
         client.order("ETH-USD", 1, chain=VENUE, close=True)

@@ -47,13 +47,21 @@ def close_warning(connection: Connection, chain: ChainSpec, market: str, venue_e
         feeds = compared_feeds(connection).get(symbol(market))
     except FlowkeeperError:  # another chain's outage must not prevent a close
         return ""
-    for answer in (feeds.median, feeds.other) if feeds else ():
-        if abs(loss := answer.price_e8 - venue_e8) * PPM > answer.price_e8 * MAX_LOSS_PPM:
-            position = connection.account, symbol(market)
-            ((size, _, _),) = read_venue(connection, chain, "position", *position)
-            if loss * size > 0:
-                return (
-                    f"chain {chain.id} would close {market} at {dollars(venue_e8 // 100)}, but the"
-                    f" feed on chain {answer.chain} says {dollars(answer.price_e8 // 100)}"
-                )
+    answers = (feeds.median, feeds.other) if feeds else ()
+    if not any(_is_far(venue_e8, answer.price_e8) for answer in answers):
+        return ""
+    # In a fast market, the venue's feed has moved too since the caller read it.
+    ((_, feed, *_),) = read_venue(connection, chain, "market", symbol(market))
+    venue_e8 = connection.feed_answer(chain.id, bytes.fromhex(feed[2:]))
+    ((size, _, _),) = read_venue(connection, chain, "position", connection.account, symbol(market))
+    for answer in answers:
+        if _is_far(venue_e8, answer.price_e8) and (answer.price_e8 - venue_e8) * size > 0:
+            return (
+                f"chain {chain.id} would close {market} at {dollars(venue_e8 // 100)}, but the"
+                f" feed on chain {answer.chain} says {dollars(answer.price_e8 // 100)}"
+            )
     return ""
+
+
+def _is_far(venue_e8: int, other_e8: int) -> bool:
+    return abs(other_e8 - venue_e8) * PPM > other_e8 * MAX_LOSS_PPM

@@ -154,7 +154,8 @@ async def _ask(url: str, account: bytes) -> Reply:
     except FlowkeeperError as error:
         return str(error)
     if response.status != 200:
-        return f"{response.origin} lacks the account (HTTP {response.status})"
+        problem = "lacks the account" if response.status == 404 else "gives no answer"
+        return f"{response.origin} {problem} (HTTP {response.status})"
     try:
         return response.origin, msgspec.json.decode(response.body, type=_Answer)
     except (msgspec.DecodeError, RecursionError) as error:
