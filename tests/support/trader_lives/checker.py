@@ -21,6 +21,7 @@ from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
+from keeper.devnet.results import EXECUTED_TOPIC
 from keeper.snapshot.clearing import pool_credit
 from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.decisions import Context
@@ -115,6 +116,12 @@ class Checker:
             size * self._world.chains[venue].read(self._contract(venue, "Perps"), *getter) // 10**12
             for venue, size in sizes.items()
         )
+
+    def liquidations(self) -> int:
+        """Return how many awards against the account were executed."""
+        topics = EXECUTED_TOPIC, None, self._owner.account
+        chains = self._world.chains
+        return sum(len(chains[at].logs(self._contract(at, "Awards"), *topics)) for at in VENUES)
 
     def has_order(self) -> bool:
         """Return whether an order waits for its price."""

@@ -81,6 +81,7 @@ class Life:
         """The chain of the first deposits."""
         self._open_requests = 0
         self._has_lent = False
+        self._has_needed_round = False
         self._promised: dict[str, int | None] = {}
         """The healths that the client gave for the last trade, until that is final."""
         self._promised_at: tuple[int, float] = 0, 0.0
@@ -132,7 +133,7 @@ class Life:
         is_alone = not (self._open_requests or self.checker.changes(unfinal=True))
         is_long = held[venue] > 0 if venue in held else self.random.random() < 0.6
         equity = (await self.checker.sealed()).get("equity_uusd", 0) / PPM
-        sizes = [f"${max(1, equity * leverage):.0f}" for leverage in (2, 0.5)]
+        sizes = [f"${max(1, equity * leverage):.0f}" for leverage in (2, 0.5, 0.1)]
         for size in ["max"] * (self.random.random() < 0.25) + sizes:
             if (await self.trade(venue, "long" if is_long else "short", size)).intent:
                 return
@@ -331,8 +332,9 @@ class Life:
                 checker.check_amount("the profit before the close", shown, profit, in_ether)
 
     async def _close_all(self) -> bool:
-        """Close on quiet feeds. Return whether the positions needed one order each."""
+        """Close on quiet feeds. Return whether each position needed one order, and no new round."""
         venues = self.checker.positions()
+        self._has_needed_round = False
         attempts = [await self.trade(venue, "close", "100%", is_quiet=True) for venue in venues]
         for _ in range(MAX_ROUNDS):
             if not self.checker.positions():
@@ -344,14 +346,19 @@ class Life:
             if self.checker.positions():
                 await self.world.skip()
         self.checker.require(not self.checker.positions(), "Recovery", "a position stays open")
-        return all(attempt.state == "completed" for attempt in attempts)
+        return not self._has_needed_round and all(one.state == "completed" for one in attempts)
 
     async def _withdraw_all(self) -> None:
         for chain, token in self.checker.places():
             if self.checker.balance(chain, token):
                 await self._withdraw(chain, token, "100%")
         if (satoshis := await self._satoshis()) >= 2 * NETWORK.min_deposit:
-            await self.owner.withdraw_bitcoin(satoshis - NETWORK.min_deposit)  # for the fee
+            shown = await self.owner.show()
+            offered = sum(row["withdrawable"] for row in shown.get("coins", ()))
+            # An earlier client offers no amount, so the owner leaves some coins for the fee.
+            amount = offered if "coins" in shown else satoshis - NETWORK.min_deposit
+            if amount >= NETWORK.min_deposit:
+                await self.owner.withdraw_bitcoin(amount)
             await self.world.skip()
         await self._finish_requests()
 
@@ -393,12 +400,16 @@ class Life:
         """Confirm an order, for which the feeds publish a price unless it `is_quiet`."""
         before, is_alone = self.checker.position(venue), not self._open_requests
         self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
+        liquidations = self.checker.liquidations()
         async with self._skipping_waits():
             fields = {"market": MARKET, "chain": venue, "side": side, "size": size}
             attempt = await self.owner.press("trade", **fields)
         self.world.round_s = QUIET_ROUND_S
         change = self.checker.position(venue) - before
         preview = attempt.preview
+        if self.checker.liquidations() > liquidations:  # no preview can foresee that
+            self.checker.note("keepers have liquidated a part meanwhile")
+            preview = None
         self.checker.check_effect(attempt, change == preview["size"] if preview else change)
         if preview and change and is_alone and not is_quiet and self.world.member.process:
             shown = (await self.owner.show())["health_ppm"]
@@ -408,15 +419,24 @@ class Life:
 
     @asynccontextmanager
     async def _skipping_waits(self) -> AsyncIterator[None]:
-        """Skip the time in which a trade waits for finality, as a credit does on rule set 4."""
+        """Skip the time in which a trade waits for finality, or for a quiet feed's next round.
+
+        A credit waits for the first on rule set 4, and an order in a stopped market for the second.
+        """
         has_returned = trio.Event()
 
         async def skip() -> None:
+            pending_s = 0
             while not has_returned.is_set():
                 changes = self.checker.changes()
                 with trio.move_on_after(CREDIT_S):
                     await has_returned.wait()
-                is_idle = changes == self.checker.changes() and not self.checker.has_order()
+                pending_s = pending_s + CREDIT_S if self.checker.has_order() else 0
+                if pending_s > 2 * CREDIT_S:
+                    self.checker.note("the order waits for a round")
+                    self.world.publish()
+                    self._has_needed_round = True
+                is_idle = changes == self.checker.changes() and not pending_s
                 if is_idle and self.world.member.process and not has_returned.is_set():
                     await self.world.skip()
 
