@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.clock import CLOCK
-from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.contracts import encode_call
 from keeper.devnet.chains import free_port
 from keeper.flows.client import (
@@ -751,6 +751,19 @@ def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(net, fol
     with pytest.raises(RefusedError, match="cancelled the order: the market's feed gave no price"):
         closer.order("ETH-USD", 2, chain=VENUE, close=True)
     assert STALLED in str(shown)
+
+
+def test_a_close_that_times_out_in_a_stopped_market_names_that_cause(net, folder, monkeypatch):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    keeper.stop_market(VENUE)
+    pauses = []
+    monkeypatch.setattr(keeper, "work", lambda: pauses.append(let_pass(client, 60)))
+    monkeypatch.setattr(connection.time, "monotonic", lambda: 60 * len(pauses))
+    monkeypatch.setattr(order_queue, "SELF_FILL_S", 0)
+    closer = Client(folder, KEY, state_dir=client.state_dir, timeout=200)
+    with pytest.raises(FlowkeeperError, match=f"timed out .* {STALLED}"):
+        closer.order("ETH-USD", 2, chain=VENUE, close=True)
 
 
 def test_protection_deposits_and_warns_while_its_close_is_stalled(net, monkeypatch):

@@ -114,6 +114,8 @@ class OwnFills:
         self._chain = chain
         self._due_at = time.monotonic() + SELF_FILL_S
         self._has_tried_skipped = False
+        self.stall = ""
+        """Why the last attempt's order waits for a new round, or an empty text."""
 
     def fill_if_skipped(self) -> bool:
         """Fill the only pending order if keepers skip it, and return whether that was tried.
@@ -141,10 +143,11 @@ class OwnFills:
             if pending_orders(self._connection, self._chain):
                 fill_oldest(self._connection, self._chain)
         except RefusedError as error:
-            cause = read_queue(self._connection, self._chain).cause
-            self._connection.progress(cause or f"the order cannot be filled yet: {error.what}")
-            return cause
-        return ""
+            self.stall = read_queue(self._connection, self._chain).cause
+            self._connection.progress(self.stall or f"the order cannot be filled yet: {error.what}")
+        else:
+            self.stall = ""
+        return self.stall
 
 
 def wait_for_orders(connection: Connection, chain: ChainSpec) -> None:
@@ -161,6 +164,7 @@ def wait_for_orders(connection: Connection, chain: ChainSpec) -> None:
     connection.wait(
         "earlier orders to be filled",
         is_empty,
-        "run `keeper trade account fill`",
+        "once they have a price, run `keeper trade account fill`",
         expected_s=fill_s(connection, chain),
+        cause=lambda: own_fills.stall,
     )

@@ -314,7 +314,8 @@ def wait_for_fill(connection: Connection, trade: Trade, *, until_stalled: bool =
     data = connection.wait(
         "the next price and the fill",
         filled,
-        "the order stays pending; run `keeper trade account fill`",
+        "the order stays pending; once it has a price, run `keeper trade account fill`",
+        cause=lambda: own_fills.stall,
         backoff=0.02,  # a trader whose close is cancelled must learn that within seconds
         expected_s=fill_s(connection, chain),
     )
