@@ -30,7 +30,6 @@ class PendingWork(NamedTuple):
         cause: why the last attempt failed. If it is empty, an earlier cause stays.
         about: the account, message or payment that it concerns, if there is one.
         remedy: what the operator can do.
-        age_s: its age, if the component knows it from before this process began.
     """
 
     name: str
@@ -40,7 +39,6 @@ class PendingWork(NamedTuple):
     cause: str = ""
     about: bytes = b""
     remedy: Remedy = CHECK_ENDPOINTS
-    age_s: float = 0.0
 
 
 class Worker(Protocol):

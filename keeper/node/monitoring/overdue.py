@@ -90,7 +90,6 @@ class OverdueWork:
             key = work.name, work.chain, work.id
             entry = self._entries.get(key) or _AgedWork(work, now, now, "", is_starting)
             entry.work = work
-            entry.since = min(entry.since, now - work.age_s)
             entry.listed_at = now
             entry.cause = work.cause or entry.cause
             current[key] = entry

@@ -313,7 +313,7 @@ class RoutingRunner(PolicyLoop):
             fault = "it has not run yet" if poll is None else poll.faults.get(chain)
             if problem := fault or self._lane_problems.get(chain):
                 yield pending_read("check of the routing lanes", chain, str(problem), step)
-        yield from self.tracker.pending(int(self._clock() * 1000))
+        yield from self.tracker.pending(poll.observations if poll else {})
 
     def status(self) -> Json[RoutingStatus]:
         """Return the routing section of the status."""

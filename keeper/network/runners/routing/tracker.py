@@ -42,7 +42,7 @@ from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
-from keeper.common.pending_work import PendingWork
+from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.units import BlockNumber, ChainId, symbol_text
 from keeper.network.objects import ShipmentRow
 from keeper.network.runners.routing import inventory
@@ -475,20 +475,22 @@ class ShipmentTracker:
         if self._store.prune(now_ms - self._limits.window_s * 1000):
             self._shipments = {shipment.id: shipment for shipment in self._store.all()}
 
-    def pending(self, now_ms: int) -> Iterator[PendingWork]:
-        """Yield the shipments that are late by their lane's latency, or inconsistent."""
+    def pending(self, observations: Mapping[bytes, ShipmentObservation]) -> Iterator[PendingWork]:
+        """Yield the late or inconsistent shipments that wait for no chain's finality."""
         for shipment_id, cause in self._errors.items():
             shipment = self._shipments[shipment_id]
-            yield PendingWork(
-                name="bridge transfer",
-                chain=shipment.crossing.origin,
-                id=shipment_id,
-                expected_s=0,
-                cause=cause,
-                about=shipment_id,
-                remedy=Remedy("See the keeper's transfers:", "keeper bridge transfers"),
-                age_s=(now_ms - shipment.decided_ms) / 1000,
-            )
+            seen = observations.get(shipment_id, NO_OBSERVATION)
+            has_ended = seen.head_stage in (Stage.ARRIVED, Stage.RETURNED)
+            if seen.succeeded and (not has_ended or seen.paid is False):
+                yield PendingWork(
+                    name="bridge transfer",
+                    chain=shipment.crossing.origin,
+                    id=shipment_id,
+                    expected_s=SEND_S + self._limits.late_after * shipment.p95_ms / 1000,
+                    cause=cause,
+                    about=shipment_id,
+                    remedy=Remedy("See the keeper's transfers:", "keeper bridge transfers"),
+                )
 
     def status(self, now_ms: int) -> list[Json[ShipmentRow]]:
         """Return the open shipments and the most recently ended ones."""
