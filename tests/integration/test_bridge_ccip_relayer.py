@@ -162,7 +162,7 @@ class ImmediateExecutor:
         site = self._env.ends[request.chain].site
         call = BridgeCall(request.chain, request.to, request.data, request.value)
         done = await site.attempt(call, site.harness.accounts[self._me])
-        return SimpleNamespace(succeeded=done.succeeded)
+        return SimpleNamespace(succeeded=done.succeeded, reason=None)
 
 
 class Gossip:

@@ -76,7 +76,10 @@ async def aged_cluster(folder: Path, events: int) -> AsyncIterator[Cluster]:
             IndexStore(store, cluster.spec.chains[0]).replace(events - 1, b"", table)
         return keeper
 
-    with patch.multiple(launch, run_anvil=old_anvil, deploy=deploy_long_ago, make_home=old_home):
+    with (
+        patch.multiple(launch, deploy=deploy_long_ago, make_home=old_home),
+        patch("keeper.devnet.clients.run_anvil", old_anvil),
+    ):
         async with launch.run_cluster(
             folder, CACHE, keepers=4, chains=2, announce=lambda _: None, accounts=30
         ) as cluster:
