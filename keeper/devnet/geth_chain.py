@@ -149,7 +149,8 @@ async def run_geth(
     folder = geth.chain_folder(devnet, spec.chain)
     await geth.initialize(binary, spec, folder)
     with tempfile.TemporaryDirectory() as sockets:  # a socket's path has at most 103 bytes
-        ipc, port = Path(sockets) / "geth.ipc", spec.port or free_port()
+        ipc = Path(sockets) / "geth.ipc"
+        port = spec.port or free_port()
         process = await geth.start(binary, spec, folder, port, ipc)
         chain = GethChain(binary, spec, folder, ipc, port, process, register_child)
         try:

@@ -181,7 +181,8 @@ class _Reader:
                 request = await self._open_request(chain, vault, token.address, units)
                 remedy = f"{WITHDRAW_MARGIN} requests it."
                 if request and (obstacle := await self._above_limit(chain, vault, request)):
-                    request, remedy = None, f"{obstacle}. {WITHDRAW_MARGIN} requests it in parts."
+                    request = None
+                    remedy = f"{obstacle}. {WITHDRAW_MARGIN} requests it in parts."
                 if request is not None:
                     remedy = (
                         f"The keepers pay {amount_text(request.units, token.decimals)} to"

@@ -46,10 +46,13 @@ def account_basis(
         search: whether to find the servable amounts of open requests, which can take 50 ms.
     """
     budget, ledger = Budget(context, context.outstanding), decode(states.get(LEDGER_STATE, b""))
-    cut, loans, limits = [], [], budget.limits.get(account, {})
+    cut = []
+    loans = []
+    limits = budget.limits.get(account, {})
     requests = list(account_requests.withdrawal_requests(budget, account, search=search))
     for spec, records in context.chains_at_cut():
-        block, cover = context.cut[spec.id], context.covers.get(spec.id)
+        block = context.cut[spec.id]
+        cover = context.covers.get(spec.id)
         cut.append(
             CutChain(
                 spec.id,

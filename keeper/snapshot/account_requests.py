@@ -97,7 +97,8 @@ def _waiting(
     row = with_fields(row, state=RequestState.WAITING, reason=refusal(row.amount))
     if not search or row.reason not in (Refusal.NOT_FREE, Refusal.NOT_HELD):
         return row
-    served, refused = 0, row.amount
+    served = 0
+    refused = row.amount
     for _ in range(SEARCH_STEPS):
         middle = (served + refused) // 2
         if middle and refusal(middle) is None:

@@ -141,7 +141,7 @@ def test_show_previews_and_protection_see_what_two_keepers_see(net, trader, faul
 def test_one_lying_keeper_causes_no_sale(net, trader, honest):
     client, _ = net
     others = {f"honest{number}": sealed(client) for number in range(honest)}
-    informed = trader(liar=sealed(client, debt=1_900), **others)
+    informed = trader(byzantine=sealed(client, debt=1_900), **others)
     ended = protect(informed, "1.5", reduce=True)
     assert sizes(client) == {VENUE: 4 * ETH}
     assert ("no second source confirms" in ended.detail) == (honest < 2)
@@ -151,9 +151,11 @@ def test_one_lying_keeper_causes_no_sale(net, trader, honest):
 
 def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net, trader):
     honest = sealed(net[0])
-    liar = honest | {"balances": [row | {"unreliable": 900 * USD} for row in honest["balances"]]}
-    assert "disagree" in trader(liar=liar, honest=honest).show().unknown["confirmation"]
-    state = trader(liar=liar, honest=honest, third=honest).show()
+    byzantine = honest | {
+        "balances": [row | {"unreliable": 900 * USD} for row in honest["balances"]]
+    }
+    assert "disagree" in trader(byzantine=byzantine, honest=honest).show().unknown["confirmation"]
+    state = trader(byzantine=byzantine, honest=honest, third=honest).show()
     assert (state.unknown, state.warnings) == ({}, ())
 
 
@@ -196,8 +198,8 @@ def test_an_invented_sealed_position_holds_up_no_close_and_no_stop_loss(net, tra
     good, venue = sealed(client), client.connection.chain(OTHER_VENUE).contract("Perps")
     short = {"chain": OTHER_VENUE, "venue": "0x" + venue.hex(), "size": -400 * ETH}
     invented = good["legs"][-1] | short | {"quote_uusd": 1_200_000 * USD}
-    named = {"first": good, "liar": good | {"legs": [*good["legs"], invented]}, "third": good}
-    owner = trader(**(named if honest else {"liar": named["liar"]}))
+    named = {"first": good, "byzantine": good | {"legs": [*good["legs"], invented]}, "third": good}
+    owner = trader(**(named if honest else {"byzantine": named["byzantine"]}))
     assert ("only by one keeper" in str(planned_close(owner).cautions)) == (not honest)
     plan = owner.plan_protection(stop=2_950, duration=0)
     publish(keeper, 2_900)
@@ -210,7 +212,7 @@ def test_one_keeper_cannot_enlarge_a_sale(net, trader):
     costly = replace(founding, margin=replace(founding.margin, leg_cost=20_000 * USD))
     requirement = state.requirement_uusd + 20_000 * USD - founding.margin.leg_cost
     gain = (requirement * (state.health_ppm + 2_000) // USD - state.equity_uusd) // USD
-    owner = trader(liar=sealed(client, debt=-gain, parameters=costly.encode().hex()))
+    owner = trader(byzantine=sealed(client, debt=-gain, parameters=costly.encode().hex()))
     assert state.health_ppm < owner.show().health_ppm < state.health_ppm * 1.01
     protect(owner, f"{state.health_ppm * 1.03 / USD:.3f}", reduce=True)
     assert 3 * ETH < sizes(client)[VENUE] < 4 * ETH

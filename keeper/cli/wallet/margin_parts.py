@@ -75,7 +75,8 @@ class MarginWithdrawal:
         Raises:
             ConfigError: an amount that `is_exact` needs parts, and there is no `wait`.
         """
-        limits, units = await self._limits(), self._claim.units
+        limits = await self._limits()
+        units = self._claim.units
         largest = largest_payment(limits, limits.waits.decision_s)
         if is_exact and not wait and largest is not None and units > largest:
             raise ConfigError(
@@ -210,7 +211,9 @@ class MarginWithdrawal:
     async def _state(self, client: EvmChain) -> tuple[int, int | None]:
         """Return the balance, and once the last request has ended, the amount released since."""
         owner = account_of(self._keys, ROLE_BY_ACCOUNT_NAME[self._claim.account])
-        account, vault, token = self._spec.account(owner), self._claim.contract, self._token.address
+        account = self._spec.account(owner)
+        vault = self._claim.contract
+        token = self._token.address
         head = (await client.head()).ref
         data = encode_call("Vault", "balance_of", account, token)
         (balance,) = decode_result("Vault", "balance_of", await client.call(vault, data, head))

@@ -292,7 +292,8 @@ def _final_age_s(connection: Connection, chain: ChainSpec, head: Head) -> int:
 
 def _add_balances(connection: Connection, chain: ChainSpec, newest: Newest) -> None:
     for token in chain.tokens:
-        total, getter = 0, ("Vault", "balance_of", connection.account, token.address)
+        total = 0
+        getter = ("Vault", "balance_of", connection.account, token.address)
         for vault in newest.vaults[chain.id]:
             (deposited,) = connection.read(chain.id, vault, *getter)
             total += deposited
@@ -313,7 +314,8 @@ def token_balance(
 
 
 def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None:
-    account, head = connection.account, newest.heads[chain.id]
+    account = connection.account
+    head = newest.heads[chain.id]
     newest.venues.append(place := (chain.id, connection.address(chain, "Perps")))
     ((limit, nonce, expiry, held_markets),) = read_venue(connection, chain, "credit", account)
     newest.credit_nonces[chain.id] = nonce

@@ -175,7 +175,8 @@ def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: b
         return lower_credit(connection, chain, 0)
     if not check:
         return request_credit(connection, chain, limit)
-    inputs, place = read_statement(connection), (chain.id, connection.address(chain, "Perps"))
+    inputs = read_statement(connection)
+    place = (chain.id, connection.address(chain, "Perps"))
     refuse_uncovered(chain, limit, inputs.missing({**inputs.credits, place: limit}))
     return request_credit(
         connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s, check=True

@@ -59,7 +59,8 @@ def payment_text(statement: Statement) -> str:
 
 
 def _sources(statement: Statement) -> list[_Source]:
-    parameters, sources = statement.sealed.parameters, []
+    parameters = statement.sealed.parameters
+    sources = []
     for leg in statement.legs:
         terms = parameters.margin.asset_of.get(leg.market)
         if leg.kind is LegKind.COLLATERAL and leg.size and terms:

@@ -241,11 +241,15 @@ class IntentExecution:
             self._sent(step)
 
     def _trade(self, step: TradeStep) -> None:
-        connection, terms, progress = self.connection, step.terms, step.progress
+        connection = self.connection
+        terms = step.terms
+        progress = step.progress
         chain = connection.chain(step.record.chain)
         if progress.request is None:
             market = perps.read_market(connection, chain, terms.market)
-            size, close, worst_e8 = int(terms.size), terms.close, terms.worst_e8
+            size = int(terms.size)
+            close = terms.close
+            worst_e8 = terms.worst_e8
             call = perps.order_call(connection, market, size, close=close, worst_e8=worst_e8)
             # A venue without a fill fee is of the first release, and trades at once.
             event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
@@ -264,7 +268,8 @@ class IntentExecution:
             release_after_close(connection, chain)
 
     def _order(self, step: DeliveryStep, *, wait: bool) -> None:
-        connection, progress = self.connection, step.progress
+        connection = self.connection
+        progress = step.progress
         origin = connection.chain(step.record.chain)
         order = decode_order(bytes.fromhex(step.terms.order[2:]))
         now = connection.head(connection.chain(order.destination_chain).id).timestamp
@@ -301,7 +306,8 @@ class IntentExecution:
 
     def _observe_order(self, step: DeliveryStep) -> str:
         """Update the step from the order's state on the chains, and return that state."""
-        connection, progress = self.connection, step.progress
+        connection = self.connection
+        progress = step.progress
         assert progress.order is not None
         origin = connection.chain(step.record.chain)
         order = decode_order(bytes.fromhex(step.terms.order[2:]))

@@ -180,7 +180,8 @@ class Statement:
         return after
 
     def _after(self, request: AccountRequest) -> "Statement":
-        chain, is_waiting = ChainId(request.chain), request.state is RequestState.WAITING
+        chain = ChainId(request.chain)
+        is_waiting = request.state is RequestState.WAITING
         if request.kind is RequestKind.CREDIT and request.reason is None:
             for place in (place for place in self.newest.venues if place[0] == chain):
                 limit = max(request.amount, self.credits.get(place, 0))
@@ -239,7 +240,8 @@ class Statement:
         leg = max(after._balances(chain, name), key=lambda leg: leg.size, default=None)
         if leg is None:
             return 0
-        limits, fees = self.newest.needed_credits, self._fee_reserve(move_ppm)
+        limits = self.newest.needed_credits
+        fees = self._fee_reserve(move_ppm)
         kept = after._tokens_for_debts(leg, fees, move_ppm)
         if not (any(limits.values()) or after.state.positions):
             return max(0, leg.size - kept)

@@ -133,8 +133,12 @@ class _FinalMemory:
 
 def read_final(connection: Connection, newest: Newest) -> SealedState:
     """Return the account at the final blocks. Where that is unknown, it has the newest legs."""
-    cut, legs, realised, causes = {}, list[Leg](), {}, []
-    limits, readings = {}, connection.memory(_FinalMemory).readings
+    cut = {}
+    legs = list[Leg]()
+    realised = {}
+    causes = []
+    limits = {}
+    readings = connection.memory(_FinalMemory).readings
     for chain in connection.chains:
         held = frozenset(leg for leg in newest.legs if leg.chain == chain.id)
         place = chain.id, chain.contract("Perps") or b""
@@ -170,7 +174,9 @@ def _final_state(
     connection: Connection, chain: ChainSpec, head: Head, now: _ChainState, *, has_traded: bool
 ) -> _ChainState:
     """Return a chain's final state. A balance that has fallen since stays lower, as decided."""
-    legs, realised, credit = [], 0, 0
+    legs = []
+    realised = 0
+    credit = 0
     tokens = {token.asset: token.address for token in chain.tokens}
     try:
         for leg in now.legs:

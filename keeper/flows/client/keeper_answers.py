@@ -112,7 +112,8 @@ def distinct_keepers(urls: Sequence[str]) -> list[str]:
 
 def ask_keepers(connection: Connection, *, ask: bool = True) -> Sequence[Reply]:
     """Return the last reply of each listed keeper. With `ask`, request new ones first."""
-    memory, account = connection.memory(_KeeperMemory), connection.account
+    memory = connection.memory(_KeeperMemory)
+    account = connection.account
     urls = distinct_keepers(connection.api)
 
     async def ask_all() -> None:
@@ -276,7 +277,8 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
 
 
 def _check_block(connection: Connection, block: CutChain) -> None:
-    hashes, key = connection.memory(_KeeperMemory).hashes, (ChainId(block.chain), block.number)
+    hashes = connection.memory(_KeeperMemory).hashes
+    key = (ChainId(block.chain), block.number)
     claimed = read_bytes(block.hash, 32)
     if hashes.get(key) == claimed:
         return

@@ -18,7 +18,8 @@ LONG_SILENCE_S = 3_600
 
 def silence_text(connection: Connection) -> str:
     """Say that keepers have been silent for long, or return an empty text."""
-    silences, has_credit = [], False
+    silences = []
+    has_credit = False
     for chain in connection.venues:
         pool = pool_account(connection.spec, chain.id)
         ((limit, _, alive_until, _),) = read_venue(connection, chain, "credit", pool)

@@ -91,7 +91,8 @@ class BalanceChange:
 
 def balance_changes(chain: ChainSpec, logs: ChainLogs, past: PastValues) -> list[BalanceChange]:
     """Return the changes that the newest unbroken range of blocks shows, oldest first."""
-    run, changes = logs.runs[-1] if logs.runs else (), list[BalanceChange]()
+    run = logs.runs[-1] if logs.runs else ()
+    changes = list[BalanceChange]()
     for at, token, amount, is_exiting in _differences(chain, run, logs.is_from_start):
         log = run[at]
         neighbours = {

@@ -35,7 +35,8 @@ class PastValueStore:
     """The values that were found. With a `path`, later processes reuse them."""
 
     def __init__(self, path: Path | None) -> None:
-        self._path, self._saved = path, 0
+        self._path = path
+        self._saved = 0
         self._values: dict[str, list[int]] | None = None
         self.rounds: dict[tuple[ChainId, bytes], dict[int, _Round]] = {}
         """The rounds that searches have read, by feed and number."""

@@ -412,7 +412,8 @@ class Planner:
         self, closes: Orders, held: Mapping[ChainId, int], slippage_ppm: int, rounds: int
     ) -> None:
         """Add the closes of a hedge as one step of several rounds."""
-        sizes, parts = {}, []
+        sizes = {}
+        parts = []
         for market, closed in closes:
             size = held[market.chain.id]
             sizes[str(market.chain.id)] = (

@@ -102,7 +102,9 @@ def preview_reversal(
 def _preview(
     connection: Connection, market: perps.Market, size: int, *, close: bool, closed: int = 0
 ) -> OrderPreview:
-    chain, name, inputs = market.chain, symbol(market.name), read_statement(connection)
+    chain = market.chain
+    name = symbol(market.name)
+    inputs = read_statement(connection)
     empty = Leg(chain.id, connection.address(chain, "Perps"), name, LegKind.PERP, 0)
     legs = {leg.key: leg for leg in inputs.after_requests({RequestKind.LEND}).legs}
     held, quote, credit = legs.get(empty.key, empty), None, None

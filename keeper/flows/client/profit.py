@@ -168,7 +168,8 @@ class ProfitReader:
         if (fee := past.totals.borrowing_fee_uusd) is None:
             return position
         chain, name = self._connection.chain(position.chain), symbol(position.market)
-        now, market = CLOCK.unix_s(), self._history.market(chain, name)[0]
+        now = CLOCK.unix_s()
+        market = self._history.market(chain, name)[0]
         own = (one for one in past.holdings if one.is_current and one.key == (chain.id, name))
         weights = sum(one.weight(now) for one in past.holdings)
         share = fee * sum(one.weight(now) for one in own) // weights if weights else 0
@@ -219,7 +220,8 @@ def _require_sealed(statement: Statement) -> None:
 
 def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals:
     """Return the totals without the spread, or raise `UnreachableError` with the cause."""
-    sealed, events = statement.sealed, [log for one in logs.values() for log in one.since(0)]
+    sealed = statement.sealed
+    events = [log for one in logs.values() for log in one.since(0)]
     for chain, chain_logs in logs.items():
         if chain_logs.unread is not None or not chain_logs.is_from_start:
             raise UnreachableError(f"the oldest events of chain {chain.id} are not read yet")
@@ -266,7 +268,8 @@ def _lent(statement: Statement) -> int:
 
 def _may_have_lent(statement: Statement, log: Log) -> bool:
     """Return whether an event is a final request to lend that is not known to be refused."""
-    chain, sealed = log.block.chain, statement.sealed
+    chain = log.block.chain
+    sealed = statement.sealed
     if log.topics[0] != WISHED_TOPIC or log.block.number > sealed.cut[chain]:
         return False
     wish = logged_request(log.topics[1], unsigned(log.topics[2], 0), log.data)
@@ -290,7 +293,9 @@ def _holdings(logs: _Logs, past: PastValues) -> Iterator[_Holding]:
         until, is_current = dict[bytes, int](), dict[bytes, bool]()
         for log in reversed(chain_logs.since(0)):
             if log.topics[0] == POSITION_TOPIC:
-                market, size, since = log.topics[2], signed(log.data, 0), past.time(log)
+                market = log.topics[2]
+                size = signed(log.data, 0)
+                since = past.time(log)
                 is_current[market] = is_current.get(market, True) and bool(size)
                 value = abs(signed(log.data, 1)) if size else 0
                 key = chain.id, market

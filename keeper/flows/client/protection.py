@@ -77,7 +77,8 @@ def monitor(
     read = partial(read_statement, connection, logs, with_requests=False)
     notices = _Notices(notify or (lambda *_: None), progress)
     began, position = CLOCK.unix_s(), PositionWatch(logs, step)
-    held_back, gaps = "", GapWatch(connection, step)
+    held_back = ""
+    gaps = GapWatch(connection, step)
     inputs: Statement | None = None
 
     def act(condition: Condition, detail: str) -> None:
@@ -371,7 +372,9 @@ def _deposit(
     A token's `rate` values it: µUSD = amount · price / divisor. `weight` is the share of that
     value, in ppm, that counts as collateral.
     """
-    state, progress, problems = inputs.state, step.progress, []
+    state = inputs.state
+    progress = step.progress
+    problems = []
     missing = collateral_shortfall(
         state.equity_uusd or 0, state.requirement_uusd or 0, step.terms.target_ppm
     )

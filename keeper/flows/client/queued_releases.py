@@ -51,7 +51,8 @@ def queued_releases(logs: AccountLogs, chain: ChainSpec, vault: bytes) -> Iterat
         for log in connection.receipt(chain.id, hex_of(transaction)).logs:
             if log.address != vault or log.topics[:3:2] != (topic("Vault", "Queued"), account):
                 continue
-            leaf, token = log.topics[1], tokens.get(address_at(log.data, 0))
+            leaf = log.topics[1]
+            token = tokens.get(address_at(log.data, 0))
             # Word 5 of a queue's entry is its receiver, which is 0 for a transfer or no entry.
             if token and connection.read_word(chain.id, vault, "queued(bytes32)", leaf, index=5):
                 yield QueuedRelease(leaf, token, unsigned(log.data, 1))

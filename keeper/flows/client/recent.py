@@ -69,9 +69,11 @@ def _follow(changes: BalanceChanges, sealed: Leg, newest: int, logs: Sequence[Lo
     matching = [at for at in balances if unsigned(logs[at].data, 0) == newest]
     if matching or newest == sealed.size:
         balances = [at for at in balances if matching and at <= matching[-1]]
-    before, deposited = sealed.size, 0
+    before = sealed.size
+    deposited = 0
     for at in balances:
-        log, after = logs[at], unsigned(logs[at].data, 0)
+        log = logs[at]
+        after = unsigned(logs[at].data, 0)
         neighbours = {
             (other.topics[0], other.position - log.position)
             for other in logs[max(0, at - 1) : at + 2]

@@ -44,7 +44,8 @@ from keeper.settings.network import ChainSpec
 
 def standing(history: HistoryReader, statement: Statement) -> MarginAccountState:
     """Return the state that `Client.show` gives. A part that cannot be read gets its cause."""
-    connection, state = history.logs.connection, statement.state
+    connection = history.logs.connection
+    state = statement.state
     if doubt := doubt_text(statement):
         state = replace(state, warnings=(f"{doubt}; these figures may be wrong", *state.warnings))
     if isinstance(margin := statement.keepers_margin(), str):

@@ -143,7 +143,8 @@ def continued(
     with_requests: bool,
 ) -> Statement:
     """Return the statement by one source. Nothing is read."""
-    chains, unknown = connection.chains, dict(sealed.unknown)
+    chains = connection.chains
+    unknown = dict(sealed.unknown)
     changes = balance_changes(chains, newest, sealed, events)
     if not changes.is_explained and any(leg.quote and not leg.size for leg in sealed.legs):
         unknown[Missing.DEBTS] = "the endpoint's events do not show whether they have been paid"

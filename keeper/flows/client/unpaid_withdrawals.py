@@ -90,7 +90,8 @@ class _OpenRequest:
             own = (log for log in logs if log.address == self._vault and log.topics == topics)
             return max(own, key=lambda log: (log.block.number, log.position), default=None)
 
-        chain, read = self._chain, self._statement.events.get(self._chain.id)
+        chain = self._chain
+        read = self._statement.events.get(self._chain.id)
         if read and (log := newest(read.since((read.unread or 0) + 1))):
             return log
         read = self._logs.read(chain, chain.start_block)

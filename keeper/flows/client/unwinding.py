@@ -87,7 +87,8 @@ def _worst(step: UnwindStep, market: perps.Market) -> int:
 
 def _next_orders(connection: Connection, step: UnwindStep) -> Orders | None:
     """Return the next round, none if nothing is left, or None while it must wait."""
-    statement, name = read_statement(connection, with_requests=False), step.terms.market
+    statement = read_statement(connection, with_requests=False)
+    name = step.terms.market
     held = {at.chain: at.size for at in statement.state.positions if at.market == name}
     orders = []
     for chain, (first, last) in step.terms.sizes.items():

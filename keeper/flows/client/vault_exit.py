@@ -298,7 +298,9 @@ class Exits:
     def _finish(self, one: VaultExit, to: bytes) -> VaultExit:
         """Pay each token, and then end the exit or start one for tokens that came after it."""
         chain, address = self._place(one)
-        paid, rest, failure = list[ExitAmount](), list[ExitAmount](), None
+        paid = list[ExitAmount]()
+        rest = list[ExitAmount]()
+        failure = None
         for held in one.held:
             try:
                 payment = self._pay(chain, address, held, to)

@@ -59,7 +59,8 @@ class GapWatch:
     def saw(self, began: int, pause_s: float) -> None:
         """Record a reading of the account that began at a unix time, before anything uses it."""
         progress = self._step.progress
-        last, until = progress.watched_at, min(began, progress.until or began)
+        last = progress.watched_at
+        until = min(began, progress.until or began)
         if last is not None and (delay_s := until - last - pause_s) > GAP_S:
             blocks = {ChainId(int(at)): block for at, block in (progress.held_block or {}).items()}
             is_usual = self._has_acted and delay_s <= ACTION_S
@@ -108,7 +109,8 @@ class GapWatch:
 
     def _first_limit(self, gap: _WatchGap, exits: PriceExits, max_calls: int) -> tuple[str, str]:
         """Return the first limit that a venue's feed has reached, or why one may be unseen."""
-        cause, rounds = "" if gap.blocks else "no earlier check has seen the position", []
+        cause = "" if gap.blocks else "no earlier check has seen the position"
+        rounds = []
         end = self._step.progress.until or gap.until
         for chain in gap.blocks:
             try:

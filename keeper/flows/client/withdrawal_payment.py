@@ -161,7 +161,9 @@ class _PaymentWatch:
         return None
 
     def _leave_queue(self, queued: Log) -> Log | None:
-        connection, chain, leaf = self._connection, self._chain.id, queued.topics[1]
+        connection = self._connection
+        chain = self._chain.id
+        leaf = queued.topics[1]
         finished, stopped = (
             connection.watch(chain, self._vault, (topic("Vault", event), leaf), queued.block.number)
             for event in ("Finished", "Stopped")

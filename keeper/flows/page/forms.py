@@ -143,8 +143,10 @@ class _OrderForm(_Form, tag="trade"):
         return intent, order
 
     def _reverse(self, client: Client, market: perps.Market, held: int) -> Planned:
-        connection, planner = client.connection, _planner(client)
-        sign, closed = -1 if held > 0 else 1, abs(held)
+        connection = client.connection
+        planner = _planner(client)
+        sign = -1 if held > 0 else 1
+        closed = abs(held)
         if "%" in self.size:
             size = _amount(self.size, market.decimals, closed, "Size")
         else:

@@ -25,7 +25,8 @@ def frozen_coins(parts: NodeComponents, tables: Mapping[ChainId, Table]) -> Iter
         ]
         if not coins:
             continue
-        decimals, asset = spec.tokens[0].decimals, symbol_text(spec.tokens[0].asset)
+        decimals = spec.tokens[0].decimals
+        asset = symbol_text(spec.tokens[0].asset)
         total = format_units(sum(coin.value for _, coin in coins), decimals)
         yield (
             f"On {chain_name(spec.id)}, this keeper signs no payment from"

@@ -53,7 +53,9 @@ async def find_lost_decisions(
     network: NetworkSpec, watchers: Mapping[ChainId, Watcher], snapshot: Snapshot
 ) -> LostDecisions:
     """Compare the chains' logs after a snapshot's cut with the decisions that it knows."""
-    tables, unread, unfinal = {}, {}, set[bytes]()
+    tables = {}
+    unread = {}
+    unfinal = set[bytes]()
     for chain, watcher in watchers.items():
         if watcher.spec.ledger:  # a Bitcoin-family chain logs no decision
             continue

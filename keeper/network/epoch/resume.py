@@ -78,7 +78,9 @@ class Resumer:
 
     def adopt(self, state: AdoptableState) -> None:
         """Store a state as the newest final one. No epoch may be active."""
-        block, certificate, parts = state.block, state.certificate, self._parts
+        block = state.block
+        certificate = state.certificate
+        parts = self._parts
         final = Final(block.epoch, block.view, certificate.digest)
         # The archive comes second, so that a crash in between leaves the state to be adopted.
         StoreLog(parts.store).write((block, certificate, final))
@@ -87,7 +89,8 @@ class Resumer:
         log.warning("state_adopted", view=block.view, peer=peer_id_text(state.peer))
 
     async def _answer(self, request: ResumeRequest, session: ConsensusSession) -> ResumeAnswer:
-        parts, core = self._parts, session.core
+        parts = self._parts
+        core = session.core
         if not (core.is_stalled or core.has_lost_log):
             return _refused(ResumeAnswer(request.id), *_NOT_HALTED)
         stored = parts.archive.state()
@@ -153,14 +156,16 @@ class Resumer:
     def _lines(
         self, committee: Committee, snapshot: Snapshot, survey: StateSurvey, lost: LostDecisions
     ) -> Iterator[str]:
-        network, header = self._parts.network, snapshot.header
+        network = self._parts.network
+        header = snapshot.header
         when = utc_time((network.genesis_time_ms + header.tick * network.tick_ms) // 1000)
         yield (
             f"The committee will continue from view {header.view:,} of {when}, without any"
             " conflicting vote."
         )
         if survey.newer:
-            peer, seat = survey.newer.peer, committee.index_of_peer(survey.newer.peer)
+            peer = survey.newer.peer
+            seat = committee.index_of_peer(survey.newer.peer)
             source = f"peer {peer_id_text(peer)}" if seat is None else f"member {seat}"
             source = "its backup" if peer == self._parts.keys.peer_id else source
             yield f"This keeper adopts that state from {source}."

@@ -36,7 +36,8 @@ async def _payouts(
 ) -> list[tuple[float, str]]:
     """Return the seconds and a description for each token that a pool has in a chain's vault."""
     pools = [pool_account(spec, venue.id) for venue in spec.chains if venue.contract("Perps")]
-    waits, payouts = expected_waits(spec)[chain.id], list[tuple[float, str]]()
+    waits = expected_waits(spec)[chain.id]
+    payouts = list[tuple[float, str]]()
     for token in chain.tokens:
         balances = [
             await view(client.endpoints, "Vault", chain.vault, "balance_of", pool, token.address)

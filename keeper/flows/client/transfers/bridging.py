@@ -147,7 +147,8 @@ class BridgeStep:
         connection, step, tracked = self._connection, self._step, self._tracked
         origin, destination = self._crossing.origin, self._crossing.destination
         assert step.progress.transaction is not None
-        transaction, stage = codec.data(step.progress.transaction), Stage.SENT
+        transaction = codec.data(step.progress.transaction)
+        stage = Stage.SENT
         # The receipt is read each time, because a reorg can give the transfer another id.
         receipt = connection.run(origin, lambda chain: chain.receipt(transaction))
         if tracked.read_receipt(self._bridge, self._crossing, receipt):
