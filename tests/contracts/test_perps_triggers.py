@@ -3,10 +3,12 @@
 import pytest
 
 from keeper.common.units import PPM
+from keeper.contracts import triggers
 from keeper.contracts.records import compaction
-from keeper.contracts.records.perps import TRIGGER_SET_TOPIC
+from keeper.contracts.records.perps import TRIGGER_SET_TOPIC, logged_trigger
+from keeper.contracts.triggers import Side, Trigger
 from keeper.margin.breaker import BreakerLevel
-from tests.support.contracts import E8, ETH_USD
+from tests.support.contracts import BTC_USD, E8, ETH_USD
 from tests.support.two_market_venue import (
     ABOVE,
     BELOW,
@@ -188,3 +190,39 @@ def test_a_compaction_removes_only_the_record_of_a_trigger_that_has_ended(env, v
         ((_, topics, data),) = venue.set_trigger(ABOVE, wanted).logs
         assert topics == (TRIGGER_SET_TOPIC, venue.account, ABOVE.to_bytes(32))
         assert compaction.is_finished(topics[0], data, env.now) == (wanted == 0)
+
+
+def test_the_bindings_set_fire_and_remove_triggers_as_the_venue_reads_them(env, venue):
+    def send(data):
+        return env.send(env.at["Perps"], data, venue.owner)[1]
+
+    stop = Trigger(BTC, Side.of_stop_loss(-1), 60_100 * E8, PPM // 4)
+    take = Trigger(BTC, Side.of_take_profit(-1), 50_000 * E8)
+    placed = send(triggers.order_call(0, BTC_USD, -E8, False, 0, [stop]))
+    (_, topics, data), (_, _, ordered) = placed
+    assert logged_trigger(topics, data) == (stop.slot, stop)
+    assert triggers.ordering_side(ordered) is None
+    venue.publish(60_000, BTC)
+    venue.fill()
+    send(triggers.set_call(0, take))
+    assert triggers.decode_trigger(take.slot, venue.read("triggers", take.slot)) == take
+    ((_, topics, data),) = send(triggers.remove_call(0, take.slot))
+    assert logged_trigger(topics, data) == (take.slot, None)
+
+    venue.publish(60_100, BTC)
+    assert stop.is_reached(60_100 * E8)
+    assert not stop.is_reached(60_100 * E8 - 1)
+    ((_, _, ordered),) = send(triggers.fire_call(venue.account, stop.slot))
+    assert triggers.ordering_side(ordered) is Side.ABOVE
+    word = venue.read("triggers", stop.slot)
+    assert triggers.decode_trigger(stop.slot, word) == stop
+    assert triggers.last_order_number(word) == 3
+    venue.publish(60_100, BTC)
+    assert venue.fill().size * E8 == stop.closed_size(-E8)
+    assert len(send(triggers.order_call(0, BTC_USD, E8 // 2, True, 0))) == 1
+
+
+@pytest.mark.parametrize(("price", "share"), [(0, PPM), (2**64, PPM), (1, 0), (1, PPM + 1)])
+def test_the_bindings_refuse_terms_that_the_venue_refuses(price, share):
+    with pytest.raises(ValueError, match="a trigger's"):
+        Trigger(ETH, Side.BELOW, price, share)

@@ -16,7 +16,7 @@ Funding(market, index)                             cumulative µUSD per size uni
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -26,6 +26,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import Piece, rows, signed, unsigned, well_formed
 from keeper.contracts.records.request_index import AccountRecords, cached_index, per_piece
+from keeper.contracts.triggers import Side, Trigger, decode_trigger
 from keeper.settings.network import ChainSpec
 
 CACHED_VENUES = 64
@@ -270,3 +271,18 @@ def order_queues(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, in
             unsigned(data, 0),
         )
     return queues
+
+
+def trigger_of(
+    spec: ChainSpec, records: Records, account: bytes, market_index: int, side: Side
+) -> Trigger | None:
+    """Return one trigger of an account at this chain's venue."""
+    slot = side.slot(market_index)
+    data = records.get(spec.contract("Perps") or b"", TRIGGER_SET_TOPIC, account, slot.to_bytes(32))
+    return decode_trigger(slot, unsigned(data or b"", 0))
+
+
+def logged_trigger(topics: Sequence[bytes], data: bytes) -> tuple[int, Trigger | None]:
+    """Return the slot that a `TriggerSet` log names, and its trigger unless that has ended."""
+    slot = int.from_bytes(topics[-1])
+    return slot, decode_trigger(slot, unsigned(data, 0))
