@@ -31,6 +31,14 @@ class Remedy:
     command: str = ""
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class SeenSize:
+    """The visible part of a net size, and the change that counts as none, in millionths."""
+
+    size: int
+    tolerance: int
+
+
 @dataclass(frozen=True, slots=True)
 class Condition:
     """The current result of one check.
@@ -46,6 +54,8 @@ class Condition:
             leaves the readiness to the component.
         venue_name: the venue as people read it. Unlike `venue`, it may change.
         uusd: the µUSD that are at risk, or 0. The alert is sent again when they have doubled.
+        seen: the sizes of which the keeper sees only a part. Any change of one can double the
+            true risk, so the alert is sent again after it.
     """
 
     kind: str
@@ -57,6 +67,7 @@ class Condition:
     tolerated: bool = False
     venue_name: str = ""
     uusd: int = 0
+    seen: tuple[SeenSize, ...] = ()
 
 
 class Reporter(Protocol):

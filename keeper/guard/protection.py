@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from keeper.common.condition import Remedy
+from keeper.common.condition import Remedy, SeenSize
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, percent, ratio
 from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_of
@@ -46,12 +46,13 @@ class ConcernKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Concern:
-    """A cause with an alert of its own. `uusd` is the amount at risk, or 0."""
+    """A cause with an alert of its own. `uusd` and `seen` are as in a `Condition`."""
 
     kind: ConcernKind
     cause: str
     remedies: tuple[Remedy, ...]
     uusd: int = 0
+    seen: SeenSize | None = None
 
 
 @dataclass(frozen=True, slots=True)

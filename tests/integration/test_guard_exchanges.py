@@ -194,6 +194,15 @@ def test_a_matched_pair_warns_of_a_changed_net_size(desk):
     assert (group["delta_uusd"], "open delta" in group["state"]) == (0, False)
 
 
+def test_a_sale_is_confirmed_with_the_id_of_its_pair(desk):
+    desk.binance.wallet["ETH"] = Decimal(10)
+    desk.binance.open("ETH", -10)
+    guard("binance", "binance/spot")
+    (group,) = answer("guard", "pair", "binance/spot:ETH", "binance:ETH")
+    assert "are sold" in run("guard", "confirm", group["id"]).stdout
+    assert answer("guard", "pairs")[0]["id"] == group["id"]
+
+
 def test_a_group_is_found_by_the_name_that_declared_its_isolated_leg(desk):
     desk.okx.coins["ETH"] = Decimal(5)
     desk.okx.open("ETH", -5, 5_000)

@@ -389,26 +389,42 @@ async def test_a_perpetual_that_offsets_withdrawn_coins_does_not_undo_their_with
         assert (env.size(SHORT), "delta" in alerts(guard)) == (-50, True)
 
 
-@pytest.mark.parametrize(
-    ("withdrawn", "step"),
-    [
-        (20, "repeat your"),
-        (40, "reduce the larger side until the sides match, and then repeat your"),
-        (50, "reduce the larger side until the sides match, and then delete the empty pair"),
-    ],
-)
-async def test_sold_coins_lead_to_no_declaration_of_unequal_sides(
-    autojump_clock, env, withdrawn, step
+@pytest.mark.parametrize("withdrawn", [20, 40, 50])
+async def test_a_confirmed_sale_causes_no_order_and_ends_the_alert_once_the_sides_match(
+    autojump_clock, env, withdrawn
 ):
     binance = await coins_on_binance(env)
     async with env.running() as guard:
         await trio.sleep(4)
         binance.wallet["ETH"] -= withdrawn
         await trio.sleep(10)
-        assert "sold" not in str(guard.hedging.statuses[0].remedies)
         env.exchange.deleverage(SHORT, "ETH", 20)
         await trio.sleep(15)
-        assert f"sold those coins, {step}" in guard.hedging.statuses[0].remedies[2].text
+        (status,) = guard.hedging.statuses
+        assert status.remedies[2].command == f"keeper guard confirm {status.group.id.hex()}"
+        assert "declare" not in str(status.remedies)
+        env.confirm_sale(status.group)
+        await trio.sleep(60)
+        assert (env.size(SHORT), binance.log) == (-30, [])
+        if withdrawn > 20:
+            assert "delta" in alerts(guard)
+            env.exchange.trade(SHORT, "ETH", Decimal(withdrawn - 20), Decimal(2_000))
+            await trio.sleep(15)
+        assert not alerts(guard)
+
+
+async def test_a_confirmed_sale_does_not_cover_a_later_withdrawal(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    env.confirm_sale(*env.margin.groups())
+    async with env.running() as guard:
+        await trio.sleep(10)
+        binance.wallet["ETH"] -= 20
+        await trio.sleep(10)
+        env.exchange.deleverage(SHORT, "ETH", 20)
+        await trio.sleep(15)
+    async with env.running() as guard:
+        await trio.sleep(30)
+        assert "delta" in alerts(guard)
 
 
 async def test_coins_that_leave_through_earn_are_not_followed(autojump_clock, env):
@@ -722,7 +738,9 @@ async def test_orders_inside_the_band_do_not_renew_the_limit(autojump_clock, env
     assert -env.size(SHORT) == pytest.approx(left, abs=Decimal("0.001"))
 
 
-@pytest.mark.parametrize("seed", [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456])
+@pytest.mark.parametrize(
+    "seed", [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456, 8589, 8603, 8646, 8685, 8696]
+)
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
     assert verdict.uncalled + verdict.silent + verdict.hidden + verdict.advice_failed == []

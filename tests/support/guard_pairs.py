@@ -121,6 +121,11 @@ class PairEnv:
             name, self.section, self.home, live, self.margin, evm, lambda: OPERATOR, lambda: "", now
         )
 
+    def confirm_sale(self, group: HedgeGroup) -> None:
+        """Do what `keeper guard confirm` does, and let the guard notice a command's write."""
+        self.margin.confirm_sale(group)
+        self.store.save_account(self.store.guarded_accounts()[0])
+
     def guard(self, user: str, venue: str = "hyperliquid", limit: int = 100_000) -> GuardedAccount:
         account = GuardedAccount(
             bytes.fromhex(user[2:]), venue, GuardSettings(PPM, AUTO, limit * USD)

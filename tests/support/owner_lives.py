@@ -11,11 +11,12 @@ the keeper has run for `NOTICE_S` with it, and no notification about it is outst
 emergency is *hidden* if no new notification follows within that time: a danger of liquidation, or a
 delta that has more than doubled since the last one.
 
-The owner takes one of the notified steps literally, and does nothing else for it. The owner may
-also ignore an alert until after the next incident.
+The owner takes one of the notified steps literally, and after a sale of coins also the step for
+that case. The owner does nothing else for an alert, and may ignore it until the next incident.
 """
 
 import random
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -42,6 +43,8 @@ SMALL_WITHDRAWAL = Decimal("0.7")
 THIN_MARGIN = Decimal("0.062")
 """With this share of its value as margin, the short is below its trigger, and not yet reduced."""
 NOTICE_S, STOPS_S = 30, (180, 3_600, 6 * 3_600, 3 * 86_400)
+READING_AGE_S = 3
+"""A notification describes the sizes of one of this many last seconds."""
 BAND, PRICE, ZERO = Decimal("0.25"), Decimal(2_000), Decimal(0)
 
 
@@ -76,7 +79,8 @@ class Life:
         self._notified: dict[str, Alert] = {}
         self._has_alert, self._silent_s = False, 0
         self._cold = ZERO
-        self._has_sold_elsewhere = False
+        self._has_sold = False
+        self._recent_deltas: deque[Decimal] = deque(maxlen=READING_AGE_S)
         self._declared: dict[str, Decimal] = {}
         self._told_delta = ZERO
         self._hidden_s = 0
@@ -109,6 +113,7 @@ class Life:
     def _notify(self, guard: Guard) -> None:
         """Deliver one second's notifications, and count the time of a silent or hidden delta."""
         conditions = self._conditions.step(now(), guard.statuses(), KEEPER, live=True)
+        self._recent_deltas.append(abs(self._delta()))
         self._has_alert = any(row.kind in KINDS and row.cause for row in conditions)
         for message in self._tracker.step(now(), conditions):
             self._notified.pop(message.alert.key, None)
@@ -116,7 +121,8 @@ class Life:
                 self._is_danger_notified = isinstance(message, AlertRaised)
             elif isinstance(message, AlertRaised) and message.alert.kind in KINDS:
                 self._notified[message.alert.key] = message.alert
-                self._told_delta = abs(self._delta())
+                told = message.alert.uusd / PRICE / USD
+                self._told_delta = min(self._recent_deltas, key=lambda size: abs(size - told))
         is_hidden = abs(self._delta()) > 2 * (self._told_delta + BAND)
         self._hidden_s = self._hidden_s + 1 if is_hidden else 0
         if self._hidden_s == NOTICE_S:
@@ -145,6 +151,7 @@ class Life:
             self._cold += size
         elif place == "coins" and is_trade:
             binance.trade_coins("ETH", size)
+            self._has_sold |= size < 0
         else:
             balances = binance.coins if place == "margin" else binance.wallet
             balances["LDETH" if place == "earn" else "ETH"] += size
@@ -180,7 +187,7 @@ class Life:
             if abs(self._delta()) > BAND:  # otherwise the owner has removed a surplus
                 self._change("cold", size)
             else:
-                self._has_sold_elsewhere = True
+                self._has_sold = True
 
     async def _change_outside(self) -> None:
         """Trade at another guarded address."""
@@ -205,14 +212,12 @@ class Life:
             steps["declare the pair again"] = self._declare
         words = self._rng.choice([words for words in steps if words in advice])
         before = abs(self._delta())
-        if self._has_sold_elsewhere and SOLD in advice:
-            if not self._take_step_after_a_sale(advice.partition(SOLD)[2]):
-                return
-        else:
-            self._history.append(f"advice: {words}")
-            if steps[words] in (self._restore, self._match):
-                self._return_holdings()
-            steps[words]()
+        self._history.append(f"advice: {words}")
+        if steps[words] in (self._restore, self._match):
+            self._return_holdings()
+        steps[words]()
+        if self._has_sold and SOLD in advice:
+            self._confirm_sale(advice.partition(SOLD)[2])
         await self._wait(SETTLE_S + GRACE_S)
         self.verdict.advice_followed += 1
         if self._has_alert or abs(self._delta()) > before + BAND:
@@ -238,23 +243,12 @@ class Life:
         size = min(self._known[self._long], -self._known["short"])
         self._trade_to(size, -size)
 
-    def _take_step_after_a_sale(self, step: str) -> bool:
-        """Return whether the owner has taken the step. A life does not go on without its pair."""
-        long, short = self._known[self._long], -self._known["short"]
-        matches_first = "reduce the larger side" in step
-        if matches_first:
-            long = short = min(long, short)
-        deletes = "unpair" in step
-        if abs(long - short) > BAND or (deletes and max(long, short) > BAND):
-            self.verdict.advice_failed.append(f"{step} after {self._history}")
-        if deletes:
-            self.verdict.alerts_ignored += 1
-            return False
-        self._history.append("advice: after a sale")
-        if matches_first:
-            self._match()
-        self._declare()
-        return True
+    def _confirm_sale(self, step: str) -> None:
+        (group,) = self._env.margin.groups()
+        assert f"keeper guard confirm {group.id.hex()}" in step
+        self._history.append("advice: confirm the sale")
+        self._env.confirm_sale(group)
+        self._has_sold = False
 
     async def _lose_margin(self) -> None:
         """Take the short below its trigger for a while. The guard has no funds for it."""
@@ -281,7 +275,7 @@ class Life:
     async def _rebuild(self) -> None:
         """Close everything, and open the pair again at another size."""
         held = [(place, -size) for place, size in self._known.items() if size]
-        self._has_sold_elsewhere |= any(self._known[place] for place in ("cold", "earn", "margin"))
+        self._has_sold |= any(self._known[place] for place in ("cold", "earn", "margin"))
         for step in self._rng.sample(held, len(held)):
             self._change(*step)
             await self._wait(self._rng.randrange((GRACE_S - 2) // len(held) + 1))
@@ -351,7 +345,7 @@ class Life:
     def _declare(self) -> None:
         """Declare the legs at their present sizes, as `keeper guard pair` does."""
         self._declared = dict(self._known)
-        self._has_sold_elsewhere = False
+        self._has_sold = False
         env = self._env
         spot, perps = env.guard(SHORT, "binance/spot"), env.guard(SHORT, "binance")
         account, _ = spot if self._long == "coins" else perps, env.guard(LONG)

@@ -130,6 +130,16 @@ class Causes:
         size = self._withdrawn or ZERO
         return size if micro(size * self.price) > self.band else ZERO
 
+    @property
+    def lacks_coins(self) -> bool:
+        """Whether coins may have been withdrawn."""
+        return bool(self.withdrawn) or self.reason == WITHDRAWN
+
+    @property
+    def knows_fills(self) -> bool:
+        """Whether the spot legs' fills are known, without which `withdrawn` is 0."""
+        return self._coins is not None
+
     def _store(self, **changes: object) -> None:
         self.group = structs.replace(self.group, **changes)
 

@@ -3,13 +3,17 @@
 The orders keep the ratio of the declared sides. A declaration of unequal sides would therefore let
 each reduction change the owner's net size, and no step leads to one. No step adds size either, or
 ends the reductions of an open position.
+
+The guard cannot see whether the owner still holds withdrawn coins. While some are missing, it
+therefore reports each change of the net size that it sees, and not only one that doubles the risk.
 """
 
 from dataclasses import replace
+from decimal import Decimal
 
-from keeper.common.condition import Remedy
+from keeper.common.condition import Remedy, SeenSize
 from keeper.guard.formatting import approx_dollars
-from keeper.guard.margin.causes import WITHDRAWN, Causes
+from keeper.guard.margin.causes import Causes
 from keeper.guard.margin.group_status import GroupStatus
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.venues.margin_account import ZERO
@@ -17,22 +21,30 @@ from keeper.venues.margin_account import ZERO
 _CHECK = "keeper guard pairs"
 
 
-def with_advice(status: GroupStatus, causes: Causes) -> GroupStatus:
+def with_advice(status: GroupStatus, causes: Causes, previous: GroupStatus) -> GroupStatus:
     """Add the dollars at risk and the remedies to the status of an open delta."""
     group = status.group
-    net = sum(state.size for state in causes.legs) + causes.added + causes.withdrawn
-    net -= group.declared_net
+    awaits_fills = causes.lacks_coins and not causes.knows_fills
+    withdrawn = previous.withdrawn if awaits_fills else causes.withdrawn
+    visible = sum(state.size for state in causes.legs) + causes.added - group.declared_net
+    net = visible + withdrawn
     at_risk = max(micro(abs(net) * causes.price), causes.band)
     text = status.text
-    if causes.withdrawn and at_risk > causes.band:
+    if withdrawn and at_risk > causes.band:
         text += (
             f"; if you still hold the withdrawn coins, {size_text(net, group.underlying)}"
             f" ({approx_dollars(at_risk)}) is unhedged"
         )
-    return replace(status, text=text, at_risk=at_risk, remedies=_remedies(causes))
+    seen = None
+    if causes.lacks_coins and causes.price:
+        seen = SeenSize(micro(visible), int(causes.band / causes.price))
+    remedies = _remedies(causes, withdrawn)
+    return replace(
+        status, text=text, at_risk=at_risk, withdrawn=withdrawn, seen=seen, remedies=remedies
+    )
 
 
-def _remedies(causes: Causes) -> tuple[Remedy, ...]:
+def _remedies(causes: Causes, withdrawn: Decimal) -> tuple[Remedy, ...]:
     """Return the steps that end the alert about an open delta."""
     group = causes.group
     asset = group.underlying
@@ -52,27 +64,13 @@ def _remedies(causes: Causes) -> tuple[Remedy, ...]:
         f" outside it. Only then reduce the larger side until the sides {goal}, and check:",
         _CHECK,
     )
-    if causes.withdrawn or causes.reason == WITHDRAWN:
-        coins = size_text(causes.withdrawn, asset).lstrip("+") if causes.withdrawn else "coins"
+    if causes.lacks_coins:
+        coins = size_text(withdrawn, asset).lstrip("+") if withdrawn else "coins"
         keep = f"While you hold the {coins} elsewhere, keep the pair, which still guards the short."
-        return match, Remedy(keep), *_after_a_sale(causes)
+        sold = "Only if you have sold those coins, match the sides and confirm the sale:"
+        return match, Remedy(keep), Remedy(sold, f"keeper guard confirm {group.id.hex()}")
     net = sum((state.size for state in causes.legs), ZERO)
     if micro(abs(net) * causes.price) <= causes.band and all(leg.value for leg in causes.legs):
         accept = "Or, while the sides are equal, declare the pair again to accept your net size."
         return match, Remedy(accept)
     return (match,)
-
-
-def _after_a_sale(causes: Causes) -> tuple[Remedy, ...]:
-    """Return the step for withdrawn coins whose short is closed, if they cannot return."""
-    group = causes.group
-    if not group.withdrawn_ppm or causes.is_unequal:
-        return ()
-    sold = "Only if you have sold those coins,"
-    net = sum((state.size for state in causes.legs), ZERO)
-    if micro(abs(net) * causes.price) > causes.band:
-        sold += " reduce the larger side until the sides match, and then"
-    if all(any(leg.value for leg in side.legs) for side in causes.sides):
-        without = "" if all(leg.value for leg in causes.legs) else ", without its empty legs"
-        return (Remedy(f"{sold} repeat your `keeper guard pair` command{without}."),)
-    return (Remedy(f"{sold} delete the empty pair:", f"keeper guard unpair {group.id.hex()}"),)

@@ -4,13 +4,13 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
-from keeper.common.condition import Remedy
+from keeper.common.condition import Remedy, SeenSize
 from keeper.guard.margin.groups import GroupSide, HedgeGroup
 from keeper.guard.margin.rule import SHRUNK_PPM
 from keeper.guard.port import AccountReading
 from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import Rescue
-from keeper.venues.margin_account import MarginHolding
+from keeper.venues.margin_account import ZERO, MarginHolding
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +35,8 @@ class GroupStatus:
         remedies: what the owner can do about the open delta.
         at_risk: the µUSD by which the owner's net size differs from the declared one, and at least
             the band. Moved holdings and withdrawn coins still count as the owner's.
+        withdrawn: the size of those coins.
+        seen: the difference without them, if coins may have been withdrawn.
         matched_delta: the delta between the sides if they match, and `text` only reports that a
             reduction has changed the declared net size.
     """
@@ -53,6 +55,8 @@ class GroupStatus:
     is_warning: bool = False
     remedies: tuple[Remedy, ...] = ()
     at_risk: int = 0
+    withdrawn: Decimal = ZERO
+    seen: SeenSize | None = None
     matched_delta: int | None = None
 
     def until(self, now_s: int) -> "GroupStatus":

@@ -66,9 +66,10 @@ class HedgeMonitor:
         self._by_account: dict[bytes, list[GroupStatus]] = {}
 
     def reload(self) -> None:
-        """Load the groups that were added through the CLI, and forget the deleted ones."""
+        """Load the groups and sales that commands have added, and forget the deleted groups."""
         self._groups = {
-            group.id: self._groups.get(group.id, group) for group in self.store.groups()
+            group.id: self._groups.get(group.id, group).after_sales(group.confirmed_sales)
+            for group in self.store.groups()
         }
         self.slices, self._cost_limits = self.store.slices(), self.store.cost_limits()
 
@@ -210,7 +211,7 @@ class HedgeMonitor:
     ) -> AccountProtection:
         assert status.open_since_s is not None
         kind = ConcernKind.UNEVEN if status.is_warning else ConcernKind.DELTA
-        concern = Concern(kind, status.text, status.remedies, uusd=status.at_risk)
+        concern = Concern(kind, status.text, status.remedies, status.at_risk, status.seen)
         protection = replace(protection.with_concern(concern), open_delta=status.delta)
         if status.is_warning:
             return protection

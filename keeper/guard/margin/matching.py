@@ -98,7 +98,7 @@ def plan_hedged(
                 if action:
                     _prepend_action(decisions, winner.account, action)
         reason = "; ".join(dict.fromkeys(filter(None, problems)))
-        status = with_advice(status, causes) if status.text else status
+        status = with_advice(status, causes, match.previous) if status.text else status
         statuses.append(replace(status, cannot_reduce_reason=reason))
     return inputs, decisions, statuses
 

@@ -26,6 +26,7 @@ _COST_LIMITS = """CREATE TABLE guard_cost_limit (
     id BLOB PRIMARY KEY, amount INTEGER NOT NULL, since INTEGER NOT NULL)"""
 _CARRY = """CREATE TABLE guard_carry (
     id BLOB NOT NULL, at INTEGER NOT NULL, yearly INTEGER NOT NULL, PRIMARY KEY (id, at))"""
+_SALES = "CREATE TABLE guard_sale (id BLOB PRIMARY KEY, confirmations INTEGER NOT NULL)"
 CARRY_KEPT_S = 30 * 86_400
 _ANSWERS = "CREATE TABLE guard_answer (key TEXT PRIMARY KEY, at REAL NOT NULL, body BLOB NOT NULL)"
 
@@ -40,11 +41,20 @@ class MarginStore:
         store.table("guard_closing", 1, _CLOSING, added=True)
         store.table("guard_cost_limit", 1, _COST_LIMITS, added=True)
         store.table("guard_carry", 1, _CARRY, added=True)
+        store.table("guard_sale", 1, _SALES, added=True)
 
     def groups(self) -> list[HedgeGroup]:
         """Return all groups."""
         rows = self._store.read("SELECT body FROM guard_pair ORDER BY rowid")
-        return [msgspec.msgpack.decode(body, type=HedgeGroup) for (body,) in rows]
+        groups = (msgspec.msgpack.decode(body, type=HedgeGroup) for (body,) in rows)
+        sales = dict(self._store.read("SELECT id, confirmations FROM guard_sale"))
+        return [group.after_sales(sales.get(group.id, 0)) for group in groups]
+
+    def confirm_sale(self, group: HedgeGroup) -> None:
+        """Record the owner's statement that a group's withdrawn coins are sold."""
+        with self._store.durable() as rows:
+            row = group.id, group.confirmed_sales + 1
+            rows.execute("INSERT OR REPLACE INTO guard_sale VALUES (?, ?)", row)
 
     def replace_groups(self, added: Iterable[HedgeGroup], deleted: Iterable[HedgeGroup]) -> None:
         """Add and delete groups in one transaction."""
@@ -53,6 +63,7 @@ class MarginStore:
             rows.executemany("DELETE FROM guard_pair WHERE id = ?", ids)
             rows.executemany("DELETE FROM guard_closing WHERE id = ?", ids)
             rows.executemany("DELETE FROM guard_cost_limit WHERE id = ?", ids)
+            rows.executemany("DELETE FROM guard_sale WHERE id = ?", ids)
             rows.executemany(
                 "INSERT INTO guard_pair VALUES (?, ?)",
                 [(group.id, msgspec.msgpack.encode(group)) for group in added],

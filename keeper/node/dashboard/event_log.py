@@ -8,10 +8,10 @@ told         alerts that were announced and are not resolved yet, as JSON in the
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from typing import Any
 
-from keeper.common.condition import Remedy
+from keeper.common.condition import Remedy, SeenSize
 from keeper.common.json_object import Json
 from keeper.common.store import Store
 from keeper.node.dashboard.objects import EventRow
@@ -125,7 +125,8 @@ class EventLog:
             if kind in ALERT_KINDS:
                 steps = tuple(Remedy(*step) for step in remedies)
                 named = dict(zip(("venue", "uusd"), optional, strict=False))
-                alerts.append(Alert(kind, about, reason, steps, **named))
+                seen = tuple(SeenSize(*pair) for pair in optional[2:])
+                alerts.append(Alert(kind, about, reason, steps, **named, seen=seen))
         return alerts
 
     def save_announced(self, raised: Iterable[Alert], resolved: Iterable[Alert] = ()) -> None:
@@ -133,7 +134,7 @@ class EventLog:
         with self._store.cached() as rows:
             for alert in raised:
                 steps = [(step.text, step.command) for step in alert.remedies]
-                optional = alert.venue, alert.uusd
+                optional = alert.venue, alert.uusd, *map(astuple, alert.seen)
                 raw = json.dumps([alert.kind, alert.about, alert.cause, steps, *optional])
                 rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (alert.key, raw))
             rows.executemany("DELETE FROM told WHERE key = ?", [(alert.key,) for alert in resolved])

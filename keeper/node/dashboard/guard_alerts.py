@@ -248,6 +248,7 @@ def _concern_conditions(status: AccountStatus, subject: str, venue: str) -> Sequ
                 remedies=tuple(dict.fromkeys(step for one in concerns for step in one.remedies)),
                 tolerated=not (kind is ConcernKind.DELTA and protection.is_failing),
                 uusd=sum(one.uusd for one in concerns),
+                seen=tuple(sorted(one.seen for one in concerns if one.seen)),
             )
         else:
             state = State.UNKNOWN if _may_still_apply(status, kind) else State.OK

@@ -6,7 +6,8 @@
 An alert stays open while its condition is unknown. If no component reports the condition, as for a
 removed account, the alert is withdrawn, and its message does not claim that the problem is solved.
 A flapping alert is announced once, and again if it returns after a message that no alert applies.
-An alert is also announced again when its remedies have changed, or its dollars have doubled.
+An alert is also announced again when its remedies have changed, its dollars have doubled, or one of
+its seen sizes has changed. Two kinds that alternate compare with the last message of either.
 The status worsens immediately and improves only after `RESOLVE_AFTER_S` without the alert, so it
 does not flicker. The module has no I/O or clock.
 """
@@ -16,7 +17,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from keeper.common.condition import Condition, Remedy, State
+from keeper.common.condition import Condition, Remedy, SeenSize, State
 from keeper.common.formatting import count, sentence
 from keeper.common.schedule import Backoff
 from keeper.node.monitoring.alerts import BY_URGENCY, NEVER_S, Urgency
@@ -79,10 +80,13 @@ class _TrackedAlert:
     """The alert's lowest dollars since its last message; 0 if the next ones are a new incident."""
     last_with_dollars: float = -math.inf
     doubled_since: float = math.inf
+    announced_sizes: tuple[SeenSize, ...] = ()
+    is_restored: bool = False
+    """An earlier run announced it, and this run has not observed it yet."""
 
     def observe(self, alert: Alert, now: float) -> None:
         """Take the alert's present values."""
-        if self.absent:
+        if self.absent or self.is_restored:
             self.doubled_since = math.inf
             if not math.isclose(alert.uusd, self.alert.uusd, rel_tol=SAME_AMOUNT):
                 self.lowest_uusd = 0  # an alert that only flaps returns with the same amount
@@ -92,10 +96,12 @@ class _TrackedAlert:
         elif now - self.last_with_dollars >= alert.definition.max_resolve_delay_s:
             self.lowest_uusd = 0
         has_doubled = alert.uusd >= max(2 * self.lowest_uusd, 1)
+        has_doubled |= not _are_same_sizes(self.announced_sizes, alert.seen)
         self.doubled_since = min(self.doubled_since, now) if has_doubled else math.inf
         self.alert = alert
         self.last_seen = now
         self.absent = False
+        self.is_restored = False
 
     def has_news(self, now: float) -> bool:
         """Return whether another message is due. Doubled dollars wait for no backoff."""
@@ -105,6 +111,7 @@ class _TrackedAlert:
         """Record that the present values were announced."""
         self.advised = self.alert.remedies
         self.lowest_uusd = self.alert.uusd
+        self.announced_sizes = self.alert.seen
         self.outdated_since = math.inf
         self.doubled_since = math.inf
 
@@ -121,6 +128,12 @@ class _TrackedAlert:
         has_doubled = self.alert.uusd and new and new >= 2 * old
         pause_s = DOUBLED_S if has_doubled else NEW_ADVICE.pause_s(self.messages)
         return now - self.outdated_since >= pause_s
+
+
+def _are_same_sizes(sent: Sequence[SeenSize], current: Sequence[SeenSize]) -> bool:
+    return len(sent) == len(current) and all(
+        abs(new.size - old.size) <= new.tolerance for old, new in zip(sent, current, strict=True)
+    )
 
 
 def _amounts(remedies: Sequence[Remedy]) -> list[float]:
@@ -153,6 +166,8 @@ class AlertTracker:
                 needs_message=False,
                 advised=alert.remedies,
                 lowest_uusd=alert.uusd,
+                announced_sizes=alert.seen,
+                is_restored=True,
             )
             for alert in announced
         }
@@ -181,6 +196,9 @@ class AlertTracker:
             else:
                 continue
             tracked.note_message()
+            if other := self._alternate(alert):
+                other.lowest_uusd = min(other.lowest_uusd, alert.uusd)
+                other.announced_sizes = alert.seen
             changes.append(AlertRaised(alert))
         # A component that is starting or has failed may not report all its subjects.
         is_incomplete = any(alert.kind in ("starting", "component") for alert in seen.values())
@@ -203,9 +221,13 @@ class AlertTracker:
                 del self._tracked[key]  # a later occurrence counts as a new alert
         return tuple(changes)
 
+    def _alternate(self, alert: Alert) -> _TrackedAlert | None:
+        """Return the alert of the other kind that describes the same problem."""
+        return self._tracked.get(replace(alert, kind=alert.definition.alternates_with).key)
+
     def _start(self, alert: Alert, now: float) -> float:
         """Return when a problem began. A change of its kind does not postpone its first message."""
-        other = self._tracked.get(replace(alert, kind=alert.definition.alternates_with).key)
+        other = self._alternate(alert)
         return other.first_seen if other and other.needs_message and not other.absent else now
 
     def active(self, now: float) -> list[Alert]:

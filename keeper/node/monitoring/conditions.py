@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import structlog
 
 from keeper.common.clock import CLOCK, Clock
-from keeper.common.condition import Condition, Remedy, Reporter, State, bad
+from keeper.common.condition import Condition, Remedy, Reporter, SeenSize, State, bad
 from keeper.common.errors import LocalError
 from keeper.common.schedule import Schedule
 from keeper.node.api.status import Health
@@ -42,6 +42,7 @@ class Alert:
     venue: str = ""
     venue_name: str = field(default="", compare=False)
     uusd: int = 0
+    seen: tuple[SeenSize, ...] = ()
 
     @property
     def subject(self) -> str:
@@ -98,6 +99,7 @@ def alerts_of(conditions: Iterable[Condition]) -> list[Alert]:
                 venue=condition.venue,
                 venue_name=condition.venue_name,
                 uusd=condition.uusd,
+                seen=condition.seen,
             )
         elif _blocks(condition):
             alert = Alert("starting", "", cause)

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from keeper.common.condition import Condition, Remedy, State, ok, unknown
+from keeper.common.condition import Condition, Remedy, SeenSize, State, ok, unknown
 from keeper.common.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alert_tracker import (
@@ -26,7 +26,16 @@ GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
 def reported(found: list[Alert | Condition]) -> list[Condition]:
     """Return the conditions of a keeper whose other checks all pass."""
     conditions = [
-        Condition(one.kind, one.about, State.BAD, one.cause, one.remedies, one.venue, uusd=one.uusd)
+        Condition(
+            one.kind,
+            one.about,
+            State.BAD,
+            one.cause,
+            one.remedies,
+            one.venue,
+            uusd=one.uusd,
+            seen=one.seen,
+        )
         if isinstance(one, Alert)
         else one
         for one in found
@@ -205,14 +214,44 @@ def test_an_alert_is_sent_again_for_doubled_dollars_or_a_new_incident(amounts, s
     assert [change.alert.uusd for change in changes] == sent
 
 
-@pytest.mark.parametrize(("uusd", "messages"), [(150, 0), (200, 1)])
-def test_a_restart_keeps_the_announced_dollars(uusd, messages) -> None:
+@pytest.mark.parametrize(("uusd", "messages"), [(100, 0), (115, 0), (200, 1), (30, 1)])
+def test_a_restart_repeats_an_alert_only_for_other_dollars(uusd, messages) -> None:
     with closing(Store(":memory:")) as store:
         log = EventLog(store)
         log.save_announced([Alert("delta", "0x12", "it is open", uusd=100)])
         watch = AlertTracker(log.announced_alerts())
     current = Alert("delta", "0x12", "it is open", uusd=uusd)
     assert len(announcements(watch, range(60), lambda now: [current])) == messages
+
+
+def partly_seen(size: int, kind: str = "delta") -> Alert:
+    return Alert(kind, "0x12", "coins have left", uusd=100, seen=(SeenSize(size, tolerance=2),))
+
+
+def test_a_size_that_is_seen_in_part_is_sent_again_after_each_lasting_change() -> None:
+    sizes = [-40] * 15 + [-38] * 15 + [-37] * 15 + [-10] * 5 + [-37] * 15 + [-50] * 15
+    changes = announcements(AlertTracker(), range(80), lambda now: [partly_seen(sizes[now])])
+    assert [change.alert for change in changes] == [partly_seen(size) for size in (-40, -37, -50)]
+
+
+@pytest.mark.parametrize(("size", "messages"), [(-40, 0), (-30, 1)])
+def test_a_restart_keeps_the_announced_sizes(size, messages) -> None:
+    with closing(Store(":memory:")) as store:
+        log = EventLog(store)
+        log.save_announced([partly_seen(-40)])
+        watch = AlertTracker(log.announced_alerts())
+    assert len(announcements(watch, range(60), lambda now: [partly_seen(size)])) == messages
+
+
+def test_alternating_kinds_compare_their_dollars_with_the_last_message_of_either() -> None:
+    large = Alert("uneven", "0x12", "it has grown", uusd=900)
+    small = Alert("delta", "0x12", "it is open", uusd=100)
+
+    def found(now: int) -> list[Alert | Condition]:
+        return [small, unknown("uneven", "0x12")] if 15 <= now < 30 else [large]
+
+    changes = announcements(AlertTracker(), range(44), found)
+    assert changes == [AlertRaised(large), AlertRaised(small), AlertRaised(large)]
 
 
 def test_a_doubled_amount_in_a_remedy_waits_for_no_backoff() -> None:
