@@ -1,6 +1,6 @@
 """The trader's Python client. It needs only `network.json` and a key (docs/reference/client.md).
 
-client.py       `Client`, the public interface
+client.py, arguments.py, network_file.py   `Client`, the public interface, and its inputs
 reader.py       reads of chains and contracts
 connection.py, wallet_nonce.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
@@ -14,7 +14,9 @@ movements.py, past_values.py, discount.py, profit.py   its payments, and its pro
 preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
-intent.py, steps.py, planning.py, execution.py   intents: their records, types, plans and runs
+intent.py, steps.py, execution.py   intents: their records, types and runs
+planning.py, plan_builder.py, *_plans.py   their plans
+order_refunds.py   the refund of a cross-chain order without keepers
 feed_prices.py, feed_rounds.py, feed_checks.py   prices, and closes while feeds disagree
 closing.py, unwinding.py   closes of a hedge that keepers could take for one side alone
 protection.py, price_exits.py   the step that protects an account

@@ -1,12 +1,15 @@
 """Convert the client's arguments. An invalid one raises `ConfigError`."""
 
 from decimal import Decimal
+from pathlib import Path
+from typing import Any
 
 from keeper.common.amounts import parse_units, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
-from keeper.common.hex_input import read_address
+from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import symbol_text
+from keeper.settings import keys
 from keeper.settings.network import Token
 
 Amount = int | float | str | Decimal
@@ -54,3 +57,15 @@ def seconds(duration: Duration) -> int:
         return parse_duration(str(duration))
     except ValueError as error:
         raise ConfigError(str(error)) from None
+
+
+def secret(key: Any, password: str) -> bytes:
+    """Return the 32 bytes of a key, a key file, a keystore or an `eth_account` account."""
+    if isinstance(key, str) and len(key.removeprefix("0x")) == 64 and "/" not in key:
+        key = read_bytes(key, 32)
+    if isinstance(key, str | Path):
+        return keys.read_secret(Path(key).expanduser(), lambda: password)
+    raw = getattr(key, "key", key)
+    if not isinstance(raw, bytes) or len(raw) != 32:
+        raise ConfigError("a key is 32 bytes, the path of a key file, or an eth_account account")
+    return bytes(raw)

@@ -5,7 +5,6 @@ cross-chain order from its own funds, for a fee.
 """
 
 import os
-import re
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -16,11 +15,10 @@ from typing import TYPE_CHECKING, Any
 from eth_utils.address import to_checksum_address
 
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
-from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hex_input import read_bytes
-from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS
 from keeper.contracts import artifact
-from keeper.flows.client import arguments, closing, perps, rates, settler, vault
+from keeper.flows.client import arguments, closing, perps, rates, vault
 from keeper.flows.client.account import MarginAccountState
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.arguments import Amount, Chain, Duration
@@ -30,7 +28,9 @@ from keeper.flows.client.credit import Credit, release_after_close, set_credit
 from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.flows.client.intent import IntentStore, TraderIntent
+from keeper.flows.client.network_file import load_network, network_file
 from keeper.flows.client.order_queue import fill_oldest
+from keeper.flows.client.order_refunds import escape_order
 from keeper.flows.client.past_values import PastValueStore
 from keeper.flows.client.pending import pending_transactions
 from keeper.flows.client.planning import Planner
@@ -41,7 +41,6 @@ from keeper.flows.client.protection import Notification
 from keeper.flows.client.standby import Standby
 from keeper.flows.client.standing import standing
 from keeper.flows.client.statement import read_statement
-from keeper.flows.client.steps import DeliveryStep, read_step
 from keeper.flows.client.transfers.choice import KEEPERS, trust_class
 from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
 from keeper.flows.client.transfers.routing import RoutePreference
@@ -50,7 +49,7 @@ from keeper.flows.client.withdrawal_parts import unfinished_warnings
 from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.settings import keys
 from keeper.settings import network as descriptor
-from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.network import ChainSpec
 from keeper.snapshot.objects import PoolStatus
 from keeper.transactions.signer import Signer
 
@@ -98,7 +97,7 @@ class Client:
         bridges: str | Path | BridgeSections | None = None,
     ) -> None:
         spec, endpoints = load_network(network, rpc or {})
-        secret = None if key is None else _secret(key, password)
+        secret = None if key is None else arguments.secret(key, password)
         if secret is None and not address:
             raise ConfigError("the client needs a key or an address", remedy="give --key FILE")
         owner = arguments.address(address) if secret is None else keys.address_of(secret)
@@ -112,7 +111,7 @@ class Client:
             index,
             progress or (lambda _: None),
             arguments.seconds(timeout),
-            api=api or descriptor.listed_api(_network_file(network)),
+            api=api or descriptor.listed_api(network_file(network)),
         )
         if secret is not None:
             self.connection.signer, self.connection.wallet = Signer(secret), None
@@ -120,7 +119,7 @@ class Client:
         self.state_dir = folder
         self.standby = Standby(self.connection, self.api, folder)
         chains = [chain.id for chain in spec.chains]
-        self._bridges = partial(load_bridges, bridges, _network_file(network).parent, chains)
+        self._bridges = partial(load_bridges, bridges, network_file(network).parent, chains)
         self._store = IntentStore(folder / "intents")
         self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
         self._profit = ProfitReader(self._history, PastValueStore(folder / "events" / "past.json"))
@@ -483,74 +482,10 @@ class Client:
         `order` is an order's id, an intent's id, a prefix of either, or "all" for every order of
         the owner. The contract allows the refund some days after the order's deadline.
         """
-        prefix = order.strip().lower().removeprefix("0x")
-        if prefix == "all":
-            return settler.escape_all(self.connection)
-        if not re.fullmatch(r"[0-9a-f]{1,64}", prefix):
-            raise ConfigError(f"{order!r:.80} is not an order's id, or all", where="ORDER")
-        recorded = [
-            bytes.fromhex(order_id[2:])
-            for intent in map(self._store.load, self._store.ids() if len(prefix) < 64 else ())
-            for step in map(read_step, intent.steps)
-            if isinstance(step, DeliveryStep)
-            and (order_id := step.progress.order)
-            and (intent.id.startswith(prefix) or order_id[2:].startswith(prefix))
-        ]
-        known = [bytes.fromhex(prefix)] if len(prefix) == 64 else recorded
-        locked = settler.locked_orders(self.connection, prefix, known)
-        if len(locked) != 1:
-            raise ConfigError(
-                f"{len(locked)} open orders begin with {order!r}",
-                where="ORDER",
-                remedy="`keeper trade intent status` lists your intents; `all` refunds every order",
-            )
-        return settler.escape(self.connection, *locked[0])
+        return escape_order(self.connection, self._store, order)
 
     def _execution(self, intent: TraderIntent) -> IntentExecution:
         connection = replace(self.connection, index=intent.index)
         return IntentExecution(
             connection, self._store, intent, self._check, self.state_dir, bridges=self._bridges
         )
-
-
-def _secret(key: Any, password: str) -> bytes:
-    if isinstance(key, str) and len(key.removeprefix("0x")) == 64 and "/" not in key:
-        key = read_bytes(key, 32)
-    if isinstance(key, str | Path):
-        return keys.read_secret(Path(key).expanduser(), lambda: password)
-    secret = getattr(key, "key", key)
-    if not isinstance(secret, bytes) or len(secret) != 32:
-        raise ConfigError("a key is 32 bytes, the path of a key file, or an eth_account account")
-    return bytes(secret)
-
-
-def load_network(
-    network: str | Path, rpc: Mapping[Any, str | Sequence[str]]
-) -> tuple[NetworkSpec, dict[ChainId, tuple[str, ...]]]:
-    """Return the contents of `network.json`, and its endpoints, which `rpc` overrides.
-
-    Raises:
-        ConfigError: the file or an endpoint list is invalid.
-    """
-    path = _network_file(network)
-    spec = descriptor.load(path)
-    listed = parse_json(read_text(path), finite_number).get("rpc", {})
-    return spec, _endpoints(listed, str(path)) | _endpoints(rpc, "rpc")
-
-
-def _network_file(network: str | Path) -> Path:
-    path = Path(network).expanduser()
-    return path / "network.json" if path.is_dir() else path
-
-
-def _endpoints(configured: Any, source: str) -> dict[ChainId, tuple[str, ...]]:
-    try:
-        endpoints = {
-            ChainId(int(chain)): (urls,) if isinstance(urls, str) else tuple(map(str.strip, urls))
-            for chain, urls in configured.items()
-        }
-    except (AttributeError, TypeError, ValueError):
-        raise ConfigError('"rpc" must map chain ids to lists of URLs', where=source) from None
-    if source != "rpc" and any("://" not in url for urls in endpoints.values() for url in urls):
-        raise ConfigError('"rpc" may list only HTTP and websocket URLs', where=source)
-    return endpoints

@@ -48,8 +48,9 @@ from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.client.connection import Connection, ContractCall
-from keeper.flows.client.planning import Planner, order_fee_note
+from keeper.flows.client.planning import Planner
 from keeper.flows.client.settler import open_call
+from keeper.flows.client.transfer_plans import order_fee_note
 from keeper.flows.terms import read_token
 from keeper.settings.network import ChainSpec, NetworkSpec
 

@@ -1,0 +1,90 @@
+"""Plan a protection, which runs on the trader's computer (protection.py)."""
+
+from keeper.common.amounts import (
+    dollars,
+    format_units,
+)
+from keeper.common.errors import ConfigError
+from keeper.common.units import PPM
+from keeper.flows.client.intent import TraderIntent
+from keeper.flows.client.plan_builder import PlanBuilder
+from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.protection_gas import gas_warning
+from keeper.flows.client.sealed import unknown_text
+from keeper.flows.client.statement import read_statement
+from keeper.flows.client.steps import (
+    MonitorProgress,
+    MonitorStep,
+    MonitorTerms,
+    planned_step,
+)
+from keeper.flows.migration import collateral_shortfall
+
+
+class ProtectionPlanner(PlanBuilder):
+    """Builds an intent that protects the account."""
+
+    def protect(
+        self,
+        floor_ppm: int,
+        target_ppm: int,
+        budget_uusd: int,
+        reduce: bool,
+        duration_s: int,
+        exits: PriceExits | None = None,
+    ) -> TraderIntent:
+        """Plan to keep the health above a floor with deposits, and then by reducing positions.
+
+        With `exits` and no action, the floor may be 1.
+        """
+        has_action = bool(budget_uusd or reduce)
+        if not (PPM < floor_ppm < target_ppm or (exits and not has_action and floor_ppm == PPM)):
+            raise ConfigError("the health level must be above 1, and the target above the level")
+        if not has_action and not exits:
+            raise ConfigError(
+                "no protective action is allowed",
+                remedy="give --budget, --reduce, --stop or --take",
+            )
+        statement = read_statement(self.connection, with_requests=False)
+        state = statement.state
+        actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
+            budget_uusd
+        )
+        actions += ["reduce net exposure, and hedges in steps"] * reduce
+        response = (
+            f"restore {format_units(target_ppm, 6)}: {', then '.join(actions)}"
+            if actions
+            else "warn"
+        )
+        level = format_units(floor_ppm, 6)
+        text = f"for {duration_s} s, whenever the health is below {level}, {response}"
+        goals = [f"keep the health above {level}"] * has_action
+        terms = MonitorTerms(
+            floor_ppm=floor_ppm,
+            target_ppm=target_ppm,
+            budget_uusd=budget_uusd,
+            reduce=reduce,
+            duration_s=duration_s,
+            exits=exits,
+        )
+        if exits:
+            text = f"{text}; {exits}"
+            goals.append(str(exits))
+            self.notes.append("a close is filled at the next price, which can be beyond its limit")
+        self.steps.append(planned_step("monitor", 0, text, terms))
+        if state.health_ppm is not None:
+            note = f"the health is {state.health_ppm / PPM:.2f} now"
+            if state.health_ppm < floor_ppm:
+                missing = collateral_shortfall(
+                    state.equity_uusd or 0, state.requirement_uusd or 0, target_ppm
+                )
+                note += f", so {dollars(missing)} is needed at once"
+            self.notes.append("; ".join(filter(None, (note, unknown_text(statement.unknown)))))
+        if reduce and statement.confirmed() is None:
+            self.warn("NOTHING IS REDUCED until two keepers answer, because only they see bitcoin")
+        step = MonitorStep(self.steps[-1], terms, MonitorProgress())
+        if warning := gas_warning(self.connection, step, state):
+            self.warn(f"NOT PROTECTED: {warning}")
+        self.notes.append("each deposit costs gas, and each reduction the venue's fees")
+        self.notes.append("the account is protected only while this program runs")
+        return self._finish("protect", ", and ".join(goals))
