@@ -10,23 +10,29 @@ _FACTORS_PPM = tuple(PPM + (1_000 << doublings) for doublings in range(21))
 """The moves that are tried in each direction, from 0.1 % to a factor of about 1,000."""
 
 
+def engine_at(marks: Marks, market: bytes, price_e8: int) -> Engine:
+    """Return the engine at a market's price. Everything of its underlying moves in proportion."""
+    parameters = marks.parameters
+    underlying = parameters.market_of[market].underlying
+    moving = {asset.symbol for asset in parameters.assets if asset.underlying == underlying}
+    moving |= {other.symbol for other in parameters.markets if other.underlying == underlying}
+    prices = {
+        name: max(1, value * price_e8 // marks.prices[market]) if name in moving else value
+        for name, value in marks.prices.items()
+    }
+    return Engine(marks.replace(prices=prices))
+
+
 def liquidation_price(marks: Marks, market: bytes, is_safe: Callable[[Engine], bool]) -> int | None:
     """Return the nearest price at the boundary of `is_safe`, or None if every price is safe.
 
     Collateral and markets with the same underlying move in proportion. The result is the safe side
     of the boundary, or the present price if no price is safe.
     """
-    parameters, price = marks.parameters, marks.prices[market]
-    underlying = parameters.market_of[market].underlying
-    moving = {asset.symbol for asset in parameters.assets if asset.underlying == underlying}
-    moving |= {other.symbol for other in parameters.markets if other.underlying == underlying}
+    price = marks.prices[market]
 
     def is_safe_at(moved: int) -> bool:
-        prices = {
-            name: max(1, value * moved // price) if name in moving else value
-            for name, value in marks.prices.items()
-        }
-        return is_safe(Engine(marks.replace(prices=prices)))
+        return is_safe(engine_at(marks, market, moved))
 
     def boundary(safe: int, unsafe: int) -> int:
         while abs(safe - unsafe) > 1:

@@ -139,6 +139,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
 
         user.fill("protect", stop="2500")
         user.confirm("2,500")
+        user.sees("#chart .stop", "Stop loss · this computer")
         user.sees("#chart .stop", "$2,500.00")
         user.fill("protect", stop="2400")
         user.sees("#refusal", "stop and discard it")
@@ -223,6 +224,43 @@ def test_a_wallet_sends_once_despite_a_rejection_a_reload_and_a_restart(
         user.sees("#ended [data-progress=completed]", "Withdraw 100 USDC")
         assert browser.run("return walletRequests") == []
     assert deposited(client) == 1_900 * USD
+
+
+def test_a_wallet_opens_with_stops_in_one_signature_and_changes_them(
+    folder, client, keeper, browser, monkeypatch
+):
+    def send(chain, transaction):
+        call = ContractCall(*(bytes.fromhex(transaction[key][2:]) for key in ("to", "data")))
+        return client.connection.send(chain, [call], "").transaction
+
+    monkeypatch.setattr(wallet_queue, "OPEN_POLL_S", 1)
+    client.deposit(5_000, chain=HUB)
+    served(keeper, partial(client.credit, 1_000, chain=VENUE))
+    wallet = BrowserWallet(OWNER, [VENUE], signer(KEY), send)
+    user = PageUser(browser, lambda: (wallet.answer(browser), keeper.work()))
+    browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=PROVIDER)
+    with serving(Client(folder, address=OWNER, wallet=pytest.fail)) as url:
+        user.open(url)
+        user.sees("#trade .hint", "ETH-USD")
+        user.fill("trade", size=2, stop=3_100, take=3_400)
+        user.sees("#refusal", "stop loss of a long must be below the price")
+        user.fill("trade", stop="$2900")
+        user.sees("#preview", "guarantees no price")
+        user.complete("with the stop loss of $2,900.00 and the take profit of $3,400.00")
+        assert len(wallet.confirmed) == 1
+        user.sees("#chart .stop", "Stop loss · NOT CONFIRMED")
+        user.sees("#warnings", "no keeper reports that it watches")
+        user.click("#positions .chip:first-child")
+        user.sees("#stops .hint", "Stop loss $2,900.00, Take profit $3,400.00")
+        user.fill("stops", stop=2_990)
+        user.click("#stops [data-field=take]")
+        user.complete("Set the stop loss of $2,990.00 and remove the take profit")
+        user.sees("#positions [data-name=Stops]", "Stop $2,990.00")
+        keeper.publish(VENUE, 2_990)
+        keeper.fire(VENUE)
+        user.sees("#warnings", "Stop loss closed ETH-USD at $2,990.00")
+        user.sees("#history", "by the stop loss of $2,990.00")
+    assert "take profit" not in client.history().entries[0].note
 
 
 def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(

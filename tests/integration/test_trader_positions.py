@@ -805,7 +805,8 @@ def queue_trigger(client, keeper):
 def test_a_triggers_order_is_shown_as_a_close(net):
     client, keeper = net
     queue_trigger(client, keeper)
-    assert "an unfilled order to close 2 ETH-USD" in [one.text for one in client.show().in_flight]
+    texts = [one.text for one in client.show().in_flight]
+    assert "an unfilled order to close 2 ETH-USD, by the stop loss" in texts
     keeper.work()
     newest = client.history().entries[0]
     assert (newest.kind, newest.size, newest.fee_uusd) == ("close", -2 * ETH, 3_100_000)
@@ -818,4 +819,4 @@ def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(net):
     keeper.liquidate(VENUE, 2 * ETH)
     keeper.publish(VENUE, 3_000)
     assert client.withdraw("all", chain=HUB).amount > 1_900 * USD
-    assert client.history().entries[0].note == "perps: no position"
+    assert "was cancelled (perps: no position): it had ended" in client.history().entries[0].note

@@ -34,7 +34,9 @@ HUB, VENUE, OTHER_VENUE, USD = ChainId(31501), ChainId(31502), ChainId(31503), 1
 KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
 
 
-async def deploy_network(anvils: Sequence[Anvil], folder: Path) -> dict[str, str]:
+async def deploy_network(
+    anvils: Sequence[Anvil], folder: Path, markets: Sequence[str] = ("ETH-USD",)
+) -> dict[str, str]:
     """Deploy the contracts, fund `KEY`, write network.json, and return the chains' URLs."""
     parameters = Parameters.devnet([anvil.chain for anvil in anvils])
     specs, urls, wallets = [], {}, {}
@@ -45,7 +47,7 @@ async def deploy_network(anvils: Sequence[Anvil], folder: Path) -> dict[str, str
             await deploy_chain(
                 wallets[chain], NETWORK, parameters,
                 hub=chain == HUB, venue=chain != HUB, assets=[("USDC", 10**8)],
-                markets=[NewMarket(symbol("ETH-USD"), 3_000 * 10**8)],
+                markets=[NewMarket(symbol(name), 3_000 * 10**8) for name in markets],
                 receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
             )
         )  # fmt: skip
@@ -71,7 +73,7 @@ async def deploy_network(anvils: Sequence[Anvil], folder: Path) -> dict[str, str
 
 @contextmanager
 def running_chains(
-    binary: Path, folder: Path, chains: Sequence[ChainId]
+    binary: Path, folder: Path, chains: Sequence[ChainId], markets: Sequence[str] = ("ETH-USD",)
 ) -> Iterator[dict[str, str]]:
     """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs."""
     ready, done, urls = threading.Event(), threading.Event(), dict[str, str]()
@@ -80,7 +82,7 @@ def running_chains(
         async with AsyncExitStack() as stack:
             try:
                 anvils = [await stack.enter_async_context(chain_of(binary, one)) for one in chains]
-                urls.update(await deploy_network(anvils, folder))
+                urls.update(await deploy_network(anvils, folder, markets))
             finally:
                 ready.set()
             await trio.to_thread.run_sync(done.wait)
@@ -146,7 +148,8 @@ class ApprovingKeeper:
     def publish(self, chain_id: ChainId, dollars: int) -> None:
         chain, self.prices[chain_id] = self.link.chain(chain_id), dollars
         self.link.request(chain_id, "evm_increaseTime", 2)
-        self._send(chain, "DevFeed", chain.feeds[0].address, "set_answer", dollars * 10**8)
+        feed = next(feed for feed in chain.feeds if feed.market == symbol("ETH-USD"))
+        self._send(chain, "DevFeed", feed.address, "set_answer", dollars * 10**8)
 
     def stop_market(self, chain_id: ChainId) -> None:
         """Stop openings in ETH-USD, as keepers do if its feed is frozen."""
@@ -158,10 +161,10 @@ class ApprovingKeeper:
         fields = self.account, to, token, amount, 1
         self._decide(self.link.chain(chain_id), "Vault", leaves.TRANSFER_LEAF, *fields)
 
-    def fire(self, chain_id: ChainId) -> None:
-        """Queue the order of the account's stop loss."""
+    def fire(self, chain_id: ChainId, slot: int = 0) -> None:
+        """Queue the order of a trigger, by default the stop loss of a long in ETH-USD."""
         chain = self.link.chain(chain_id)
-        self._send(chain, "Perps", self.link.address(chain, "Perps"), "trigger", self.account, 0)
+        self._send(chain, "Perps", self.link.address(chain, "Perps"), "trigger", self.account, slot)
 
     def liquidate(self, chain_id: ChainId, size: int) -> None:
         """Execute an award for a part of the account's position, with a bonus of 1 %."""

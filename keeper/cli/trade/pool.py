@@ -43,7 +43,12 @@ from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_account
 from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client import Client, RefusedError
-from keeper.flows.client.account_plans import check_loan, leaving_warning, sent_request
+from keeper.flows.client.account_plans import (
+    check_loan,
+    leaving_warning,
+    loan_dangers,
+    sent_request,
+)
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.statement import read_statement
 from keeper.flows.client.steps import PoolAction
@@ -227,6 +232,7 @@ def _warn_of_refusal(
         try:
             if action == "lend":
                 check_loan(statement, amount)
+                warning = "; ".join(loan_dangers(statement, venue, amount))
         except RefusedError as error:
             warning = f"keepers will probably refuse this: {error.what}"
         if warning:

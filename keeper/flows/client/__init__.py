@@ -19,6 +19,9 @@ planning.py, plan_builder.py, *_plans.py   their plans
 order_refunds.py   the refund of a cross-chain order without keepers
 feed_prices.py, feed_rounds.py, feed_checks.py   prices, and closes while feeds disagree
 closing.py, unwinding.py   closes of a hedge that keepers could take for one side alone
+orders.py, displaced_closes.py   an order without an intent, and the repeat of a cancelled close
+triggers.py, trigger_watchers.py, trigger_history.py   stops at a venue, their watchers and fills
+trigger_review.py, trigger_outlook.py, flow_triggers.py   the checks of those stops
 protection.py, price_exits.py   the step that protects an account
 liquidation_watch.py, position_watch.py, watch_gaps.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal or a loan
@@ -32,6 +35,7 @@ transfers/      the choice of a route, and transfers over bridges
 standby.py, standby_quote.py, standby_orders.py   a borrower's standby orders
 
 A statement is an account as the keepers have sealed it, continued to the chains' heads.
+A trigger is a position's stop loss or take profit. Its venue stores it, and keepers fire it.
 An intent is an outcome that the trader asks for, such as holding a position or delivering tokens on
 another chain. The client plans the steps and runs them.
 """
@@ -55,6 +59,7 @@ from keeper.flows.client.standby import Release
 from keeper.flows.client.standby_orders import LockedOrder
 from keeper.flows.client.standby_quote import StandbyQuote
 from keeper.flows.client.transfers.choice import RouteOption
+from keeper.flows.client.triggers import PositionTrigger
 from keeper.flows.client.vault import Withdrawal
 from keeper.flows.client.vault_exit import AccountExit, VaultExit
 
@@ -70,6 +75,7 @@ __all__ = [
     "OrderPreview",
     "OutcomeUnknownError",
     "PerpPosition",
+    "PositionTrigger",
     "ProfitTotals",
     "RefusedError",
     "Release",

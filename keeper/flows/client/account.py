@@ -16,6 +16,7 @@ from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_prices import read_prices
 from keeper.flows.client.reader import Head
 from keeper.flows.client.rule_set import rule_set_in_force
+from keeper.flows.client.triggers import PositionTrigger, described, read_triggers
 from keeper.margin.feeds import FeedComparison
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
@@ -69,6 +70,7 @@ class PerpPosition:
         total_profit_uusd: the profit that remains after a close now: also after the spread, the
             borrowing fee and the discount on tokens that pay a loss. Positions share the account's
             borrowing fee by their value and time. It is None if that fee is not known apart.
+        triggers: its stop losses and take profits, with who watches each.
     """
 
     chain: ChainId
@@ -84,6 +86,7 @@ class PerpPosition:
     fees_uusd: int = 0
     net_profit_uusd: int | None = None
     total_profit_uusd: int | None = None
+    triggers: tuple[PositionTrigger, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +198,7 @@ class Newest:
         credits, needed_credits: the unexpired limits in µUSD, and the parts that positions need.
         credit_nonces: the last request for credit that each venue shows as answered.
         realised: the sum of the account's results at each venue.
+        fees_ppm: the trading fee of each position's market, by chain and market.
     """
 
     state: MarginAccountState
@@ -211,6 +215,7 @@ class Newest:
     needed_credits: dict[Place, int] = field(default_factory=dict)
     credit_nonces: dict[ChainId, int] = field(default_factory=dict)
     realised: dict[ChainId, int] = field(default_factory=dict)
+    fees_ppm: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
     @property
     def traded(self) -> frozenset[ChainId]:
@@ -332,7 +337,7 @@ def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None
     (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
     markets = read_venue(connection, chain, "markets")[0] if held_markets else []
     positions = [
-        _add_position(connection, chain, market, newest)
+        _add_position(connection, chain, market, at, newest)
         for at, market in enumerate(markets)
         if held_markets >> at & 1  # one bit for each market with a position
     ]
@@ -343,11 +348,11 @@ def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None
 
 
 def _add_position(
-    connection: Connection, chain: ChainSpec, market: bytes, newest: Newest
+    connection: Connection, chain: ChainSpec, market: bytes, place: int, newest: Newest
 ) -> PerpPosition:
     # `quote` is the position's µUSD balance, and `index` its last funding index.
     ((size, quote, index),) = read_venue(connection, chain, "position", connection.account, market)
-    ((_, _, _, decimals, *_),) = read_venue(connection, chain, "market", market)
+    ((_, _, _, decimals, _, _, fee_ppm, *_),) = read_venue(connection, chain, "market", market)
     try:
         (current,) = read_venue(connection, chain, "funding_index", market)
     except RefusedError:  # the feed is stale
@@ -357,7 +362,11 @@ def _add_position(
     newest.legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
     price = newest.prices.get(market, 0)
     profit = size * price // 10 ** (decimals + 2) + quote if price else 0
-    return PerpPosition(chain.id, symbol_text(market), decimals, size, price, profit)
+    newest.fees_ppm[chain.id, market] = fee_ppm
+    name = symbol_text(market)
+    stored = read_triggers(connection, chain, connection.account, place)
+    triggers = tuple(described(trigger, chain.id, name, size) for trigger in stored)
+    return PerpPosition(chain.id, name, decimals, size, price, profit, triggers=triggers)
 
 
 def credit_in_use(connection: Connection, chain: ChainSpec) -> int:

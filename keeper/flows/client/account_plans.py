@@ -1,12 +1,14 @@
 """Plan one deposit, order or request to a pool as an intent, so that it can be resumed."""
 
 from contextlib import suppress
+from dataclasses import replace
 
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import UnreachableError
 from keeper.common.formatting import chain_name, rate_text
 from keeper.flows.client import perps, vault
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.figures import with_result
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.planning import Planner
 from keeper.flows.client.statement import Missing, Statement, read_statement
@@ -19,6 +21,8 @@ from keeper.flows.client.steps import (
     Units,
     planned_step,
 )
+from keeper.flows.client.trigger_review import danger_texts, review_trades
+from keeper.flows.client.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
@@ -42,18 +46,39 @@ class AccountPlanner(Planner):
         return self._finish("deposit", goal)
 
     def trade(
-        self, market: perps.Market, change: int, slippage_ppm: int | None, *, close: bool
+        self,
+        market: perps.Market,
+        change: int,
+        slippage_ppm: int | None,
+        *,
+        close: bool,
+        triggers: TriggerPrices = NO_TRIGGERS,
+        force: bool = False,
     ) -> TraderIntent:
-        """Plan an order that changes the position at one venue by a signed size."""
+        """Plan an order that changes the position at one venue by a signed size.
+
+        An opening sets `triggers`, and `force` is that of their review.
+        """
+        if self.check or triggers.sets_any:
+            self.add_review(
+                review_trades(self.connection, [(market, change)], triggers, force=force)
+            )
         if not close:
             self._check_opening(market, change)
         size = abs(change) if close else change
-        self._add_trade(market, size, slippage_ppm, buys=change > 0, close=close)
+        self._add_trade(market, size, slippage_ppm, buys=change > 0, close=close, triggers=triggers)
         goal = f"{market.describe(size, close)} on {chain_name(market.chain.id)}"
-        return self._finish("trade", goal)
+        return self._finish("trade", _with(goal, triggers))
 
     def reverse(
-        self, market: perps.Market, held: int, size: int, slippages: tuple[int | None, int | None]
+        self,
+        market: perps.Market,
+        held: int,
+        size: int,
+        slippages: tuple[int | None, int | None],
+        *,
+        triggers: TriggerPrices = NO_TRIGGERS,
+        force: bool = False,
     ) -> TraderIntent:
         """Plan to close the signed size `held`, and then to open a positive size on the other side.
 
@@ -62,14 +87,24 @@ class AccountPlanner(Planner):
         buys = held < 0
         opened = size if buys else -size
         self._check_opening(market, opened)
+        trades = [(market, -held), (market, opened)]
+        self.add_review(review_trades(self.connection, trades, triggers, force=force))
         self._add_trade(market, abs(held), slippages[0], buys=buys, close=True)
-        self._add_trade(market, opened, slippages[1], buys=buys, close=False, closed=abs(held))
+        self._add_trade(
+            market,
+            opened,
+            slippages[1],
+            buys=buys,
+            close=False,
+            closed=abs(held),
+            triggers=triggers,
+        )
         self.notes.append("the two orders are filled in turn, each at its own price")
         goal = (
             f"reverse to a {'long' if buys else 'short'} of {format_units(size, market.decimals)}"
             f" {market.name} on {chain_name(market.chain.id)}"
         )
-        return self._finish("trade", goal)
+        return self._finish("trade", _with(goal, triggers))
 
     def lend(self, chain: ChainSpec, amount_uusd: int) -> TraderIntent:
         """Plan to move dollars from the margin account into a venue's pool."""
@@ -79,6 +114,8 @@ class AccountPlanner(Planner):
         if self.check:
             check_loan(statement, amount_uusd)
         self._add_request("lend", chain, amount_uusd)
+        for danger in loan_dangers(statement, chain, amount_uusd):
+            self.warn(danger)
         self.notes.append("you share the pool's profits and losses, and it secures no position")
         if cause := statement.unknown.get(Missing.REQUESTS):
             self.warn(f"the loan cannot be confirmed: {cause}")
@@ -100,6 +137,16 @@ class AccountPlanner(Planner):
             waits_on(self.connection, other.id).decision_s for other in self.connection.chains
         )
         self.steps.append(step)
+
+
+def _with(goal: str, triggers: TriggerPrices) -> str:
+    return f"{goal}, with {triggers}" if triggers.sets_any else goal
+
+
+def loan_dangers(statement: Statement, chain: ChainSpec, amount_uusd: int) -> list[str]:
+    """Return how keepers can liquidate the account at its triggers' prices after a loan."""
+    legs = with_result(statement.engine, statement.legs, statement.vaults, chain.id, -amount_uusd)
+    return danger_texts(replace(statement, legs=legs))
 
 
 def check_loan(statement: Statement, amount_uusd: int) -> None:

@@ -8,7 +8,8 @@ from keeper.common.amounts import parse_units, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
-from keeper.common.units import symbol_text
+from keeper.common.units import PRICE_DECIMALS, symbol_text
+from keeper.flows.client.triggers import TriggerPrices
 from keeper.settings import keys
 from keeper.settings.network import Token
 
@@ -49,6 +50,23 @@ def units(amount: Amount, decimals: int, option: str, *, allow_zero: bool = Fals
     text = decimal_text(amount).strip()
     is_zero = text and not text.strip("0.")
     return 0 if allow_zero and is_zero else parse_units(text, decimals, option)
+
+
+def trigger_prices(stop: Amount | None, take: Amount | None) -> TriggerPrices:
+    """Return the prices of a stop loss and a take profit. "none" removes one."""
+
+    def price_e8(price: Amount | None, option: str) -> int | None:
+        if price is None:
+            return None
+        if decimal_text(price).strip().lower() == "none":
+            return 0
+        try:
+            return parse_units(usd(price), PRICE_DECIMALS, option)
+        except ConfigError as error:
+            error.what = f"{decimal_text(price)!r:.40} is neither a price in dollars nor none"
+            raise
+
+    return TriggerPrices(price_e8(stop, "--stop"), price_e8(take, "--take"))
 
 
 def seconds(duration: Duration) -> int:

@@ -14,23 +14,24 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS
 from keeper.contracts import artifact
-from keeper.flows.client import arguments, closing, perps, rates, vault
+from keeper.flows.client import arguments, perps, rates, vault
 from keeper.flows.client.account import MarginAccountState
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.arguments import Amount, Chain, Duration
 from keeper.flows.client.cash_out import withdraw_all
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
-from keeper.flows.client.credit import Credit, release_after_close, set_credit
+from keeper.flows.client.credit import Credit, set_credit
 from keeper.flows.client.execution import IntentExecution
 from keeper.flows.client.history import DEFAULT_ENTRIES, HistoryReader, TradeHistory
 from keeper.flows.client.intent import IntentStore, TraderIntent
 from keeper.flows.client.network_file import load_network, network_file
 from keeper.flows.client.order_queue import fill_oldest
 from keeper.flows.client.order_refunds import escape_order
+from keeper.flows.client.orders import DirectOrder
 from keeper.flows.client.past_values import PastValueStore
 from keeper.flows.client.pending import pending_transactions
 from keeper.flows.client.planning import Planner
@@ -44,6 +45,8 @@ from keeper.flows.client.statement import read_statement
 from keeper.flows.client.transfers.choice import KEEPERS, trust_class
 from keeper.flows.client.transfers.lanes import BridgeSections, load_bridges
 from keeper.flows.client.transfers.routing import RoutePreference
+from keeper.flows.client.trigger_plans import plan_triggers
+from keeper.flows.client.trigger_watchers import with_watchers
 from keeper.flows.client.vault_exit import AccountExit, Exits
 from keeper.flows.client.withdrawal_parts import unfinished_warnings
 from keeper.flows.client.withdrawal_payment import wait_for_payment
@@ -158,7 +161,9 @@ class Client:
     def show(self) -> MarginAccountState:
         """Return balances, positions, credits, requests, the margin, and what is unknown."""
         statement = read_statement(self.connection, self._history.logs)
-        return self._profit.with_profit(standing(self._history, statement), statement)
+        state = standing(self._history, statement)
+        state = with_watchers(self.connection, self._store, statement, state)
+        return self._profit.with_profit(state, statement)
 
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
         """Return the newest trades and movements of tokens, and the totals of the profit."""
@@ -206,10 +211,16 @@ class Client:
         chain: Chain | None = None,
         short: bool = False,
         close: bool = False,
+        stop: Amount | None = None,
+        take: Amount | None = None,
+        force: bool = False,
     ) -> OrderPreview:
         """Return an order's costs, its wait and the liquidation price after it. Nothing is sent."""
         listed, units = self._order_terms(market, size, chain, short, close)
-        return preview_order(self.connection, listed, units, close=close)
+        prices = arguments.trigger_prices(stop, take)
+        order = DirectOrder(self.connection, listed, units, close, prices, force)
+        preview = preview_order(self.connection, listed, units, close=close)
+        return replace(preview, trigger_notes=tuple(order.review().lines()))
 
     def _order_terms(
         self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
@@ -230,34 +241,20 @@ class Client:
         close: bool = False,
         worst: Amount = 0,
         wait: bool = True,
+        stop: Amount | None = None,
+        take: Amount | None = None,
+        force: bool = False,
     ) -> perps.Trade:
         """Open or close a position at the next oracle price, and request the credit for it.
 
         `worst` is the worst acceptable price in dollars. An order cannot be withdrawn.
+        An opening sets the whole position's `stop` and `take`, as `plan_triggers` does later.
         """
         listed, units = self._order_terms(market, size, chain, short, close)
         limit = arguments.units(arguments.usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True)
-        if close and self._check:
-            self._warn_of_liquidation(listed, units)
-        # `renew` also replaces a credit that suffices now but might not at the fill.
-        trade = perps.place_order(
-            self.connection, listed, units, close=close,
-            worst_e8=limit, check=self._check, renew=wait,
-        )  # fmt: skip
-        if wait:
-            trade = perps.wait_for_fill(self.connection, trade)
-            if close:
-                release_after_close(self.connection, listed.chain)
-        return trade
-
-    def _warn_of_liquidation(self, market: perps.Market, size: int) -> None:
-        try:
-            inputs = read_statement(self.connection, with_requests=False)
-            warning = closing.close_risk(inputs, [(market, size)]).text
-        except FlowkeeperError as error:  # another chain's outage must not prevent a close
-            warning = f"the health after this close is unknown: {error}"
-        if warning:
-            self.connection.progress(f"warning: {warning}")
+        prices = arguments.trigger_prices(stop, take)
+        order = DirectOrder(self.connection, listed, units, close, prices, force)
+        return order.send(limit, check=self._check, wait=wait)
 
     def fill(self, *, chain: Chain | None = None) -> str:
         """Fill the account's oldest pending order, and return the transaction's hash."""
@@ -392,6 +389,28 @@ class Client:
         if slippage_ppm >= PPM:
             raise ConfigError("the slippage must be below 100 %", where="--slippage")
         return self.planner().hold(market, arguments.decimal_text(size), slippage_ppm)
+
+    def plan_triggers(
+        self,
+        market: str,
+        *,
+        stop: Amount | None = None,
+        take: Amount | None = None,
+        chain: Chain | None = None,
+        both_sides: bool = False,
+        force: bool = False,
+    ) -> TraderIntent:
+        """Plan a position's stop loss and take profit, which keepers execute while you are offline.
+
+        A price in dollars sets a trigger, "none" removes it, and None keeps it. Without `chain`,
+        they apply at every venue. `both_sides` closes the other side of a hedge at the same prices.
+        `force` accepts them beside a flow, or on one side of a hedge that could then be liquidated.
+        """
+        venue = None if chain is None else self.connection.chain(chain)
+        prices = arguments.trigger_prices(stop, take)
+        return plan_triggers(
+            self.connection, market, venue, prices, both_sides=both_sides, force=force
+        )
 
     def plan_protection(
         self,

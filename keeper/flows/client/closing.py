@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from itertools import combinations
 
 from keeper.common.errors import FlowkeeperError
-from keeper.common.legs import LegKind
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
@@ -15,7 +15,8 @@ from keeper.flows.client.perps import Market
 from keeper.flows.client.sealed import Missing
 from keeper.flows.client.statement import Statement
 from keeper.flows.deleverage import Closes, Reducer
-from keeper.margin.engine import AccountMargin
+from keeper.margin.close import closed_row
+from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
 
@@ -75,6 +76,23 @@ def _warning_by(inputs: Statement, orders: Iterable[tuple[Market, int]]) -> str:
         with suppress(Unpriced):
             warning = _warning(_lagging_margins(inputs, closes, fees))
     return warning and f"{warning}; {_WAIT}"
+
+
+def hedge_warning(reducer: Reducer, closes: Closes) -> str:
+    """Return a warning if keepers can liquidate what some closes leave of a hedge, or no text."""
+    return _warning(_worse_margins(reducer, closes))
+
+
+def closed_legs(
+    engine: Engine, legs: Sequence[Leg], closes: Closes, fees: Mapping[tuple[ChainId, bytes], int]
+) -> tuple[Leg, ...]:
+    """Return an account's legs after some closes at an engine's prices."""
+    after = {leg.key: leg for leg in legs}
+    for leg, size in closes:
+        (row,) = engine.rows([leg])
+        (_, left, quote, funding), _ = closed_row(row, size, fees[leg.chain, leg.market])
+        after[leg.key] = replace(leg, size=left, quote=quote, funding=funding)
+    return tuple(after.values())
 
 
 def changes_are_final(connection: Connection, inputs: Statement) -> bool:

@@ -72,6 +72,11 @@ _CAUSES = {
         "the market's feed gave no price in time, or before an order in another market was due",
         "this order has not changed the position; order again",
     ),
+    "perps: no position": (
+        "the account has no position in this market",
+        "`keeper trade account show` lists the positions",
+    ),
+    "perps: no trigger": ("the trigger's share of the position is nothing", "set it again"),
     "perps: number too large": ("the size or price is out of range", "check the units"),
     "vault: bad receiver": ("the vault cannot pay to this address", "choose another address"),
     "vault: no such request": (
@@ -107,6 +112,11 @@ _CURRENT_BY_RELEASED_REASON = {
 }
 """Contracts of versions 1 and 2 are still deployed, and word these reasons differently."""
 _CAUSES |= {old: _CAUSES[current] for old, current in _CURRENT_BY_RELEASED_REASON.items()}
+
+
+def cause_of(reason: str) -> str:
+    """Return the cause of a revert reason in words."""
+    return _CAUSES.get(reason, ("the venue could not execute it", ""))[0]
 
 
 def refusal(reason: str, chain: int) -> RefusedError:

@@ -20,6 +20,7 @@ from keeper.contracts.order import decode_order
 from keeper.flows.client import account_steps, perps, pool_steps, protection, settler, vault
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.credit import release_after_close
+from keeper.flows.client.displaced_closes import wait_or_repeat
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, Condition, IntentStore, TraderIntent
 from keeper.flows.client.steps import (
@@ -34,6 +35,7 @@ from keeper.flows.client.steps import (
     StepTerms,
     TradeStep,
     TransferStep,
+    TriggerStep,
     TypedStep,
     UnwindStep,
     WithdrawalStep,
@@ -42,6 +44,7 @@ from keeper.flows.client.steps import (
 from keeper.flows.client.transfers import bridging
 from keeper.flows.client.transfers.lanes import NamedBridge
 from keeper.flows.client.transfers.payment import StepPayment
+from keeper.flows.client.triggers import TriggerPrices
 from keeper.flows.client.unwinding import unwind
 from keeper.flows.client.vault_exit import run_exit
 from keeper.flows.client.waits import waits_on
@@ -182,6 +185,9 @@ class IntentExecution:
                 unwind(self.connection, step, partial(self._save, "running"))
             case DepositStep():
                 self._request(step)
+            case TriggerStep():
+                self._request(step)
+                step.progress.outcome = step.record.text.replace("remove ", "removed ", 1)
             case ExitStep():
                 chain = self.connection.chain(step.record.chain)
                 step.progress.outcome = run_exit(
@@ -231,7 +237,7 @@ class IntentExecution:
         step.record.state = "sent"
         self._save("running", step.record.text)
 
-    def _request(self, step: DepositStep | PoolStep) -> None:
+    def _request(self, step: account_steps.CallStep) -> None:
         if step.record.state == "planned":
             calls, event = account_steps.possible_calls(self.connection, step)
             earlier = self._earlier_attempt(step, calls, event)
@@ -240,27 +246,40 @@ class IntentExecution:
             )
             self._sent(step)
 
+    def _place(self, step: TradeStep) -> perps.Trade:
+        """Send a step's order, unless an interrupted attempt has done so."""
+        connection = self.connection
+        terms = step.terms
+        step.progress.request = None
+        market = perps.read_market(connection, connection.chain(step.record.chain), terms.market)
+        order = connection, market, int(terms.size)
+        triggers = TriggerPrices(terms.stop_e8, terms.take_e8)
+        call = perps.order_call(
+            *order, close=terms.close, worst_e8=terms.worst_e8, triggers=triggers
+        )
+        # A venue without a fill fee is of the first release, and trades at once.
+        event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
+        if receipt := self._earlier_attempt(step, [call], event):
+            trade = perps.trade_of(market, receipt)
+        else:
+            trade = perps.place_order(
+                *order,
+                close=terms.close,
+                worst_e8=terms.worst_e8,
+                check=self.check,
+                triggers=triggers,
+            )
+        step.progress.request = trade
+        self._sent(step)
+        return trade
+
     def _trade(self, step: TradeStep) -> None:
         connection = self.connection
         terms = step.terms
         progress = step.progress
         chain = connection.chain(step.record.chain)
-        if progress.request is None:
-            market = perps.read_market(connection, chain, terms.market)
-            size = int(terms.size)
-            close = terms.close
-            worst_e8 = terms.worst_e8
-            call = perps.order_call(connection, market, size, close=close, worst_e8=worst_e8)
-            # A venue without a fill fee is of the first release, and trades at once.
-            event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
-            if receipt := self._earlier_attempt(step, [call], event):
-                progress.request = perps.trade_of(market, receipt)
-            else:
-                progress.request = perps.place_order(
-                    connection, market, size, close=close, worst_e8=worst_e8, check=self.check
-                )
-            self._sent(step)
-        progress.request = trade = perps.wait_for_fill(connection, progress.request)
+        place = partial(self._place, step)
+        progress.request = trade = wait_or_repeat(connection, progress.request or place(), place)
         price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
         progress.outcome = f"traded on chain {chain.id}{price}"
         later = self._steps[self._steps.index(step) + 1 :]

@@ -50,6 +50,8 @@ class Statement:
         readings: the readings that count, if they are not this one alone.
         is_confirmed: whether this reading alone may cause a sale.
         least_credits: limits that count whichever credits a caller names.
+        trigger_chains: the chains whose triggers a keeper with a usable answer fires.
+        silence: why no keeper gives a usable answer, or an empty text if one does.
     """
 
     state: MarginAccountState
@@ -65,6 +67,8 @@ class Statement:
     readings: tuple["Statement", ...] = ()
     is_confirmed: bool = False
     least_credits: Mapping[Place, int] = field(default_factory=dict)
+    trigger_chains: frozenset[int] = frozenset()
+    silence: str = ""
 
     @property
     def rules(self) -> Rules:

@@ -10,6 +10,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.escrow import STAGE_LOCKED, STAGE_PLEDGED, Flow, FlowLeg
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.flow_triggers import refuse_beside_triggers
 from keeper.flows.client.waits import waits_on
 from keeper.flows.terms import token_text
 from keeper.settings.waits import wait_text
@@ -22,12 +23,15 @@ def stage_of(connection: Connection, flow: Flow, index: int) -> int:
     return int(stage)
 
 
-def pledge_or_lock(connection: Connection, flow: Flow, function: str) -> list[str]:
+def pledge_or_lock(
+    connection: Connection, flow: Flow, function: str, *, force: bool = False
+) -> list[str]:
     """Call the escrow's "pledge" or "prepare" for a payer's remaining legs; return the hashes.
 
     Raises:
         ConfigError: the owner pays no leg.
-        RefusedError: a leg would fail.
+        RefusedError: a leg would fail. Or, without `force`, the flow opens a position and one of
+            its positions has a trigger.
     """
     own = [leg for leg in flow.legs if leg.payer == connection.owner]
     if not own:
@@ -46,6 +50,8 @@ def pledge_or_lock(connection: Connection, flow: Flow, function: str) -> list[st
         leg: ContractCall(leg.escrow, encode_call("Escrow", function, *flow.entry(leg.index)))
         for leg in dues
     }
+    if dues and not force:
+        refuse_beside_triggers(connection, own)
     _check_together(connection, dues)
     for leg, due in dues.items():
         _simulate(connection, flow, leg, calls[leg], due)

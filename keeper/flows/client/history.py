@@ -32,6 +32,8 @@ from keeper.flows.client.account_logs import AccountLogs, ChainLogs
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.movements import BalanceMovement
 from keeper.flows.client.perps import market_terms
+from keeper.flows.client.trigger_history import TriggerEvents, trigger_events
+from keeper.flows.client.triggers import TRIGGER_NAMES
 from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
 
@@ -48,6 +50,8 @@ class HistoryEntry:
         size: the signed change of the position.
         fee_uusd: the trading and fill fees, or a liquidation's bonus.
         realised_uusd: the profit with funding, before that fee.
+        note: the cause of a cancellation, and the triggers that placed or ended with the entry.
+        trigger: "stop" or "take" if a stop loss or a take profit placed the order, or else empty.
     """
 
     chain: ChainId
@@ -62,12 +66,14 @@ class HistoryEntry:
     fee_uusd: int | None = None
     realised_uusd: int | None = None
     note: str = ""
+    trigger: str = ""
 
     def __str__(self) -> str:
         size = f"{format_units(abs(self.size), self.decimals)} " if self.size else ""
         price = f" at {dollars(self.price_e8 // 100)}" if self.price_e8 else ""
         fee = f", for a fee of {dollars(self.fee_uusd)}" if self.fee_uusd else ""
-        return f"{self.kind}: {size}{self.market} on chain {self.chain}{price}{fee}"
+        kind = f"{self.kind} ({TRIGGER_NAMES[self.trigger]})" if self.trigger else self.kind
+        return f"{kind}: {size}{self.market} on chain {self.chain}{price}{fee}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +186,14 @@ def _changes(run: Sequence[Log], *, is_from_start: bool) -> Iterator[_VenueChang
         earlier = total
 
 
+def _with_triggers(entry: HistoryEntry, events: TriggerEvents) -> HistoryEntry:
+    if entry.kind == "cancelled":
+        note = events.note(None, reason=entry.note or "no reason given")
+    else:
+        note = "; ".join(filter(None, (entry.note, events.note(entry.size))))
+    return replace(entry, note=note, trigger=events.placed_by() or "")
+
+
 class HistoryReader:
     """Reads the history of one account. It requests nothing twice for an entry."""
 
@@ -218,10 +232,14 @@ class HistoryReader:
         self, chain: ChainSpec, logs: ChainLogs, first: int = 0, limit: int = MAX_ENTRIES
     ) -> list[HistoryEntry]:
         """Return a chain's last entries from block `first` on, oldest first."""
-        runs = (_changes(run, is_from_start=logs.is_from_start) for run in logs.runs)
-        changes = [change for run in runs for change in run][-limit:]
+        changes = list[tuple[_VenueChange, TriggerEvents]]()
+        for run in logs.runs:
+            found = list(_changes(run, is_from_start=logs.is_from_start))
+            changes += zip(found, trigger_events(run, [one.last for one in found]), strict=True)
         return [
-            self._entry(chain, change) for change in changes if change.last.block.number >= first
+            _with_triggers(self._entry(chain, change), events)
+            for change, events in changes[-limit:]
+            if change.last.block.number >= first
         ]
 
     def _read_entry(self, chain: ChainSpec, change: _VenueChange) -> HistoryEntry:

@@ -6,7 +6,7 @@ A filler delivers a cross-chain order for a fee.
 import fcntl
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal
 
@@ -21,7 +21,17 @@ from keeper.settings.waits import wait_text
 
 FINAL_STATES = ("completed", "refunded", "failed")
 StepAction = Literal[
-    "withdraw", "order", "trade", "monitor", "deposit", "lend", "leave", "bridge", "unwind", "exit"
+    "withdraw",
+    "order",
+    "trade",
+    "monitor",
+    "deposit",
+    "lend",
+    "leave",
+    "bridge",
+    "unwind",
+    "exit",
+    "trigger",
 ]
 Condition = Literal[
     "",
@@ -42,7 +52,7 @@ class IntentStep(msgspec.Struct):
     Args:
         action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health;
             "deposit" into a vault, "lend" to a pool, or "leave" it; "bridge" across chains;
-            "exit" without keepers.
+            "exit" without keepers; set or remove a "trigger".
         chain: where the step's first transaction is sent; 0 for "monitor".
         text: the step's description.
         terms: the step's inputs.
@@ -62,6 +72,7 @@ class IntentStep(msgspec.Struct):
         "bridge",
         "unwind",
         "exit",
+        "trigger",
     ]
     chain: int
     text: str
@@ -75,7 +86,7 @@ class TraderIntent(msgspec.Struct):
     """An outcome, the plan that achieves it, and its progress.
 
     Args:
-        kind: "deliver", "withdraw", "hold" or "protect".
+        kind: "deliver", "withdraw", "hold", "triggers" or "protect".
         goal: the outcome's description.
         steps: the plan. It is empty if the outcome already holds.
         fees_uusd: the fees of fillers and venues, and the limit of a bridge's fee.
@@ -154,6 +165,14 @@ class IntentStore:
         """Return the ids that begin with a prefix."""
         names = (path.stem for path in self._folder.glob("*.json"))
         return sorted(name for name in names if name.startswith(prefix.strip().lower()))
+
+    def newest_ids(self, count: int) -> list[str]:
+        """Return the ids of the intents that were written last."""
+        written = {}
+        for path in self._folder.glob("*.json"):
+            with suppress(OSError):  # its owner may just have removed it
+                written[path.stem] = path.stat().st_mtime
+        return sorted(written, key=written.__getitem__, reverse=True)[:count]
 
     def load(self, prefix: str) -> TraderIntent:
         """Return the only intent whose id begins with a prefix.

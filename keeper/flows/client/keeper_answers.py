@@ -90,6 +90,7 @@ class _Answer(msgspec.Struct):
     loans: tuple[AccountLoan, ...] = ()
     requests: tuple[AccountRequest, ...] = ()
     coin_payments: tuple[CoinPayment, ...] = ()
+    watches_triggers: frozenset[int] = frozenset()
 
 
 Reply = tuple[str, _Answer] | str
@@ -273,6 +274,7 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         requests=tuple(row for row in answer.requests if row.chain in blocks),
         loans=answer.loans,
         coin_payments=answer.coin_payments,
+        trigger_chains=answer.watches_triggers,
     )
 
 

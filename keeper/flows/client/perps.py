@@ -12,6 +12,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol
 from keeper.contracts import topic
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
+from keeper.contracts.triggers import order_call as order_data
 from keeper.flows.client import credit
 from keeper.flows.client.account import read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
@@ -20,6 +21,13 @@ from keeper.flows.client.feed_checks import close_warning
 from keeper.flows.client.open_withdrawals import conflict_warning
 from keeper.flows.client.order_queue import OwnFills, stop_warning, wait_for_orders
 from keeper.flows.client.statement import Statement, read_statement
+from keeper.flows.client.triggers import (
+    NO_TRIGGERS,
+    TriggerPrices,
+    encoded,
+    market_index,
+    refuse_reached,
+)
 from keeper.flows.client.waits import fill_s
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind
@@ -224,6 +232,7 @@ def place_order(
     worst_e8: int = 0,
     check: bool = True,
     renew: bool = True,
+    triggers: TriggerPrices = NO_TRIGGERS,
 ) -> Trade:
     """Place an order, after requesting credit if the order needs it.
 
@@ -235,6 +244,7 @@ def place_order(
         worst_e8: the worst acceptable price; 0 for any.
         check: estimate first whether the collateral covers the credit, and compare a close's feed.
         renew: also replace a credit that suffices now but might not at the fill.
+        triggers: those that an opening sets for the whole position.
     """
     chain, is_unlimited = market.chain, close and check and not worst_e8
     if is_unlimited and (warning := close_warning(connection, chain, market.name, market.price_e8)):
@@ -242,7 +252,9 @@ def place_order(
         raise RefusedError(warning, remedy=remedy)
     if close and (warning := stop_warning(connection, chain, market.name)):
         connection.progress(f"warning: {warning}")
-    call = order_call(connection, market, size, close=close, worst_e8=worst_e8)
+    call = order_call(connection, market, size, close=close, worst_e8=worst_e8, triggers=triggers)
+    if triggers.sets_any:
+        wait_for_orders(connection, chain)
     for attempt in range(MAX_CREDIT_REQUESTS):
         try:
             connection.call(chain.id, call.to, call.data)
@@ -253,16 +265,31 @@ def place_order(
                 raise
         market = read_market(connection, chain, market.name) if attempt else market
         _obtain_credit(connection, market, size, check=check)
-    return trade_of(market, connection.send(chain.id, [call], market.describe(size, close)))
+    description = market.describe(size, close)
+    if triggers.sets_any:  # the price may have moved during the waits
+        refuse_reached(
+            triggers, chain.id, size, read_market(connection, chain, market.name).price_e8
+        )
+        description += f", with {triggers}"
+    return trade_of(market, connection.send(chain.id, [call], description))
 
 
 def order_call(
-    connection: Connection, market: Market, size: int, *, close: bool, worst_e8: int
+    connection: Connection,
+    market: Market,
+    size: int,
+    *,
+    close: bool,
+    worst_e8: int,
+    triggers: TriggerPrices = NO_TRIGGERS,
 ) -> ContractCall:
     """Return the call that places an order. The arguments are those of `place_order`."""
     arguments = (connection.index, symbol(market.name), size)
     if market.fill_fee is None:  # a venue of the first release
         data = call_data("Perps", "reduce" if close else "increase", *arguments, worst_e8)
+    elif triggers.sets_any:
+        new = encoded(triggers, market_index(connection, market.chain, market.name), size)
+        data = order_data(*arguments, close, worst_e8, new)
     else:
         data = call_data("Perps", "order", *arguments, close, worst_e8)
     return ContractCall(connection.address(market.chain, "Perps"), data)

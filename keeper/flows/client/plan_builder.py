@@ -18,6 +18,7 @@ from keeper.flows.client.transfers.choice import RouteOption
 from keeper.flows.client.transfers.routing import (
     RoutePreference,
 )
+from keeper.flows.client.trigger_review import TriggerReview
 
 
 @dataclass
@@ -42,6 +43,12 @@ class PlanBuilder:
         if caution:
             self.notes.append(caution)
             self.cautions.append(caution)
+
+    def add_review(self, review: TriggerReview) -> None:
+        """Add the notes on the account's triggers."""
+        for caution in review.cautions:
+            self.warn(caution)
+        self.notes += review.notes
 
     def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0

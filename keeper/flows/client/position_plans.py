@@ -24,6 +24,8 @@ from keeper.flows.client.steps import (
     UnwindTerms,
     planned_step,
 )
+from keeper.flows.client.trigger_review import review_trades
+from keeper.flows.client.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.flows.client.unwinding import Orders, planned_rounds
 from keeper.flows.client.waits import fill_s, slowest_decision_s
 
@@ -69,6 +71,10 @@ class PositionPlanner(PlanBuilder):
             for market, closed in closes:
                 buys = size_by_chain[market.chain.id] < 0
                 self._add_trade(market, closed, slippage_ppm, buys=buys, close=True)
+        trades = [
+            (market, closed if size_by_chain[market.chain.id] < 0 else -closed)
+            for market, closed in closes
+        ]
         if retained < abs(target):
             more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
@@ -76,6 +82,8 @@ class PositionPlanner(PlanBuilder):
                 limit = perps.credit_needed(self.connection, market, more)
                 perps.check_collateral(self.connection, market.chain, limit)
             self._add_trade(market, more, slippage_ppm, buys=more > 0, close=False)
+            trades.append((market, more))
+        self.add_review(review_trades(self.connection, trades, statement=inputs))
         return self._finish("hold", f"hold {format_units(target, decimals)} {name}")
 
     def _add_unwinding(
@@ -125,6 +133,7 @@ class PositionPlanner(PlanBuilder):
         buys: bool,
         close: bool,
         closed: int = 0,
+        triggers: TriggerPrices = NO_TRIGGERS,
     ) -> None:
         """Add an order. Without `slippage_ppm`, it accepts any price.
 
@@ -138,6 +147,7 @@ class PositionPlanner(PlanBuilder):
             f"{market.describe(size, close)} on chain {market.chain.id} at about"
             f" {dollars(market.price_e8 // 100)}, {limit}"
         )
+        text += f", with {triggers}" if triggers.sets_any else ""
         venue = market.chain, market.name, market.price_e8
         if close and (warning := close_warning(self.connection, *venue)):
             if not worst:
@@ -149,7 +159,14 @@ class PositionPlanner(PlanBuilder):
             inputs = read_statement(self.connection)
             credit = perps.credit_for(self.connection, inputs, market, size, closed)
             self.warn(credit.warning if credit else "")
-        terms = TradeTerms(market=market.name, size=Units(size), close=close, worst_e8=worst)
+        terms = TradeTerms(
+            market=market.name,
+            size=Units(size),
+            close=close,
+            worst_e8=worst,
+            stop_e8=triggers.stop_e8,
+            take_e8=triggers.take_e8,
+        )
         self.steps.append(planned_step("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)
 

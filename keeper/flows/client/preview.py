@@ -46,6 +46,7 @@ class OrderPreview:
         unknown: that of `MarginAccountState`.
         payment: how losses are paid, if the account holds other tokens than dollars.
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
+        trigger_notes: the warnings and notes on the account's stop losses and take profits.
     """
 
     chain: ChainId
@@ -64,6 +65,7 @@ class OrderPreview:
     unknown: Mapping[str, str] = field(default_factory=dict, hash=False)
     payment: str = ""
     discount_uusd: int = 0
+    trigger_notes: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:

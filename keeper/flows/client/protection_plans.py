@@ -18,6 +18,7 @@ from keeper.flows.client.steps import (
     MonitorTerms,
     planned_step,
 )
+from keeper.flows.client.triggers import has_triggers
 from keeper.flows.migration import collateral_shortfall
 
 
@@ -71,6 +72,12 @@ class ProtectionPlanner(PlanBuilder):
             text = f"{text}; {exits}"
             goals.append(str(exits))
             self.notes.append("a close is filled at the next price, which can be beyond its limit")
+            venues = [self.connection.chain(held.chain) for held in exits.positions(state)]
+            if any(has_triggers(self.connection, venue) for venue in venues):
+                self.notes.append(
+                    "this computer watches these prices. Keepers can do that while it is off: use"
+                    " `keeper trade account triggers`, or Stops on the page"
+                )
         self.steps.append(planned_step("monitor", 0, text, terms))
         if state.health_ppm is not None:
             note = f"the health is {state.health_ppm / PPM:.2f} now"

@@ -70,6 +70,7 @@ class SealedState:
         credits: the limits that keepers count, also if they have ended above the cut.
         unreliable: the part of each balance that secures no new credit.
         requests: None if the source does not list them.
+        trigger_chains: the chains whose triggers this keeper says that it fires.
     """
 
     keeper: str
@@ -89,6 +90,7 @@ class SealedState:
     pools: tuple[AccountPool, ...] = ()
     deleveraging: tuple[QueuePlace, ...] = ()
     warnings: tuple[str, ...] = ()
+    trigger_chains: frozenset[int] = field(default=frozenset(), compare=False)
 
     @property
     def positions(self) -> frozenset[Leg]:

@@ -35,6 +35,7 @@ _CALLS = {
     "deposit": (CallKind.APPROVAL, CallKind.OPEN_ORDER),  # both lock tokens in a contract
     "lend": (CallKind.CREDIT_REQUEST,),  # each of these requests writes one word and one event
     "leave": (CallKind.CREDIT_REQUEST,),
+    "trigger": (CallKind.CREDIT_REQUEST,),
     "exit": (CallKind.WITHDRAWAL_REQUEST,) * 2,  # a payment and the exit's end cost about as much
     "fill": (CallKind.APPROVAL, CallKind.FILL_ORDER) * 3,
 }

@@ -33,6 +33,8 @@ from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.order_queue import read_queue
 from keeper.flows.client.reader import find_token
 from keeper.flows.client.statement import Missing, Statement
+from keeper.flows.client.trigger_history import TriggerEvents
+from keeper.flows.client.triggers import trigger_text
 from keeper.flows.client.unpaid_withdrawals import unpaid_withdrawals
 from keeper.flows.client.vault import amount_text
 from keeper.flows.client.waits import final_in_s, waits_on
@@ -167,7 +169,9 @@ def _venue_requests(
         if log.topics[0] == ORDERED_TOPIC and unsigned(log.data, 0) not in filled:
             market = history.market(chain, log.data[32:64])[0]
             action = market.describe(signed(log.data, 2), bool(unsigned(log.data, 3)))
-            yield log, "order", f"an unfilled order to {action}"
+            kind = TriggerEvents(log.data).placed_by()
+            cause = f", by {trigger_text(kind)}" if kind else ""
+            yield log, "order", f"an unfilled order to {action}{cause}"
     changes = [log for log in logs if log.topics[0] in (CREDIT_REQUESTED_TOPIC, CREDIT_SET_TOPIC)]
     for log in changes[-1:]:
         if log.topics[0] == CREDIT_REQUESTED_TOPIC and (limit := unsigned(log.data, 0)):

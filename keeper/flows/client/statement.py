@@ -83,7 +83,7 @@ def read_statement(
     own = reading(_without_keepers(logs, newest, final(), cause))
     own = replace(own, is_confirmed=Missing.COINS not in own.unknown)
     if not readings:
-        return _completed(own, readings=(), keepers=())
+        return _completed(replace(own, silence=cause), readings=(), keepers=())
     statement = min(readings, key=partial(_distance, own))
     names = " and ".join(one.sealed.keeper for one in readings)
     doubt = f"{names} disagree" if len(readings) > 1 else f"only {names} answers"
@@ -256,7 +256,13 @@ def _completed(
         loans=sealed.loans,
         coin_payments=sealed.coin_payments,
     )
-    return replace(statement, state=state, requests=requests, readings=tuple(readings))
+    return replace(
+        statement,
+        state=state,
+        requests=requests,
+        readings=tuple(readings),
+        trigger_chains=frozenset(at for keeper in keepers for at in keeper.sealed.trigger_chains),
+    )
 
 
 def _agreed(request: AccountRequest, keepers: Sequence[Statement]) -> AccountRequest:

@@ -14,6 +14,7 @@ from keeper.common.errors import ConfigError
 from keeper.flows.client.intent import IntentStep, StepAction
 from keeper.flows.client.perps import Trade
 from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.triggers import TriggerKind
 from keeper.flows.client.vault import Withdrawal
 from keeper.snapshot.outcomes import RequestState
 
@@ -131,12 +132,29 @@ class TradeTerms(StepTerms, frozen=True, kw_only=True):
     size: Units
     close: bool
     worst_e8: int
+    stop_e8: int | None = None
+    take_e8: int | None = None
 
 
 class TradeProgress(CallProgress, kw_only=True):
     """The fields of `request` are stored beside the others."""
 
     request: Trade | None = None
+
+
+class TriggerTerms(StepTerms, frozen=True, kw_only=True):
+    """A trigger of a long (`side` 1) or a short (-1). A price of 0 removes it."""
+
+    market: str
+    side: int
+    kind: TriggerKind
+    price_e8: int
+
+
+class TriggerProgress(CallProgress, kw_only=True):
+    """A trigger is in force once its transaction is mined."""
+
+    transaction: str | None = None
 
 
 class UnwindTerms(StepTerms, frozen=True, kw_only=True):
@@ -303,6 +321,10 @@ class TradeStep(TypedStep[TradeTerms, TradeProgress]):
     """The action "trade"."""
 
 
+class TriggerStep(TypedStep[TriggerTerms, TriggerProgress]):
+    """The action "trigger"."""
+
+
 class UnwindStep(TypedStep[UnwindTerms, UnwindProgress]):
     """The action "unwind"."""
 
@@ -337,6 +359,7 @@ Step = (
     | PoolStep
     | WithdrawalStep
     | TradeStep
+    | TriggerStep
     | UnwindStep
     | DeliveryStep
     | TransferStep
@@ -376,6 +399,10 @@ def read_step(record: IntentStep) -> Step:
             )
         case "trade":
             return TradeStep(record, _struct(terms, TradeTerms), _struct(nested, TradeProgress))
+        case "trigger":
+            return TriggerStep(
+                record, _struct(terms, TriggerTerms), _struct(result, TriggerProgress)
+            )
         case "order":
             return DeliveryStep(
                 record, _struct(terms, DeliveryTerms), _struct(result, DeliveryProgress)

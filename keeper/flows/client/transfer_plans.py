@@ -35,6 +35,7 @@ from keeper.flows.client.transfers.routing import (
     PricedRoute,
     TransferRouter,
 )
+from keeper.flows.client.trigger_review import danger_texts
 from keeper.flows.client.waits import deadline_warning, waits_on
 from keeper.flows.client.withdrawal_parts import plan_withdrawal
 from keeper.settings.network import ChainSpec, Token
@@ -261,7 +262,10 @@ class TransferPlanner(PlanBuilder):
             )
         self.notes += causes
         lowered = []
-        for venue in vault.credits_to_lower(connection, parts, check=self.check):
+        after = vault.after_withdrawals(connection, parts)
+        for danger in danger_texts(after):
+            self.warn(danger)
+        for venue in vault.credits_to_lower(connection, after, check=self.check):
             self.notes.append(f"unused credit on chain {venue} is given back first")
             lowered += [venue, parts[0][0].id]
         if lowered:

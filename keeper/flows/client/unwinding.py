@@ -7,14 +7,16 @@ of every position that one side alone can bear, and the next round waits until k
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from keeper.common.formatting import count
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.flows.client import perps
-from keeper.flows.client.closing import close_risk
+from keeper.flows.client.closing import close_risk, closed_legs
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import release_after_close
+from keeper.flows.client.displaced_closes import wait_or_repeat
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.final_state import read_final
 from keeper.flows.client.order_queue import wait_for_orders
@@ -23,7 +25,6 @@ from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.steps import UnwindStep
 from keeper.flows.client.waits import slowest_decision_s
 from keeper.flows.deleverage import Closes, Reducer
-from keeper.margin.close import closed_row
 
 MAX_ROUNDS = 16
 """Each round takes one finality period, so these take about five hours on Ethereum's rollups."""
@@ -71,12 +72,16 @@ def unwind(connection: Connection, step: UnwindStep, report: Callable[[str], Non
         progress.rounds += 1
         step.record.state = "sent"
         report(f"{step.record.text}; round {progress.rounds}")
-        trades = [  # placed before any wait, so that both sides shrink together
-            perps.place_order(connection, market, size, close=True, worst_e8=_worst(step, market))
-            for market, size in orders
-        ]
-        for trade in trades:
-            perps.wait_for_fill(connection, trade)
+        sends = [partial(_close, connection, step, market, size) for market, size in orders]
+        trades = [send() for send in sends]  # before any wait, so that both sides shrink together
+        for trade, send in zip(trades, sends, strict=True):
+            wait_or_repeat(connection, trade, send)
+
+
+def _close(
+    connection: Connection, step: UnwindStep, market: perps.Market, size: int
+) -> perps.Trade:
+    return perps.place_order(connection, market, size, close=True, worst_e8=_worst(step, market))
 
 
 def _worst(step: UnwindStep, market: perps.Market) -> int:
@@ -147,10 +152,6 @@ def _safe_part(statement: Statement, orders: Orders) -> Orders:
 
 
 def _after(statement: Statement, orders: Orders) -> Statement:
-    legs = {leg.key: leg for leg in statement.legs}
-    fees = {market.chain.id: market.fee_ppm for market, _ in orders}
-    for leg, size in _reducer(statement, orders)[1]:
-        (row,) = statement.engine.rows([leg])
-        (_, left, quote, funding), _ = closed_row(row, size, fees[leg.chain])
-        legs[leg.key] = replace(leg, size=left, quote=quote, funding=funding)
-    return replace(statement, legs=tuple(legs.values()))
+    fees = {(market.chain.id, symbol(market.name)): market.fee_ppm for market, _ in orders}
+    closes = _reducer(statement, orders)[1]
+    return replace(statement, legs=closed_legs(statement.engine, statement.legs, closes, fees))

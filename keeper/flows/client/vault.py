@@ -20,6 +20,7 @@ from keeper.flows.client.connection import Connection, ContractCall, MinedTransa
 from keeper.flows.client.credit import lower_credit, without_unused
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.statement import Missing, Statement, read_statement
+from keeper.flows.client.trigger_review import danger_texts
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import DUST, delay_text, read_limits, too_large_text
 from keeper.flows.vault_limits import amount_text as amount_text
@@ -124,22 +125,31 @@ def holds_only_dust(statement: Statement) -> bool:
     return has_only_balances and all(value is not None and value < least for value in values)
 
 
+def after_withdrawals(
+    connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]]
+) -> Statement:
+    """Read the account, and return it as it would be after some withdrawals."""
+    statement = read_statement(connection)
+    for chain, token, amount in parts:
+        vault = largest_balance(connection, chain, token)[1]
+        statement = statement.without(chain.id, vault, token.asset, amount)
+    return statement
+
+
 def credits_to_lower(
-    connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]], *, check: bool
+    connection: Connection, inputs: Statement, *, check: bool
 ) -> dict[ChainId, int]:
     """Return the lower credit limits that withdrawals need; keepers count a credit as fully used.
+
+    `inputs` is the result of `after_withdrawals`.
 
     Raises:
         RefusedError: with `check`, the positions need the collateral even then, or it is dust.
     """
     # `inputs.credits` maps (chain, venue) to a credit limit, and `shortfall` returns the µUSD of
     # collateral that such limits lack.
-    inputs = read_statement(connection)
     if check and holds_only_dust(inputs):
         raise RefusedError(DUST, remedy="`keeper trade account exit` pays any amount")
-    for chain, token, amount in parts:
-        vault = largest_balance(connection, chain, token)[1]
-        inputs = inputs.without(chain.id, vault, token.asset, amount)
     if not inputs.shortfall(inputs.credits):
         return {}
     lowered = without_unused(connection, inputs.credits)
@@ -220,7 +230,11 @@ def request_withdrawal(
         raise above_limit(connection, chain, token, amount, largest, to)
     if delay := delay_text(limits, amount, limits.waits.decision_s):
         connection.progress(f"warning: {delay}")
-    for venue, limit in credits_to_lower(connection, [(chain, token, amount)], check=check).items():
+    after = after_withdrawals(connection, [(chain, token, amount)])
+    lowered = credits_to_lower(connection, after, check=check)
+    for danger in danger_texts(after):
+        connection.progress(f"warning: {danger}")
+    for venue, limit in lowered.items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
         lower_credit(connection, connection.chain(venue), limit)
     data = withdrawal_data(connection, token, amount, to)

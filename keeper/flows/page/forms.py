@@ -19,6 +19,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, symbol
 from keeper.flows.client import Client, RefusedError, TraderIntent, perps, vault
 from keeper.flows.client.account import read_venue
 from keeper.flows.client.account_plans import AccountPlanner
+from keeper.flows.client.arguments import trigger_prices
 from keeper.flows.client.cash_out import kept_for_losses
 from keeper.flows.client.closing import close_risk
 from keeper.flows.client.largest_order import largest_opening, pool_room
@@ -29,6 +30,7 @@ from keeper.flows.client.preview import (
     withdrawal_effect,
 )
 from keeper.flows.client.statement import read_statement
+from keeper.flows.client.triggers import TriggerPrices
 from keeper.flows.page.exit_plan import plan_exit
 
 Planned = tuple[TraderIntent, OrderPreview | None]
@@ -84,6 +86,13 @@ def _amount(text: str, decimals: int, whole: int, field: str) -> int:
     return part
 
 
+def _trigger_price(text: str, field: str) -> str | None:
+    """Return an optional price as the client reads it, or "none"."""
+    if text.strip().lower() == "none":
+        return "none"
+    return _exact(without_dollar_sign(text), PRICE_DECIMALS, field)
+
+
 def _planner(client: Client) -> AccountPlanner:
     return AccountPlanner(client.connection, check=True)
 
@@ -112,6 +121,9 @@ class _OrderForm(_Form, tag="trade"):
     side: Literal["long", "short", "close", "reverse"]
     size: str
     slippage: str = ""
+    stop: str = ""
+    take: str = ""
+    force: str = ""
 
     def plan(self, client: Client) -> Planned:
         connection = client.connection
@@ -122,6 +134,12 @@ class _OrderForm(_Form, tag="trade"):
             raise RefusedError(f"the account has no position in {market.name} at this venue")
         plan = {"close": self._close, "reverse": self._reverse}.get(self.side, self._open)
         return plan(client, market, held)
+
+    def _triggers(self) -> TriggerPrices:
+        return trigger_prices(
+            _exact(without_dollar_sign(self.stop), PRICE_DECIMALS, "Stop loss"),
+            _exact(without_dollar_sign(self.take), PRICE_DECIMALS, "Take profit"),
+        )
 
     def _slippage_ppm(self, *, close: bool) -> int | None:
         """Return the limit. A close has none by default, because it must succeed in a crash."""
@@ -136,9 +154,15 @@ class _OrderForm(_Form, tag="trade"):
                 "the account has the opposite position", remedy="choose Close or Reverse"
             )
         size = self._opening_size(client, market, sign)
-        intent = planner.trade(market, sign * size, self._slippage_ppm(close=False), close=False)
-        text = _plain(size, market.decimals)
-        order = client.preview(market.name, text, chain=self.chain, short=sign < 0)
+        intent = planner.trade(
+            market,
+            sign * size,
+            self._slippage_ppm(close=False),
+            close=False,
+            triggers=self._triggers(),
+            force=bool(self.force),
+        )
+        order = preview_order(client.connection, market, sign * size, close=False)
         _refuse_uncovered(client, market, order, sign)
         return intent, order
 
@@ -157,9 +181,14 @@ class _OrderForm(_Form, tag="trade"):
         order = preview_reversal(connection, market, held, sign * size)
         _refuse_uncovered(client, market, order, sign, closed)
         slippages = self._slippage_ppm(close=True), self._slippage_ppm(close=False)
-        return planner.reverse(market, held, size, slippages), order
+        intent = planner.reverse(
+            market, held, size, slippages, triggers=self._triggers(), force=bool(self.force)
+        )
+        return intent, order
 
     def _close(self, client: Client, market: perps.Market, held: int) -> Planned:
+        if self._triggers().sets_any:
+            raise ConfigError("a close takes no stop loss or take profit", remedy="use Stops")
         connection, size = client.connection, _amount(self.size, market.decimals, abs(held), "Size")
         if size > abs(held):
             whole = format_units(abs(held), market.decimals)
@@ -255,6 +284,26 @@ class _TransferForm(_Form, tag="withdraw"):
         return intent, None
 
 
+class _TriggerForm(_Form, tag="stops"):
+    market: str
+    chain: str
+    stop: str = ""
+    take: str = ""
+    both_sides: str = ""
+    force: str = ""
+
+    def plan(self, client: Client) -> Planned:
+        intent = client.plan_triggers(
+            self.market,
+            stop=_trigger_price(self.stop, "Stop loss"),
+            take=_trigger_price(self.take, "Take profit"),
+            chain=self.chain,
+            both_sides=bool(self.both_sides),
+            force=bool(self.force),
+        )
+        return intent, None
+
+
 class _ProtectionForm(_Form, tag="protect"):
     market: str = ""
     stop: str = ""
@@ -314,4 +363,12 @@ class _ExitForm(_Form, tag="exit"):
         return plan_exit(client, cancel=self.step == "cancel"), None
 
 
-AnyForm = _ExitForm | _DepositForm | _OrderForm | _TransferForm | _ProtectionForm | _PoolForm
+AnyForm = (
+    _ExitForm
+    | _DepositForm
+    | _OrderForm
+    | _TriggerForm
+    | _TransferForm
+    | _ProtectionForm
+    | _PoolForm
+)

@@ -48,7 +48,14 @@ from keeper.snapshot.summary import margin_facts
 
 app = typer.Typer(no_args_is_help=True, help="Deposit, trade and withdraw with a margin account.")
 
-for command in (trade.deposit, trade.credit, trade.order, trade.fill, trade.withdraw):
+for command in (
+    trade.deposit,
+    trade.credit,
+    trade.order,
+    trade.triggers,
+    trade.fill,
+    trade.withdraw,
+):
     app.command()(command)
 app.command("exit")(exit_)
 
@@ -151,7 +158,7 @@ def show(
     ] = DEFAULT_ENTRIES,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show an account's balances, positions, health, liquidation prices and history."""
+    """Show an account's balances, positions, stops, health, liquidation prices and history."""
     name = name or ""
     if not name and key is None:
         raise ConfigError("no account is named", remedy="give the owner's address, or --key FILE")

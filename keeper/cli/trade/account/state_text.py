@@ -11,6 +11,7 @@ from keeper.flows.client import MarginAccountState, PerpPosition, TradeHistory
 from keeper.flows.client.figures import OPEN_STATES
 from keeper.flows.client.history import ProfitTotals
 from keeper.flows.client.sealed import unknown_parts
+from keeper.flows.client.triggers import TRIGGER_NAMES
 from keeper.settings.waits import wait_text
 from keeper.snapshot.objects import AccountRequest, CoinPayment
 from keeper.snapshot.outcomes import RequestKind, RequestState
@@ -97,6 +98,7 @@ def print_state(state: MarginAccountState) -> None:
     if positions:
         columns = "chain", "market", "size", "entry", "price", "liquidation", "profit after fees"
         print_table(columns, positions, "Positions")
+    _print_triggers(state)
     venues = [
         (
             venue.chain,
@@ -120,6 +122,24 @@ def print_state(state: MarginAccountState) -> None:
         print_table(("chain", "your share", "leaving", "joining"), loans, "Liquidity pools")
     _print_requests(state)
     print_coin_payments(state.coin_payments)
+
+
+def _print_triggers(state: MarginAccountState) -> None:
+    rows = [
+        (
+            trigger.chain,
+            trigger.market,
+            TRIGGER_NAMES[trigger.kind],
+            _price(trigger.price_e8),
+            rate_text(trigger.share_ppm),
+            "NOT CONFIRMED" if trigger.watcher == "unconfirmed" else trigger.watcher,
+        )
+        for position in state.positions
+        for trigger in position.triggers
+    ]
+    if rows:
+        columns = "chain", "market", "trigger", "price", "closes", "watched by"
+        print_table(columns, rows, "Stops, which guarantee no price")
 
 
 def _print_requests(state: MarginAccountState) -> None:

@@ -1,4 +1,4 @@
-"""`keeper trade account deposit | credit | order | fill | withdraw`: a trader's transactions.
+"""`keeper trade account deposit | credit | order | triggers | fill | withdraw`: transactions.
 
 `index` selects one of the owner's margin accounts. With `check`, nothing is sent if an estimate
 finds the margin too low.
@@ -34,6 +34,7 @@ from keeper.cli.common.trader import (
     open_client,
     with_client,
 )
+from keeper.cli.trade.intent.outcomes import Dry, confirm_and_run
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.text import printable
@@ -46,6 +47,13 @@ from keeper.settings.waits import wait_text
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
 VenueChain = Annotated[
     int | None, chain_option("The venue's chain, if there are several.", "--chain")
+]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Accept a trigger beside a flow, or on one side of a hedge that it can ruin.",
+    ),
 ]
 
 
@@ -95,6 +103,15 @@ def order(
     worst: Annotated[
         str, typer.Option(metavar=AMOUNT, help="Worst price to accept, in dollars; 0: any.")
     ] = "0",
+    stop: Annotated[
+        str | None,
+        typer.Option(metavar=AMOUNT, help="Stop loss: keepers close the position at this price."),
+    ] = None,
+    take: Annotated[
+        str | None,
+        typer.Option(metavar=AMOUNT, help="Take profit: keepers close the position at this price."),
+    ] = None,
+    force: Force = False,
     wait: Annotated[
         bool | None, typer.Option(help="Wait for the fill. This is the default with --network.")
     ] = None,
@@ -117,7 +134,8 @@ def order(
 ) -> None:
     """Trade at the next oracle price, and request the credit that the order needs.
 
-    An order cannot be cancelled.
+    An order cannot be cancelled. --stop and --take apply to the whole position, and guarantee no
+    price.
     """
     network = named_network(context, network)
     if quote:
@@ -130,8 +148,11 @@ def order(
         network, home, rpc, key, browser, api=api, index=index, timeout=timeout, check=check
     )
     if dry:
-        preview = client.preview(market, size, chain=chain, short=short, close=close)
-        print_json(asdict(preview)) if as_json else typer.echo(_preview_text(preview))
+        preview = client.preview(
+            market, size, chain=chain, short=short, close=close, stop=stop, take=take, force=force
+        )
+        lines = _preview_text(preview), *map(printable, preview.trigger_notes)
+        print_json(asdict(preview)) if as_json else typer.echo("\n".join(lines))
         return
     if not close:
         try:
@@ -144,8 +165,9 @@ def order(
         client.connection.progress(text)
     wait = network is not None if wait is None else wait
     trade = client.order(
-        market, size, chain=chain, short=short, close=close, worst=worst, wait=wait
-    )
+        market, size, chain=chain, short=short, close=close, worst=worst, wait=wait,
+        stop=stop, take=take, force=force,
+    )  # fmt: skip
     if as_json:
         print_json(asdict(trade))
         return
@@ -163,6 +185,37 @@ def _print_quote(quote: TradeQuote, *, as_json: bool) -> None:
         return
     rows = [("notional", dollars(quote.notional_uusd)), ("fees", dollars(quote.fees_uusd))]
     print_rows("Quote", [("chain", quote.chain), *rows, ("rates", str(quote))])
+
+
+@with_client(index=0, timeout="1h", api=None)
+def triggers(
+    client: Client,
+    market: Annotated[str, typer.Argument(help="For example ETH-USD.")],
+    stop: Annotated[
+        str | None, typer.Option(metavar=AMOUNT, help="The price of the stop loss, or none.")
+    ] = None,
+    take: Annotated[
+        str | None, typer.Option(metavar=AMOUNT, help="The price of the take profit, or none.")
+    ] = None,
+    chain: Annotated[
+        int | None, chain_option("The position's venue; by default all that have one.", "--chain")
+    ] = None,
+    both_sides: Annotated[
+        bool,
+        typer.Option("--both-sides", help="Close the other side of a hedge at the same prices."),
+    ] = False,
+    force: Force = False,
+    dry: Dry = False,
+    as_json: JsonFlag = False,
+) -> None:
+    """Set, change or remove a position's stop loss and take profit, which keepers execute.
+
+    They work while this computer is off, end with their position, and guarantee no price.
+    """
+    plan = client.plan_triggers(
+        market, stop=stop, take=take, chain=chain, both_sides=both_sides, force=force
+    )
+    confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json)
 
 
 @with_client(index=0)

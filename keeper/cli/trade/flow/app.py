@@ -77,6 +77,9 @@ app.command("reduce")(reduce.reduce)
 app.command("check")(check.check)
 
 File = Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")]
+Force = Annotated[
+    bool, typer.Option("--force", help="Open a position by a flow even beside a stop loss.")
+]
 OUTCOMES = ("waiting", "commit", "abort")
 """The names of the escrow's outcome codes 0, 1 and 2."""
 ESCROWED_STAGES = (STAGE_PLEDGED, STAGE_LOCKED)
@@ -132,13 +135,14 @@ def open_flow(
     rpc: Rpc = None,
     home: Home = Path(),
     key: Annotated[Path | None, typer.Option(help="Act for this payer: its key file.")] = None,
+    force: Force = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Show a flow and its id; with a key, place the payer's deposits, or lock if it has none."""
     connection = connect(network, home, rpc, key)
     flow = check.read_with_warnings(connection.spec, file)
     function = "pledge" if flow.terms.arm_by else "prepare"
-    sent = [] if key is None else pledge_or_lock(connection, flow, function)
+    sent = [] if key is None else pledge_or_lock(connection, flow, function, force=force)
     _print_flow(connection.spec, flow, sent, as_json)
 
 
@@ -149,6 +153,7 @@ def lock(
     network: NetworkFile = None,
     rpc: Rpc = None,
     home: Home = Path(),
+    force: Force = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
@@ -161,7 +166,8 @@ def lock(
                 where=f"chain {leg.chain}",
                 remedy="wait for its payer; after the deposit deadline, deposits are returned",
             )
-    _print_flow(connection.spec, flow, pledge_or_lock(connection, flow, "prepare"), as_json)
+    sent = pledge_or_lock(connection, flow, "prepare", force=force)
+    _print_flow(connection.spec, flow, sent, as_json)
 
 
 def _print_flow(spec: NetworkSpec, flow: Flow, sent: list[str], as_json: bool) -> None:

@@ -1,20 +1,18 @@
 // Draws a feed's rounds, the account's fills, and the prices at which something happens to it.
 import { $, redraw, svg, write } from "../network/draw.js";
-import { clock, date, percent, price, span } from "./format.js";
+import { TRIGGERS, clock, date, percent, price, span, watcher } from "./format.js";
 
 const AXIS = 78, TOP = 12, BOTTOM = 24, TAG = 20; // pixels
 const canvas = $("#chart svg");
 let hover = () => [];
 
 /** Return the horizontal lines, each as its class, name and price. */
-function linesOf({ sections, intents }, { chain, market }) {
+function linesOf({ sections }, { chain, market }) {
   const position = sections.account.value?.positions.find((held) => held.chain === chain && held.market === market);
-  const triggers = intents.filter((intent) => intent.kind === "protect" && intent.state === "running" && !intent.steps[0].result.exit)
-    .map((intent) => intent.steps[0].terms.exits).filter((terms) => terms?.market === market);
   return [
     ["entry", "Entry", position?.entry_price_e8],
     ["liquidation", "Liquidation", position?.liquidation_price_e8],
-    ...triggers.flatMap((terms) => [["stop", "Stop loss", terms.stop_e8], ["take", "Take profit", terms.take_e8]]),
+    ...(position?.triggers ?? []).map((trigger) => [trigger.kind, `${TRIGGERS[trigger.kind]} · ${watcher(trigger)}`, trigger.price_e8]),
   ].filter(([, , value]) => value);
 }
 

@@ -19,6 +19,9 @@ export const level = (ppm) => (ppm == null ? "" : ppm < 1.1e6 ? "act" : ppm < 1.
 export const result = (uusd) => html("span", uusd > 0 ? "fine" : uusd < 0 ? "act" : "", uusd > 0 && "+", usd(uusd));
 export const side = (size) => html("b", size > 0 ? "fine" : "act", size > 0 ? "Long" : "Short");
 
+export const TRIGGERS = { stop: "Stop loss", take: "Take profit" };
+export const watcher = (trigger) => (trigger.watcher === "unconfirmed" ? "NOT CONFIRMED" : trigger.watcher);
+
 const CHAIN_COLOURS = [0, 2, 5, 3, 6, 7, 8, 9]; // those of theme.css that look like neither profit nor loss
 let chains = [];
 

@@ -9,6 +9,7 @@ let wanted, shown = null, timer, isAsking = false, isConfirming = false;
 function figures({ intent, order } = {}) {
   const wait = order?.wait_s ?? intent?.expected_s, daily = order?.rates?.daily_uusd;
   if (wanted.fields.form === "protect") return [];
+  if (wanted.fields.form === "stops") return [["Gas, about", usd(intent?.gas_uusd)]];
   const worst = intent?.steps.at(-1)?.terms.worst_e8;
   const trade = [
     ["Order value", usd(order?.notional_uusd)],
@@ -33,7 +34,7 @@ const route = ({ name, origin, cost_uusd: cost, seconds, trust, refundable, reas
   html("small", {}, title(reason || `best route · ${trust} · ${refundable ? "refunded if it is late" : "no refund"}`)));
 
 function details({ intent, order }) {
-  const steps = ["withdraw", "protect", "exit"].includes(wanted.fields.form) ? intent.steps : [];
+  const steps = ["withdraw", "stops", "protect", "exit"].includes(wanted.fields.form) ? intent.steps : [];
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
@@ -48,6 +49,8 @@ function show(preview, refusal = "") {
     ...(preview ? details(preview) : []),
   ]);
   write($("#refusal"), refusal);
+  const { force } = document.forms[wanted.fields.form].elements;
+  if (force) force.parentNode.hidden = !force.checked && !refusal.includes("--force");
   const waiting = !wanted.isFilled ? "Enter an amount" : refusal ? "Not possible" : "Checking…";
   write($("#confirm"), !wanted.canSign ? "Read only" : preview ? title(preview.intent.goal) : waiting);
   $("#confirm").disabled = !preview || !wanted.canSign || isConfirming;

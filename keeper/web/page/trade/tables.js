@@ -1,6 +1,6 @@
 // Shows the positions, the history and the pools.
 import { $, html, keep, redraw, write } from "../network/draw.js";
-import { chainTag, date, percent, price, result, side, title, units, usd } from "./format.js";
+import { TRIGGERS, chainTag, date, percent, price, result, side, title, units, usd, watcher } from "./format.js";
 import { command } from "./session.js";
 import { openForm } from "./ticket.js";
 
@@ -27,19 +27,27 @@ function totalsText({ totals, totals_unknown: unknown }) {
   return `profit without the open positions ${usd(totals.profit_uusd)}: ${parts.filter(Boolean).join(", ")}.`;
 }
 
+function stops({ triggers }) {
+  const lines = triggers.map((trigger) => html("small", { title: `${TRIGGERS[trigger.kind]}, watched by: ${watcher(trigger)}` },
+    html("span", trigger.kind === "stop" ? "soon" : "fine", `${title(trigger.kind)} ${price(trigger.price_e8)}`),
+    trigger.share_ppm < 1e6 && ` for ${percent(trigger.share_ppm)}`, ` · ${watcher(trigger)}`));
+  return html("span", {}, ...(lines.length ? lines : ["–"]));
+}
+
 const POSITIONS = {
   Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`, html("small", {}, chainTag(row.chain))),
   Leverage: (row) => html("span", { title: "The position's value divided by the account's equity" }, leverage(row)),
   Entry: (row) => price(row.entry_price_e8),
   Price: (row) => price(row.price_e8 || null),
   Liquidation: (row) => price(row.liquidation_price_e8),
+  Stops: stops,
   Funding: (row) => usd(row.funding_uusd),
   "Profit after fees": (row) => result(row.total_profit_uusd ?? row.net_profit_uusd),
-  "": (row) => html("span", "chips", button("Protect", "protect", {}, row),
+  "": (row) => html("span", "chips", button("Stops", "stops", {}, row),
     button("Reverse", "trade", { side: "reverse", size: "100%" }, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
 };
 const HISTORY = {
-  Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", title(row.kind)),
+  Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", (row.kind === "close" && TRIGGERS[row.trigger]) || title(row.kind)),
     change(row.size ?? row.amount, row.decimals), ` ${row.market ?? row.token}`, row.note && html("small", {}, row.note)),
   Time: (row) => date(row.time),
   Venue: (row) => chainTag(row.chain),

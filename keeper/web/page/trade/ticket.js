@@ -1,6 +1,6 @@
 // Keeps the forms' choices and hints current, and passes the open form's text to the preview.
 import { $, html, redraw, write } from "../network/draw.js";
-import { chainName, percent, title, units, usd } from "./format.js";
+import { TRIGGERS, chainName, percent, price, title, units, usd } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
 const PARTS = ["10%", "25%", "50%", "100%"], LEVERAGES = ["1×", "2×", "3×", "4×", "Max"];
@@ -17,9 +17,17 @@ function offer(select, options) {
   redraw(select, options, () => options.map(([value, label]) => new Option(label, value, false, String(value) === chosen)));
 }
 
+function stopsHint(account, market) {
+  const position = market && account?.positions.find((held) => marketKey(held) === marketKey(market));
+  if (!position) return market ? `No position in ${market.market} on ${chainName(market.chain)}.` : "";
+  const stored = position.triggers.filter(({ watcher }) => watcher !== "this computer").map(({ kind, price_e8: e8 }) => `${TRIGGERS[kind]} ${price(e8)}`);
+  return `${position.size > 0 ? "Long" : "Short"} in ${market.market} on ${chainName(market.chain)}. ${stored.join(", ") || "No stop yet"}. An empty field changes nothing.`;
+}
+
 function hint({ chain, token, side, source }) {
   const account = state.sections.account.value, market = chosenMarket();
   if (form.id === "trade") return market ? `${side === "reverse" ? "New position in " : ""}${market.market} on ${chainName(market.chain)}` : "";
+  if (form.id === "stops") return stopsHint(account, market);
   if (form.id === "lend") {
     const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
     return side === "leave" ? `Yours ${usd(pool?.yours_uusd)}` : `Free ${usd(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
@@ -42,9 +50,10 @@ function showForm() {
   }
   if (!state) return;
   showChoices();
+  for (const label of form.querySelectorAll(".opening")) label.hidden = $("input", label).disabled = form.elements.side.value === "close";
   const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) }, market = chosenMarket();
-  if (["trade", "protect"].includes(form.id)) fields.market = market?.market ?? "";
-  if (form.id === "trade") fields.chain = String(market?.chain ?? "");
+  if (["trade", "stops", "protect"].includes(form.id)) fields.market = market?.market ?? "";
+  if (["trade", "stops"].includes(form.id)) fields.chain = String(market?.chain ?? "");
   const chips = CHIPS[fields.side] ?? (fields.source === "wallet" ? [] : PARTS);
   const label = (value) => (value === "100%" && chips === PARTS ? "Max" : value);
   if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, label(value))));
@@ -79,7 +88,11 @@ export function showTicket(latest) {
 
 async function submit() {
   const submitted = form;
-  if (!await confirm(() => amounts(submitted).forEach((input) => { input.value = ""; }))) return;
+  const clear = () => {
+    for (const input of submitted.querySelectorAll("[data-amount], [data-price]")) input.value = "";
+    if (submitted.elements.force) submitted.elements.force.checked = false;
+  };
+  if (!await confirm(clear)) return;
   if (form.id === "deposit") form = $("#trade");
   showForm();
 }
@@ -94,7 +107,7 @@ $("main").addEventListener("input", ({ target }) => {
 $("#ticket").addEventListener("submit", (event) => event.preventDefault());
 $("#ticket").addEventListener("click", ({ target, detail: clicks }) => {
   if (target.matches("nav button")) openForm(target.value);
-  else if (target.matches(".chip")) openForm(form.id, { [amounts(form)[0].name]: target.value });
+  else if (target.matches(".chip")) openForm(form.id, { [target.dataset.field ?? amounts(form)[0].name]: target.value });
   else if (target.id === "confirm" && clicks < 2) submit();
 });
 showForm();

@@ -1,7 +1,7 @@
 // Shows what needs the trader's attention: conditions while they last, and events until they are dismissed.
 import { $, html, keep, write } from "../network/draw.js";
 import { outcome } from "./activity.js";
-import { chainName, date, price, title } from "./format.js";
+import { TRIGGERS, chainName, date, price, title } from "./format.js";
 
 const TITLE = document.title;
 const storageKey = (id) => `flowkeeper-dismissed-${id}`;
@@ -31,12 +31,24 @@ function gaps({ id, kind, state, goal, steps }) {
     { id: `${id} ${text}`, text: `${text === missed ? "a price limit was missed" : "a protection had a gap"}: ${goal}. ${title(text)}` }));
 }
 
-/** Return the newest liquidation, the protections' gaps, and the intents that have ended without their goal. */
+/** Return the newest close by a trigger, and the newest close that the venue has cancelled unless its position has changed since. */
+function closes(entries) {
+  const fired = entries.find(({ kind, trigger }) => kind === "close" && trigger);
+  const isLast = (entry) => entries.find(({ chain, market }) => chain === entry.chain && market === entry.market) === entry;
+  const cancelled = entries.find((entry) => entry.kind === "cancelled" && entry.note.includes("perps: feed unavailable") && isLast(entry));
+  return [
+    fired && { id: fired.transaction, text: `${TRIGGERS[fired.trigger]} closed ${fired.market} at ${price(fired.price_e8)} on ${date(fired.time)}` },
+    cancelled && { id: cancelled.transaction, text: `the venue cancelled an order in ${cancelled.market} on ${date(cancelled.time)}: ${cancelled.note}` },
+  ].filter(Boolean);
+}
+
+/** Return the newest liquidation and closes, the protections' gaps, and the intents that have ended without their goal. */
 function events({ intents, sections: { history } }) {
   const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
   return [
     ...liquidations.slice(0, 1).map(({ transaction, market, price_e8: e8, time }) => (
       { id: transaction, text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}` })),
+    ...closes(history.value?.entries ?? []),
     ...intents.flatMap(gaps),
     ...intents.filter((intent) => ["failed", "refunded", "expired"].includes(outcome(intent))).map((intent) => (
       { id: intent.id, text: `${outcome(intent)}: ${intent.goal}. ${outcome(intent) === "expired" ? "It protects nothing now" : title(intent.detail)}` })),

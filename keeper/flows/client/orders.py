@@ -1,0 +1,74 @@
+"""Review and send one order without an intent, as `Client.order` does."""
+
+from dataclasses import dataclass
+from functools import partial
+
+from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.units import symbol
+from keeper.flows.client import perps
+from keeper.flows.client.account import read_venue
+from keeper.flows.client.closing import close_risk
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.credit import release_after_close
+from keeper.flows.client.displaced_closes import wait_or_repeat
+from keeper.flows.client.statement import Statement, read_statement
+from keeper.flows.client.trigger_review import TriggerReview, review_trades
+from keeper.flows.client.triggers import NO_TRIGGERS, TriggerPrices
+
+
+@dataclass(frozen=True, slots=True)
+class DirectOrder:
+    """An order with the arguments of `perps.place_order`. `force` is that of `review_trades`."""
+
+    connection: Connection
+    market: perps.Market
+    size: int
+    close: bool
+    triggers: TriggerPrices
+    force: bool
+
+    def __post_init__(self) -> None:
+        is_removal = any(not price for _, price in self.triggers)
+        if is_removal or (self.close and self.triggers != NO_TRIGGERS):
+            raise ConfigError(
+                "only an opening takes a stop loss or a take profit, and it removes none",
+                remedy="change those of a position with `keeper trade account triggers`",
+            )
+
+    def review(self, statement: Statement | None = None) -> TriggerReview:
+        """Return the order's effect on the account's triggers."""
+        change = self.size
+        if self.close:
+            position = "position", self.connection.account, symbol(self.market.name)
+            ((held, _, _),) = read_venue(self.connection, self.market.chain, *position)
+            change = min(self.size, abs(held)) * (-1 if held > 0 else 1)
+        trades = [(self.market, change)]
+        return review_trades(
+            self.connection, trades, self.triggers, force=self.force, statement=statement
+        )
+
+    def send(self, worst_e8: int, *, check: bool, wait: bool) -> perps.Trade:
+        """Report the warnings, place the order, and with `wait` see it filled."""
+        connection = self.connection
+        if check or self.triggers.sets_any:
+            for line in self._close_warnings() if self.close else self.review().lines():
+                connection.progress(line)
+        # `renew` also replaces a credit that suffices now but might not at the fill.
+        place = partial(
+            perps.place_order, connection, self.market, self.size,
+            close=self.close, worst_e8=worst_e8, check=check, renew=wait, triggers=self.triggers,
+        )  # fmt: skip
+        trade = place()
+        if wait:
+            trade = wait_or_repeat(connection, trade, place)
+            if self.close:
+                release_after_close(connection, self.market.chain)
+        return trade
+
+    def _close_warnings(self) -> list[str]:
+        try:
+            statement = read_statement(self.connection, with_requests=False)
+            risk = close_risk(statement, [(self.market, self.size)]).text
+            return [*([f"warning: {risk}"] if risk else []), *self.review(statement).lines()]
+        except FlowkeeperError as error:  # another chain's outage must not prevent a close
+            return [f"warning: the health after this close is unknown: {error}"]

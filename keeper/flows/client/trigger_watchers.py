@@ -1,0 +1,97 @@
+"""Say who watches each stop loss and take profit, by fresh evidence only."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+
+from keeper.common.clock import CLOCK
+from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.contracts.triggers import Side, fire_call
+from keeper.flows.client.account import MarginAccountState, PerpPosition
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.intent import IntentStore
+from keeper.flows.client.price_exits import PriceExits
+from keeper.flows.client.statement import Statement
+from keeper.flows.client.steps import MonitorStep, read_step
+from keeper.flows.client.trigger_review import danger_texts, unwatched_text
+from keeper.flows.client.triggers import PositionTrigger, TriggerPrices, market_index, side_of
+from keeper.flows.client.watch_gaps import GAP_S
+
+MAX_INTENTS = 16
+"""The newest intents that are read. A running protection writes its file every few seconds."""
+
+
+def with_watchers(
+    connection: Connection, store: IntentStore, statement: Statement, state: MarginAccountState
+) -> MarginAccountState:
+    """Return a state with its triggers' watchers and warnings, and this computer's limits."""
+    positions = tuple(
+        replace(held, triggers=tuple(_watched(connection, statement, at) for at in held.triggers))
+        for held in state.positions
+    )
+    stored = [trigger for held in positions for trigger in held.triggers]
+    warnings = [
+        *danger_texts(statement),
+        *(f"{trigger} {trigger.problem}" for trigger in stored if trigger.problem),
+        *(unwatched_text(statement, chain) for chain in sorted({one.chain for one in stored})),
+    ]
+    for exits in _running_exits(connection, store) if positions else ():
+        places = {(held.chain, held.market) for held in exits.positions(state)}
+        positions = tuple(
+            _with_exits(held, exits) if (held.chain, held.market) in places else held
+            for held in positions
+        )
+    return replace(state, positions=positions, warnings=(*state.warnings, *filter(None, warnings)))
+
+
+def _watched(
+    connection: Connection, statement: Statement, trigger: PositionTrigger
+) -> PositionTrigger:
+    if trigger.chain in statement.trigger_chains:
+        trigger = replace(trigger, watcher="keepers")
+    return replace(trigger, problem=_problem(connection, trigger))
+
+
+def _problem(connection: Connection, trigger: PositionTrigger) -> str:
+    """Ask the venue whether it would queue a trigger's close now."""
+    chain = connection.chain(trigger.chain)
+    try:
+        slot = Side(trigger.is_above).slot(market_index(connection, chain, trigger.market))
+        data = fire_call(connection.account, slot)
+        connection.call(chain.id, connection.address(chain, "Perps"), data)
+    except RefusedError as error:
+        is_usual = any(text in error.reason for text in ("perps: not due", "perps: no position"))
+        return "" if is_usual else f"cannot fire: {error.what}"
+    except FlowkeeperError as error:
+        return f"could not be checked: {error}"
+    return "is reached, but its close is not queued yet; if this lasts, close the position yourself"
+
+
+def _running_exits(connection: Connection, store: IntentStore) -> Iterator[PriceExits]:
+    """Yield the limits of the account's protections that have just checked the price."""
+    for name in store.newest_ids(MAX_INTENTS):
+        with suppress(ConfigError):  # a damaged intent does not run
+            intent = store.load(name)
+            if intent.state != "running" or intent.index != connection.index:
+                continue
+            for step in map(read_step, intent.steps):
+                if isinstance(step, MonitorStep) and step.open_exits:
+                    age_s = CLOCK.unix_s() - (step.progress.watched_at or 0)
+                    yield from [step.open_exits] if age_s <= GAP_S else []
+
+
+def _with_exits(held: PerpPosition, exits: PriceExits) -> PerpPosition:
+    limits = [
+        PositionTrigger(
+            chain=held.chain,
+            market=held.market,
+            kind=kind,
+            price_e8=price,
+            is_above=side_of(kind, held.size) is Side.ABOVE,
+            watcher="this computer",
+        )
+        for kind, price in TriggerPrices(exits.stop_e8, exits.take_e8)
+        if price
+    ]
+    return replace(held, triggers=(*held.triggers, *limits))

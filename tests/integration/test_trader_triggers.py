@@ -1,0 +1,322 @@
+"""The client sets, shows and checks stop losses and take profits at two real venues."""
+
+import json
+import time
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.common.errors import ConfigError
+from keeper.common.units import symbol
+from keeper.contracts import encode_call, topic
+from keeper.devnet.chains import free_port
+from keeper.flows.client import Client, RefusedError, connection, protection
+from keeper.flows.client.account import read_venue
+from keeper.flows.client.connection import ContractCall
+from keeper.flows.client.intent import IntentStore
+from tests.support.anvil import anvil_binary
+from tests.support.trader_chains import (
+    HUB,
+    KEY,
+    OTHER_VENUE,
+    VENUE,
+    ApprovingKeeper,
+    reverting,
+    running_chains,
+)
+
+__all__ = ["anvil_binary"]
+pytestmark = pytest.mark.anvil
+E8 = 10**8
+
+
+@pytest.fixture(scope="module")
+def folder(anvil_binary, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("net")
+    chains = HUB, VENUE, OTHER_VENUE
+    with running_chains(anvil_binary, directory, chains, ("ETH-USD", "BTC-USD")):
+        yield directory
+
+
+@pytest.fixture
+def said():
+    return []
+
+
+@pytest.fixture
+def net(folder, tmp_path, monkeypatch, said):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    client = Client(folder, KEY, timeout=60, progress=said.append)
+    keeper = ApprovingKeeper(folder, client.connection.account)
+    working = []
+
+    def work(_):
+        if not working:  # the keeper's own connection waits for receipts too
+            working.append(True)
+            keeper.work()
+            working.clear()
+
+    monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=time.monotonic, sleep=work))
+    with reverting(client):
+        keeper.fund_pools()
+        client.deposit(2_000, chain=HUB)
+        yield client, keeper
+
+
+@pytest.fixture
+def run(folder):
+    def command(line):
+        files = ["--network", str(folder), "--key", str(folder / "key")]
+        return CliRunner().invoke(app, ["trade", *line.split(), *files], catch_exceptions=False)
+
+    return command
+
+
+def stored(client):
+    triggers = (one for position in client.show().positions for one in position.triggers)
+    return {(one.chain, one.kind): one.price_e8 // E8 for one in triggers}
+
+
+def change(client, **terms):
+    return client.execute(client.plan_triggers("ETH-USD", **terms))
+
+
+def publish(keeper, dollars):
+    for venue in (VENUE, OTHER_VENUE, VENUE, OTHER_VENUE):  # one round that jumps fires nothing
+        keeper.publish(venue, dollars)
+
+
+def test_a_shorts_stops_are_set_with_the_order_changed_shown_and_named_in_the_history(net, run):
+    client, keeper = net
+    order = f"account order ETH-USD 2 --short --chain {VENUE} --stop 3100 --take $2,500"
+    assert "guarantees no price" in run(f"{order} --dry").stdout
+    opened = run(f"{order} --json")
+    assert "NOT CONFIRMED: no keeper reports that it watches" in opened.stderr
+    receipt = client.connection.receipt(VENUE, json.loads(opened.stdout)["transaction"])
+    assert [log.topics[0] for log in receipt.logs].count(topic("Perps", "TriggerSet")) == 2
+    assert stored(client) == {(VENUE, "stop"): 3_100, (VENUE, "take"): 2_500}
+
+    assert "removed the take profit" in run("account triggers eth-usd --take none").stdout
+    run("account triggers ETH-USD --stop 3050 --take 2600")
+    assert client.plan_triggers("ETH-USD", stop=3_050).steps == []
+    assert "NOT CONFIRMED" in run("account show").stdout
+    publish(keeper, 3_060)
+    shown = json.loads(run("account show --json").stdout)
+    take, stop = shown["positions"][0]["triggers"]
+    assert (stop["kind"], stop["is_above"], stop["watcher"]) == ("stop", True, "unconfirmed")
+    assert (take["problem"], stop["problem"][:10]) == ("", "is reached")
+
+    keeper.fire(VENUE, slot=1)
+    keeper.work()
+    close, opening = client.history().entries
+    assert (close.kind, close.trigger, close.size, opening.note) == ("close", "stop", 2 * E8, "")
+    assert close.note == "by the stop loss of $3,050.00; this ended the take profit of $2,600.00"
+
+
+def test_a_trigger_that_cannot_work_is_refused_before_anything_is_sent(net):
+    client, keeper = net
+    with pytest.raises(RefusedError, match="no position in 'ETH-USD'"):
+        client.plan_triggers("ETH-USD", stop=2_900)
+    for terms, error, cause in (
+        ({"stop": 3_000}, RefusedError, "stop loss of a long must be below"),
+        ({"take": 2_999}, RefusedError, "take profit of a long must be above"),
+        ({"stop": 2_900, "short": True}, RefusedError, "stop loss of a short must be above"),
+        ({"take": "184467440737.09551616"}, ConfigError, r"below \$184 billion"),
+        ({"stop": 0}, ConfigError, "neither a price in dollars nor none"),
+        ({"stop": "none"}, ConfigError, "removes none"),
+        ({"stop": 2_900, "close": True}, ConfigError, "only an opening"),
+    ):
+        with pytest.raises(error, match=cause):
+            client.order("ETH-USD", 1, chain=VENUE, **terms)
+    assert keeper.credits == []
+
+
+def test_an_order_is_not_sent_if_the_price_reaches_its_stop_during_the_wait_for_credit(
+    net, monkeypatch
+):
+    client, keeper = net
+    work = keeper.work
+    monkeypatch.setattr(keeper, "work", lambda: (publish(keeper, 2_980), work()))
+    with pytest.raises(RefusedError, match=r"\$2,980.00 has already reached the stop loss"):
+        client.order("ETH-USD", 1, chain=VENUE, stop=2_990)
+    assert client.show().venues[0].pending_orders == 0
+
+
+def test_a_change_waits_for_pending_orders_and_spares_a_later_position(net, said):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE, stop=2_900)
+    client.order("ETH-USD", "0.1", chain=VENUE, wait=False)
+    assert "stays, and applies to the position's new size" in str(said)
+    assert change(client, stop=2_950).state == "completed"
+    assert stored(client) == {(VENUE, "stop"): 2_950}
+
+    reversal = client.plan_position("ETH-USD", -1)
+    assert "has no stop loss" in str(reversal.cautions)
+    late = client.plan_triggers("ETH-USD", stop=2_800)
+    client.execute(reversal)
+    assert "long was closed meanwhile" in client.execute(late).detail
+    assert stored(client) == {}
+    assert client.history().entries[1].note == "this ended the stop loss of $2,950.00"
+    change(client, stop=3_500)
+    keeper.liquidate(client.show().positions[0].chain, E8)
+    assert client.history().entries[0].note == "this ended the stop loss of $3,500.00"
+
+
+def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
+    client, _ = net
+    with pytest.raises(RefusedError, match="cancelled the order"):
+        client.order("ETH-USD", 1, chain=VENUE, worst=2_950, stop=2_900)
+    note = "perps: beyond the price limit; this ended the stop loss of $2,900.00"
+    assert client.history().entries[0].note == note
+
+
+def test_an_interrupted_change_is_sent_once_and_works_while_another_chain_is_down(
+    net, folder, monkeypatch
+):
+    client, _ = net
+    client.order("ETH-USD", 1, chain=VENUE)
+    without_hub = Client(folder, KEY, rpc={HUB: f"http://127.0.0.1:{free_port()}"})
+    intent = without_hub.plan_triggers("ETH-USD", stop=2_900, chain=VENUE)
+    assert "WERE NOT CHECKED" in str(intent.cautions)
+    assert "LIQUIDATION" not in str(intent.cautions)
+    save = IntentStore.save
+
+    def failing_save(store, saved):
+        if saved.steps[0].state == "sent":
+            raise KeyboardInterrupt
+        save(store, saved)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(IntentStore, "save", failing_save)
+        with pytest.raises(KeyboardInterrupt):
+            without_hub.execute(intent)
+    change(client, stop=2_950)
+    assert client.execute(intent.id).state == "completed"
+    assert stored(client) == {(VENUE, "stop"): 2_950}
+
+
+def test_a_stop_near_liquidation_is_named_when_set_and_before_later_requests(net, said):
+    client, _ = net
+    client.order("ETH-USD", 3, chain=VENUE, stop=2_650)
+    assert "LIQUIDATION" not in str(said)
+    begins = client.show().positions[0].liquidation_price_e8 / E8
+    for factor, text in (
+        (1.021, ""),
+        (1.019, "within 2 % of the stop"),
+        (0.999, "before the stop"),
+    ):
+        cautions = client.plan_triggers("ETH-USD", stop=round(begins * factor, 2)).cautions
+        found = [one for one in cautions if one.startswith("LIQUIDATION BEGINS AT $2,")]
+        assert [text in one for one in found] == [True] * bool(text)
+    assert "LIQUIDATION BEGINS" in str(client.plan_withdrawal(600, chain=HUB).cautions)
+    assert "LIQUIDATION BEGINS" in str(client.preview("ETH-USD", 2, chain=VENUE).trigger_notes)
+    client.withdraw(600, chain=HUB)
+    assert "warning: LIQUIDATION BEGINS" in str(said)
+    assert "LIQUIDATION BEGINS" in str(client.show().warnings)
+
+
+def test_one_side_of_a_hedge_is_refused_if_the_other_would_be_liquidated(net):
+    client, _ = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    client.deposit(500, chain=HUB)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    with pytest.raises(ConfigError, match="a long and a short"):
+        client.plan_triggers("ETH-USD", take=3_100)
+    near = client.plan_triggers("ETH-USD", take=3_100, chain=VENUE)
+    assert f"the short on chain {OTHER_VENUE} has no stop loss at that price" in str(near.cautions)
+    with pytest.raises(RefusedError, match=r"at the take profit .* liquidate the other side"):
+        client.plan_triggers("ETH-USD", take=20_000, chain=VENUE)
+    assert client.plan_triggers("ETH-USD", take=20_000, chain=VENUE, force=True).steps
+    both = change(client, take=20_000, chain=VENUE, both_sides=True)
+    assert stored(client) == {(VENUE, "take"): 20_000, (OTHER_VENUE, "stop"): 20_000}
+    assert "if one venue's close is final before the other's" in str(both.cautions)
+    assert "closes one side" not in str(both.cautions)
+    assert change(client, stop="none", chain=OTHER_VENUE).state == "completed"
+    assert "liquidate the other side" in str(client.show().warnings)
+
+
+def test_a_trigger_and_a_flow_that_opens_refuse_each_other_unless_forced(
+    net, run, folder, tmp_path
+):
+    client, _ = net
+    client.order("ETH-USD", 1, chain=VENUE, stop=2_900)
+    client.credit(500, chain=OTHER_VENUE)
+    leg = {"payer": client.address, "token": "USDC", "market": "ETH-USD", "amount": E8}
+    move = [leg | {"chain": VENUE}, leg | {"chain": OTHER_VENUE, "opens": "long"}]
+    (tmp_path / "legs").write_text(json.dumps(move))
+    draft = f"trade flow draft {tmp_path}/legs --out {tmp_path}/flow --within 5m --network {folder}"
+    CliRunner().invoke(app, draft, catch_exceptions=False)
+    with pytest.raises(RefusedError, match=f"ETH-USD on chain {VENUE} has a stop loss"):
+        run(f"flow open {tmp_path}/flow")
+    run(f"flow open {tmp_path}/flow --force")
+    with pytest.raises(RefusedError, match=f"a flow is about to open .* chain {OTHER_VENUE}"):
+        client.plan_triggers("ETH-USD", stop=2_950)
+    assert client.plan_triggers("ETH-USD", stop=2_950, force=True).steps
+    assert change(client, stop="none").state == "completed"
+
+
+def test_a_protection_is_shown_as_this_computers_only_while_it_checks(net, monkeypatch):
+    client, _ = net
+    client.order("ETH-USD", 1, chain=VENUE)
+    plan = client.plan_protection(stop=2_900)
+    assert "keeper trade account triggers" in str(plan.notes)
+    seen = []
+
+    def look(_):
+        seen.extend(client.show().positions[0].triggers)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(protection, "time", SimpleNamespace(monotonic=time.monotonic, sleep=look))
+    with pytest.raises(KeyboardInterrupt):
+        client.execute(plan)
+    assert [(one.kind, one.watcher) for one in seen] == [("stop", "this computer")]
+    monkeypatch.setattr("keeper.flows.client.trigger_watchers.GAP_S", -1)
+    assert stored(client) == {}
+
+
+@pytest.mark.parametrize("is_intent", [False, True])
+def test_a_waiting_close_that_another_markets_order_cancels_is_sent_again(
+    net, folder, said, monkeypatch, is_intent
+):
+    client, keeper = net
+    client.order("ETH-USD", 1, chain=VENUE)
+    client.order("BTC-USD", 1, chain=VENUE, wait=False)
+    link = keeper.link
+    chain = link.chain(VENUE)
+
+    def fill_after_a_minute():
+        link.request(VENUE, "evm_increaseTime", 60)
+        link.request(VENUE, "evm_mine")
+        keeper.skip_orders(VENUE)
+        data = encode_call("Perps", "fill", client.connection.account, b"\x01" * 32)
+        with suppress(RefusedError):
+            link.send(VENUE, [ContractCall(link.address(chain, "Perps"), data)], "")
+
+    def work():
+        (waiting,) = read_venue(link, chain, "waiting", client.connection.account)
+        if "sending it again" not in str(said) and len(orders()) == 3:
+            Client(folder, KEY, check_margin=False).order(
+                "BTC-USD", 1, chain=VENUE, close=True, wait=False
+            )
+        elif len(orders()) == 5 and waiting == 1:
+            keeper.publish(VENUE, 3_000)
+        fill_after_a_minute()
+
+    topics = topic("Perps", "Ordered"), client.connection.account
+    orders = link.watch(VENUE, link.address(chain, "Perps"), topics, 0)
+    fill_after_a_minute()
+    keeper.stop_market(VENUE)
+    monkeypatch.setattr(keeper, "work", work)
+    if is_intent:
+        assert client.execute(client.plan_position("ETH-USD", 0)).state == "completed"
+    else:
+        assert client.order("ETH-USD", 1, chain=VENUE, close=True).state == "filled"
+    assert "has cancelled the waiting close of ETH-USD; sending it again" in str(said)
+    assert [log.data[32:64] for log in orders()].count(symbol("ETH-USD")) == 3
+    assert client.show().positions == ()
+    assert "this close left the position open" in str(
+        [one.note for one in client.history().entries]
+    )
