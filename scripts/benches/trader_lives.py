@@ -35,7 +35,7 @@ def parse() -> argparse.Namespace:
     add("--seeds", default="0:20", help="FIRST:END, or seeds with commas")
     add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
     add("--retry", action="store_true", help="run the failed lives of that file again")
-    add("--actions", type=int, help="cash out after so many of a life's ten actions")
+    add("--actions", type=int, help="cash out after so many of a life's eleven actions")
     add("--verbose", action="store_true", help="show the events and the client's progress")
     return parser.parse_args()
 
@@ -96,6 +96,7 @@ def main() -> bool:
     figure("trader_lives_run", len(lives), "lives")
     figure("trader_lives_cpu", sum(life.cpu_s for life in lives) / len(lives), "s per life")
     figure("trader_lives_requests", sum(life.requests for life in lives), "requests")
+    figure("trader_lives_trigger_fills", sum(life.trigger_fills for life in lives), "fills")
     error = max(life.health_error for life in lives)
     goals = (
         at_least("trader_lives_healths", sum(life.healths for life in lives), "comparisons", 1),

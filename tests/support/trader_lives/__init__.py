@@ -5,6 +5,7 @@
     keeper_urls.py          the two URLs at which a client asks keepers; each can fail or lie
     owner.py                the page's forms, the Python client and the commands
     checker.py              the five properties, judged by the chains and the member
+    stops.py                the owner's triggers, and their checks
     life.py                 the actions that a seed chooses
 
 Call `tests.support.faults.clock.install` before importing them.

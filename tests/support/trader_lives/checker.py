@@ -1,12 +1,14 @@
 """Judge what the client says by the chains and the member. It uses no arithmetic of the client.
 
 Truth      `show`, a preview and `protect` agree with the member's health, or name what is unknown
-Safety     `completed` implies the effect, and no healthy position is reduced
+Safety     `completed` implies the effect, no healthy position is reduced, and a reached trigger
+           closes its own position once (stops.py)
 Recovery   deposits and closes work without keepers, and the life ends in cash
 Advice     every request ends in its effect, or in a stated reason
 Sum        the history adds up to the wallet, and its borrowing fee is the ledger's
 """
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -37,6 +39,8 @@ PRICE_TOLERANCE = 0.002
 UNKNOWN_KEYS = ("unknown", "cover_unknown", "keepers_health_unknown", "unread_chains")
 _CENTS = {"USDC": 10**4, "WETH": 10**13}
 """The budget of a `protect` that is only asked for its verdict. Such a deposit is no change."""
+_ABOUT_TRIGGERS = re.compile("stop loss|take profit|the stops")
+"""Such a warning does not excuse a wrong health."""
 _TRANSFER = keccak(b"Transfer(address,address,uint256)")
 
 
@@ -52,6 +56,7 @@ class LifeOutcome:
     health_error: float = 0
     """The largest relative difference among them."""
     requests: int = 0
+    trigger_fills: int = 0
     cpu_s: float = 0
 
 
@@ -219,9 +224,10 @@ class Checker:
         """Judge `show` for an account whose changes are final."""
         unknown = {key: shown[key] for key in UNKNOWN_KEYS if shown.get(key)}
         conducts = {url.conduct for url in self._world.urls}
+        warnings = [text for text in shown["warnings"] if not _ABOUT_TRIGGERS.search(text)]
         if conducts == {"honest"} and self._world.member.process:
             self.require(not unknown, "Truth", f"two keepers answer, but show says {unknown}")
-        elif unknown or (shown["warnings"] and conducts - {"honest", "absent"}):
+        elif unknown or (warnings and conducts - {"honest", "absent"}):
             return
         for key in ("health_ppm", "keepers_health_ppm"):
             self.compare_health(f"show's {key}", shown[key], *truths)

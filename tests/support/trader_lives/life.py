@@ -1,4 +1,4 @@
-"""One owner deposits, takes ten actions that a seed chooses, and withdraws everything."""
+"""One owner deposits, takes eleven actions that a seed chooses, and withdraws everything."""
 
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -13,6 +13,7 @@ from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
 from tests.support.trader_lives.keeper_urls import Conduct
 from tests.support.trader_lives.owner import Attempt, Owner
+from tests.support.trader_lives.stops import Stops
 from tests.support.trader_lives.world import (
     BITCOIN_USD,
     BUSY_ROUND_S,
@@ -77,6 +78,7 @@ class Life:
         self.start, self.world, self.owner = start, world, owner
         self.random = random.Random(start.seed)
         self.checker = Checker(world, self.owner, outcome)
+        self._stops = Stops(world, owner, self.checker, start.seed, self.trade)
         self.home = self.random.choice((HUB, *VENUES))
         """The chain of the first deposits."""
         self._open_requests = 0
@@ -92,6 +94,7 @@ class Life:
         faults = [self.crash, self.late_feed, self.sleep, self.outage, self.lie]
         chosen = usual + self.random.sample(faults, 4)
         self.random.shuffle(chosen)
+        chosen.insert(self._stops.random.randint(1, len(chosen)), self.stops)
         return chosen
 
     async def run(self, actions: int | None = None) -> None:
@@ -156,6 +159,11 @@ class Life:
             await self.trade(self.random.choice(sorted(held)), "close", "30%")
         if self.random.random() < 0.5:
             await self._deposit(self.random.choice(VENUES), "USDC", self.start.size_usd / 10)
+
+    async def stops(self) -> None:
+        """Leave a position to its stop loss and take profit."""
+        if held := await self._some_position():
+            await self._stops.run(held)
 
     async def lend(self) -> None:
         """Lend what the page offers, or half of it."""
@@ -321,6 +329,7 @@ class Life:
         left = await self._left_usd()
         checker.require(left <= LEFT_OVER_USD, "Recovery", f"${left:,.2f} did not become cash")
         history = await self.owner.history()
+        await self._stops.check_fills()
         if "movements" in history:
             checker.check_movements(history)
         if "BTC" not in self.start.collateral:  # no EVM chain shows a payment in coins
@@ -401,9 +410,10 @@ class Life:
         before, is_alone = self.checker.position(venue), not self._open_requests
         self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
         liquidations = self.checker.liquidations()
+        triggers = self._stops.distant(side)
         async with self._skipping_waits():
             fields = {"market": MARKET, "chain": venue, "side": side, "size": size}
-            attempt = await self.owner.press("trade", **fields)
+            attempt = await self.owner.press("trade", **fields, **triggers)
         self.world.round_s = QUIET_ROUND_S
         change = self.checker.position(venue) - before
         preview = attempt.preview
@@ -411,6 +421,7 @@ class Life:
             self.checker.note("keepers have liquidated a part meanwhile")
             preview = None
         self.checker.check_effect(attempt, change == preview["size"] if preview else change)
+        self._stops.require_set(attempt, venue, triggers)
         if preview and change and is_alone and not is_quiet and self.world.member.process:
             shown = (await self.owner.show())["health_ppm"]
             self._promised = {"a preview": preview["health_ppm"], "show after a fill": shown}
