@@ -16,6 +16,10 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.contracts.records.events import unsigned
 
+DUST_UUSD = 10 * PPM
+"""Members fire no trigger that closes less, and fill no smaller order that is unpaid."""
+_GAS_CAP_PPM = 5_000
+_MAX_GAS_CAP_UUSD = 150 * PPM
 _PRICE_BITS = 64
 _TERMS_BITS = 96
 _TRIGGER_LIMIT = 2**59 - 4
@@ -80,6 +84,11 @@ class Trigger:
     def closed_size(self, size: int) -> int:
         """Return the unsigned size that it closes of a position, rounded down as the venue does."""
         return abs(size) * self.share_ppm // PPM
+
+
+def gas_cap_uusd(closed_uusd: int) -> int:
+    """Return the most that a member pays to fire a trigger of this value, and again to fill it."""
+    return min(closed_uusd * _GAS_CAP_PPM // PPM, _MAX_GAS_CAP_UUSD)
 
 
 def decode_trigger(slot: int, word: int) -> Trigger | None:

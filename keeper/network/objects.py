@@ -167,6 +167,17 @@ class FollowerStatus(ApiObject):
     sealed_view: int  # the newest sealed view
 
 
+class TriggerRow(ApiObject):
+    """A member's duty to fire the triggers of one venue."""
+
+    chain: int  # the venue's chain
+    watching: bool  # whether the member is live, and reads the venue's logs and prices
+    triggers: int  # the triggers that are set
+    reached: int  # those that the feed has reached, and that are not fired yet
+    held: int  # those of them that wait for a lower fee or an agreed price
+    unpaid_budget_uusd: int  # the rest of the daily budget for orders that pay no fill fee
+
+
 class MemberStatus(ApiObject):
     """The keys of `/status` on a committee member. See also `FinalViewStatus`."""
 
@@ -181,6 +192,7 @@ class MemberStatus(ApiObject):
     stalled: bool  # whether no block became final here for ten ticks
     evidence: int  # the proven equivocations; replaces the key of `NetworkKeeperStatus`
     observed_ppm: int | None  # the share of the last 300 final blocks with its observation
+    triggers: list[Json[TriggerRow]]  # by venue, from contract version 6 on
 
 
 class FinalViewStatus(ApiObject):

@@ -143,6 +143,12 @@ class AccountBasis(ApiObject):
     coin_payments: list[Json[CoinPayment]]  # by chain
 
 
+class AccountDuties(ApiObject):
+    """The further key of a `SealedAccount` with `full=1` that describes the answering keeper."""
+
+    watches_triggers: list[int]  # the chains on which it is a member that fires triggers now
+
+
 class OwnedAccount(ApiObject):
     """The further key of a `SealedAccount` in `/accounts`."""
 

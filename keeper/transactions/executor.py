@@ -27,6 +27,7 @@ from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, NewTask, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, capabilities_for
 from keeper.transactions.preparation import PreparedTransaction
+from keeper.transactions.profiles import UNPRICED_WEI
 from keeper.transactions.progress import SenderMetrics
 from keeper.transactions.request import (
     Mode,
@@ -113,6 +114,11 @@ class Executor:
         """Return the account of a sender, in live mode."""
         worker = self._workers.get((chain, role))
         return None if worker is None else worker.signer.address
+
+    def wei_per_usd(self, chain: ChainId) -> int:
+        """Return the wei that a dollar of a fee cap is worth."""
+        price = self._native_price(chain)
+        return int(10 ** (18 + PRICE_DECIMALS) // price) if price > 0 else UNPRICED_WEI
 
     def _signers(self) -> set[Sender]:
         """Return the signers; one account can sign on several chains."""

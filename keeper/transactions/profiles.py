@@ -47,6 +47,9 @@ class TransactionProfile:
         cap_usd: the maximum gas cost in dollars.
         kind: the gas estimate that its receipts update.
         policy: the kind of policy that the income ledger charges with its gas.
+        cap_wei: replaces `cap_usd` unless it is None.
+        urgent: it is signed first, and gives way to a more valuable one if its cap blocks that.
+            It takes part in no race.
     """
 
     role: SenderRole
@@ -54,6 +57,13 @@ class TransactionProfile:
     cap_usd: int
     kind: CallKind | None = None
     policy: str = ""
+    cap_wei: int | None = None
+    urgent: bool = False
+
+    def for_calls(self, count: int) -> Self:
+        """Return the profile of one transaction with so many calls."""
+        cap_wei = None if self.cap_wei is None else self.cap_wei * count
+        return replace(self, cap_usd=self.cap_usd * count, cap_wei=cap_wei)
 
     def earning(self, uusd: int) -> Self:
         """Return the profile of an award that pays this much, which its gas may cost in addition.
@@ -89,12 +99,14 @@ class TransactionProfile:
             call.to,
             call.data,
             deadline,
-            Wei(self.cap_usd * UNPRICED_WEI),
+            Wei(self.cap_usd * UNPRICED_WEI if self.cap_wei is None else self.cap_wei),
             value,
             why,
-            cap_usd=self.cap_usd,
+            cap_usd=self.cap_usd if self.cap_wei is None else 0,
             kind=self.kind,
             bridge=bridge,
+            urgent=self.urgent,
+            exclusive=self.urgent,
             policy=self.policy,
         )
 
@@ -122,7 +134,7 @@ STANDBY_PROFILE = TransactionProfile(
 )
 """Requests or fills a standby order. The cap is for the gas limit, of which a fill uses a third."""
 TRADE_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=120, cap_usd=20)
-"""Fills a trader's order at a venue, for its fee."""
+"""Fills a trader's order at a venue, for its fee. A trigger's value sets its own cap."""
 VAULT_UPKEEP_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=50)
 """Completes a large payment after its delay, or moves a balance to the next vault: 110,000 gas."""
 SHIPMENT_PROFILE = TransactionProfile(

@@ -16,6 +16,7 @@ from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.deploy.creation import FILL_FEE
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import DueCallSender
+from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
@@ -57,6 +58,7 @@ async def test_the_orders_that_have_a_price_are_filled_together(anvil_binary, ha
             0,
             DecidedFlows(),
             Metrics(),
+            UnpaidBudget(Store(":memory:")),
             lambda key, uusd: earned.append(uusd),
         )
         for component in (executor, watcher, sender):

@@ -15,9 +15,10 @@ from keeper.network.duties.due_calls.orders import fills
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.due_calls.upkeep import market_calls
+from keeper.network.duties.venue_head import VenueHead
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, Economy, played_once
+from tests.support.campaign_economy import FAST_S, HUB, LARGE, Economy, played_once
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
 from tests.support.due_calls import StubChain, run_member
 
@@ -41,9 +42,9 @@ class Net(Economy):
     def send_due(self):
         """Send one block's due calls, and return the functions of those that succeeded."""
         chain, sent = self.chains[LARGE], []
-        queues = perps.order_queues(chain.spec, chain.table)
+        venue = VenueHead(chain.spec, chain.table, {})
         for call in (
-            *fills(chain.spec, queues, self.id("member"), DEPLOYED.fill_fee),
+            *fills(chain.spec, venue, self.id("member"), lambda *_: 0),
             *self.noted.calls(chain.spec.id),
             *market_calls(self.setting, self.snapshot, chain.spec, chain.table),
         ):

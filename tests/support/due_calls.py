@@ -7,15 +7,19 @@ from typing import Any
 import trio
 
 from keeper.chain.index.accounts import IndexedBlock
+from keeper.chain.index.observation import SeenPrice
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
-from keeper.chain.port import BlockRef, Simulation
+from keeper.chain.port import BlockRef, Fees, Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork
-from keeper.common.units import BlockNumber, ChainId
+from keeper.common.store import Store
+from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import DueCallSender
+from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.request import Status, TaskOutcome, TransactionRequest
+from keeper.transactions.profiles import UNPRICED_WEI
+from keeper.transactions.request import Mode, Status, TaskOutcome, TransactionRequest
 
 
 @dataclass
@@ -35,7 +39,11 @@ class StubChain:
     pending: list[PendingWork] = field(default_factory=list)
     """The member's pending work at the end of its last run."""
     sent: list[tuple[float, TransactionRequest]] = field(default_factory=list)
+    prices: tuple[SeenPrice, ...] = ()
+    base_fee: int = 0
+    budget: UnpaidBudget = field(default_factory=lambda: UnpaidBudget(Store(":memory:")))
     id = ChainId(0)
+    mode = Mode.LIVE
 
     @property
     def newest(self) -> IndexedBlock:
@@ -66,6 +74,12 @@ class StubChain:
             for one in answers
         ]
 
+    async def fees(self) -> Fees:
+        return Fees(Wei(self.base_fee), Wei(0))
+
+    def wei_per_usd(self, chain: ChainId) -> int:
+        return UNPRICED_WEI
+
     def address(self, *_: object) -> None: ...
 
     async def signing_state(self, *_: object) -> None: ...
@@ -84,6 +98,10 @@ class StubWatcher(SimpleNamespace):
     def head(self) -> Any:
         return self.chain.ref
 
+    @property
+    def prices(self) -> Any:
+        return self.chain.prices
+
 
 async def run_member(
     setting: EpochSetting,
@@ -97,7 +115,7 @@ async def run_member(
     watcher: Any = StubWatcher(chain=chain, index=chain, time=chain.time)
     watchers, began = {spec.id: watcher for spec in setting.network.chains}, len(chain.sent)
     setting = replace(setting, members=setting.members[:size])
-    sender = DueCallSender(setting, watchers, chain, me, DecidedFlows(), Metrics())
+    sender = DueCallSender(setting, watchers, chain, me, DecidedFlows(), Metrics(), chain.budget)
     if snapshot is not None:
         sender.on_final(snapshot)
     with trio.move_on_after(seconds):

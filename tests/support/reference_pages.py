@@ -282,7 +282,7 @@ the keeper's `http.port`; [Monitor a keeper](../how-to/monitor.md) says how to r
 | `/readyz` | `ReadinessResponse`, with status 200 if the keeper is ready and otherwise 503 |
 | `/status` | `KeeperStatus`, with `StandaloneStatus` or `NetworkKeeperStatus` in the same object |
 | `/account?id=` | `SealedAccount`, or status 404 |
-| `/account?id=&full=1` | the same with `AccountBasis`; an empty account has no index or margin |
+| `/account?id=&full=1` | also `AccountBasis`, `AccountDuties`; no index or margin if empty |
 | `/accounts?owner=` | a list of `SealedAccount`, status 400 for a bad address, or status 404 |
 | `/pools`, `/pools?id=` | `SealedPools`, or status 404 |
 | `/standby?orders=ID,ID` | `SealedStandby`, status 400 for a bad ID, or status 404 |

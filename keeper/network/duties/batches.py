@@ -80,7 +80,7 @@ def _words(*numbers: int) -> bytes:
     return b"".join(number.to_bytes(32) for number in numbers)
 
 
-def _results(output: bytes, count: int) -> Sequence[tuple[bool, bytes]]:
+def batch_results(output: bytes, count: int) -> Sequence[tuple[bool, bytes]]:
     """Return each call's success and output, or nothing if Multicall3 has not produced them."""
     try:
         (rows,) = decode_output(["(bool,bytes)[]"], output)
@@ -141,7 +141,7 @@ class ChainBatches:
             gas = per_call * len(calls) or MAX_GAS
             while True:
                 ran = await chain.call_within(batch, head, gas)
-                results = _results(ran.output, len(calls)) if ran.ok else ()
+                results = batch_results(ran.output, len(calls)) if ran.ok else ()
                 refusals = {at: _reason(data) for at, (ok, data) in enumerate(results) if not ok}
                 if gas == MAX_GAS or (results and all(refusals.values())):
                     break
@@ -172,7 +172,7 @@ class ChainBatches:
         call = ContractCall(chain.id, MULTICALL3, aggregate3(calls, may_fail=True))
         deadline = prepared.state.head.timestamp + LIFETIME_S
         key = keccak(b"batch" + _words(chain.id, deadline) + call.data)
-        profile = replace(self._profile, cap_usd=self._profile.cap_usd * len(calls))
+        profile = self._profile.for_calls(len(calls))
         request = profile.request(key, call, deadline, self._why or f"relay {len(calls)} decisions")
         outcome = await executor.submit(
             replace(request, min_gas=gas), wait_for_finality=False, assumed=prepared

@@ -1,28 +1,24 @@
-"""Read one chain's logs above its final block: the pending orders, and the events for reports.
+"""Read one chain's logs above its final block: the venue's state, and the events for reports.
 
 One query at each new head serves both. After a reorg, reading starts again at the final block.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 
 from keeper.chain.index.accounts import IndexedBlock
-from keeper.chain.index.table import IndexedLog
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Log
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.perps import (
-    FILLED_TOPIC,
-    ORDERED_TOPIC,
-    REALISED_TOPIC,
-    order_queues,
-)
+from keeper.contracts.records.perps import REALISED_TOPIC
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC, vaults
 from keeper.flows.fill_fee import fill_fee
+from keeper.network.duties.venue_head import VENUE_TOPICS, VenueHead
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.reports.events import REPORTED_TOPICS, RecentEvents
 
@@ -35,7 +31,6 @@ MAX_AGE_S = 60.0
 """A member reports nothing of a chain on which it has read no new block for this long."""
 FINAL_READ_S = 6.0
 """While a withdrawal waits for finality, the final block is read this often, not once a minute."""
-_ORDER_TOPICS = ORDERED_TOPIC, FILLED_TOPIC
 
 
 @runtime_checkable
@@ -48,26 +43,22 @@ class PeekingChain(Protocol):
         """Return the last block that one query covers, and its logs."""
 
 
-Queues = Mapping[bytes, tuple[int, int]]
-"""Account → (completed orders, placed orders)."""
-
-
 class HeadLogs:
-    """One chain's pending orders and, if it `is_reported`, its events up to the last block read."""
+    """One chain's venue and, if it `is_reported`, its events up to the last block read."""
 
     def __init__(self, spec: ChainSpec, watcher: Watcher, now: float, *, is_reported: bool) -> None:
         self._spec, self._watcher, self._is_reported = spec, watcher, is_reported
         more = (*REPORTED_TOPICS, WITHDRAW_REQUESTED_TOPIC) if is_reported else ()
-        self._topics = (*_ORDER_TOPICS, *more)
+        self._topics = tuple(dict.fromkeys((*VENUE_TOPICS, *more)))
         self._withdrawal_block, self._final_reads = 0, Schedule()
-        self.queues: Queues = {}
+        self.venue = VenueHead(spec, EMPTY_TABLE, {})
         self.fee: int | None = None
         """The fee of a fill; None if no venue takes orders."""
         self.problem = ""
         """Why reading fails, once the logs are older than `MAX_AGE_S`."""
         self._events: RecentEvents | None = None
         self._read: BlockRef | None = None
-        """The block that `queues` describes."""
+        """The block that `venue` describes."""
         self._searched: BlockRef | None = None
         """The newest block whose logs were read. There were none after `_read`."""
         self._active_at, self._searched_at = now, -math.inf
@@ -81,7 +72,7 @@ class HeadLogs:
         """Read the logs up to the head, if it is new.
 
         Raises:
-            RemoteFault: the chain cannot be read. The queues and events are then unchanged.
+            RemoteFault: the chain cannot be read. The venue and the events are then unchanged.
         """
         try:
             await self._read_head(now)
@@ -93,7 +84,7 @@ class HeadLogs:
     async def _read_head(self, now: float) -> None:
         venue, head = self._spec.contract("Perps"), self._watcher.head
         final = self._watcher.index.newest
-        self._active_at = now if self.queues else self._active_at
+        self._active_at = now if self.venue.queues else self._active_at
         if head is None or final is None or head == self._searched:
             return
         if self._rereads.is_due(REREAD_S):
@@ -116,29 +107,33 @@ class HeadLogs:
     async def _read_checked(
         self, contracts: Sequence[bytes], final: IndexedBlock, head: BlockRef, now: float
     ) -> None:
-        events, new = self._events, list[IndexedLog]()
+        events, venue = self._events, self.venue
         if events and self._read is not None and await self._is_ancestor(self._read, head):
-            queues, until = dict(self.queues), int(self._read.number)
+            until = int(self._read.number)
         else:
-            queues, until = order_queues(self._spec, final.table), final.number
+            venue = VenueHead(self._spec, final.table, venue.pending_orders())
+            until = final.number
             # The cut can be older than this member's final block, so the logs between them stay.
             if events is None or events.head < until:
                 events = RecentEvents(self._spec, until)
             events = events.up_to(until)
+        logs: list[Log] = []
         while until < head.number:
-            until, logs = await self._watcher.chain.span(contracts, until + 1, head, self._topics)
-            for log in logs:
-                if log.topics[0] in _ORDER_TOPICS:
-                    _count_order(queues, log)
-                elif log.topics[0] == WITHDRAW_REQUESTED_TOPIC:
-                    if unsigned(log.data, 0):  # an amount of 0 ends a request
-                        self._withdrawal_block = log.block.number
-                else:
-                    new.append(IndexedLog(log.address, log.topics, log.data, log.block.number))
+            until, more = await self._watcher.chain.span(contracts, until + 1, head, self._topics)
+            logs += more
+        new = []
+        for log in logs:
+            if log.topics[0] in VENUE_TOPICS:
+                venue.apply(log.topics, log.data)
+            if log.topics[0] == WITHDRAW_REQUESTED_TOPIC:
+                if unsigned(log.data, 0):  # an amount of 0 ends a request
+                    self._withdrawal_block = log.block.number
+            elif self._is_reported and log.topics[0] in REPORTED_TOPICS:
+                new.append(IndexedLog(log.address, log.topics, log.data, log.block.number))
         if any(log.topics[0] != REALISED_TOPIC for log in new):
             self._active_at = now
         events.extend(new, head.number)
-        self.queues = {account: queue for account, queue in queues.items() if queue[0] < queue[1]}
+        self.venue = venue
         self._events, self._read = events, head
         self._checks.finish()
 
@@ -161,11 +156,3 @@ class HeadLogs:
             return False
         (header,) = await self._watcher.chain.by_number([block.number])
         return header.ref.hash == block.hash
-
-
-def _count_order(queues: dict[bytes, tuple[int, int]], log: Log) -> None:
-    account, number = log.topics[1], unsigned(log.data, 0)
-    completed, placed = queues.get(account, (number - 1, number - 1))
-    if log.topics[0] == FILLED_TOPIC:
-        completed = max(completed, number)
-    queues[account] = completed, max(placed, number)

@@ -24,6 +24,7 @@ from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.bridges import BridgeRelayers
 from keeper.network.duties.due_calls.sender import DueCallSender
+from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.false_heads import FalseHeadReporter
 from keeper.network.duties.headers import HeaderLog
@@ -213,6 +214,7 @@ class MemberWork:
             self.session.me,
             parts.decided_flows,
             parts.metrics,
+            UnpaidBudget(parts.store),
             earned=lambda key, uusd: parts.recorder.income.book(
                 IncomeEntry(IncomeKind.FILL_FEES, key, uusd)
             ),
@@ -230,7 +232,11 @@ class MemberWork:
 
         group_key = int.from_bytes(share.group.x_only, "big")
         self.snapshots = SnapshotRoutes(
-            self.session.setting, parts.archive, group_key, parts.standby.known
+            self.session.setting,
+            parts.archive,
+            group_key,
+            parts.standby.known,
+            lambda: [row.chain for row in self.due_calls.triggers() if row.watching],
         )
         self.risk = RiskReporter(parts, lambda: self.snapshots.newest)
 
@@ -365,6 +371,7 @@ class MemberWork:
             stalled=session.core.is_stalled,
             evidence=session.evidence,
             observed_ppm=session.observation_share.ppm,
+            triggers=[row.json() for row in self.due_calls.triggers()],
         ).json()
         value |= self.auction.status()
         value |= RunnersStatus(

@@ -3,7 +3,7 @@
 A snapshot is sealed once the committee has threshold-signed it, so that others can verify proofs.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from msgspec import UNSET, UnsetType
@@ -24,6 +24,7 @@ from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import (
     AccountBasis,
+    AccountDuties,
     DutyLiability,
     DutyResultRow,
     KeeperCapacity,
@@ -55,11 +56,18 @@ class SnapshotRoutes:
         archive: the stored finalized views with their seals.
         group_key: the x coordinate of the committee's threshold public key.
         orders: the standby orders of the final blocks.
+        watched_chains: lists the chains on which this keeper fires triggers.
     """
 
     def __init__(
-        self, setting: EpochSetting, archive: Archive, group_key: int, orders: KnownOrders
+        self,
+        setting: EpochSetting,
+        archive: Archive,
+        group_key: int,
+        orders: KnownOrders,
+        watched_chains: Callable[[], list[int]] = list,
     ) -> None:
+        self._watched_chains = watched_chains
         self._orders = orders
         self.setting, self._archive, self._group_key = setting, archive, group_key
         self.newest: Snapshot | None = None
@@ -108,7 +116,8 @@ class SnapshotRoutes:
             waiting = (row for row in basis["requests"] if row["state"] is RequestState.WAITING)
             if any(row["servable"] is not None for row in waiting):
                 self._searched[account] = basis
-        return value | basis | self._changed_parameters(sealed)
+        duties = AccountDuties(self._watched_chains()).json()
+        return value | basis | duties | self._changed_parameters(sealed)
 
     def _changed_parameters(self, snapshot: Snapshot) -> dict[str, str]:
         in_force = snapshot.parameters(self.setting)

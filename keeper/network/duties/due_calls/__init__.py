@@ -1,6 +1,6 @@
 """Send every contract call that is due and open to anyone, under any rule set.
 
-    orders.py    Perps.fill                          ─┐
+    venue.py     Perps.trigger, fill                 ─┐
     payouts.py   Escrow.pay, compensate               ├─▶ schedule.py ─▶ sender.py
     upkeep.py    vaults, fees, funding, the committee ┘   whose turn?    simulate, send
 

@@ -1,7 +1,7 @@
 """Describe a due call, and how members handle each function."""
 
 from collections.abc import Hashable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
@@ -45,12 +45,14 @@ class DueFunction:
         return bool(self.waits) and not any(wait in revert for wait in self.waits)
 
 
+NO_PRICE_YET = "perps: price not yet available"
 _FILL_WAITS = (
     "perps: no pending order",
-    "perps: price not yet available",
+    NO_PRICE_YET,
     "perps: no order waits",
     "perps: the price is yet to come",
 )
+_TRIGGER_WAITS = "perps: not due", "perps: no trigger", "perps: no position"
 _PAYOUT_WAITS = (
     "escrow: nothing locked",
     "escrow: not settled",
@@ -61,9 +63,17 @@ _PAYOUT_WAITS = (
     "escrow: not late",
 )
 _QUEUE_WAITS = "vault: nothing queued", "vault: delay not over", "vault: still waiting"
-"""Each of these lists ends with the texts of contract versions 1 and 2."""
+"""The texts of contract versions 1 and 2 come last in these lists."""
 
 KINDS: Mapping[str, DueFunction] = {
+    "trigger": DueFunction(
+        "Perps",
+        "fire a trigger of",
+        TRADE_PROFILE,
+        concurrent=64,
+        doublings=0,
+        waits=_TRIGGER_WAITS,
+    ),
     "fill": DueFunction(
         "Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0, waits=_FILL_WAITS
     ),
@@ -90,6 +100,27 @@ KINDS: Mapping[str, DueFunction] = {
     "sweep": DueFunction("Bonds", "sweep the slashed bonds", every_s=3_600),
 }
 """By function, the most urgent first."""
+UNPAID_FILLS = replace(KINDS["fill"], concurrent=1, doublings=6)
+"""With one call in flight, the whole rest of the budget can be its cap."""
+
+
+@dataclass(frozen=True, slots=True)
+class GasCap:
+    """The most that one transaction of a venue's due call may cost.
+
+    Args:
+        uusd: the cap.
+        gas: the gas that the transaction usually takes.
+        times: the calls in it.
+        is_for_trigger: it fires or fills a trigger.
+        is_unpaid: none of its orders pays the fill fee.
+    """
+
+    uusd: int
+    gas: int
+    times: int = 1
+    is_for_trigger: bool = False
+    is_unpaid: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +151,9 @@ class DueCall:
         delay_s: the wait before the first member's turn.
         turn_s: added to each turn, if the other members cannot see at once that it was sent.
         urgent: it is simulated in every block, however long it has reverted.
+        value_uusd: calls of a higher value go first.
+        cap: replaces the fee cap of its function's profile.
+        is_duty: it is overdue work if it waits.
     """
 
     chain: ChainId
@@ -133,6 +167,9 @@ class DueCall:
     delay_s: float = field(default=0, compare=False)
     turn_s: float = field(default=0, compare=False)
     urgent: bool = field(default=False, compare=False)
+    value_uusd: int = field(default=0, compare=False)
+    cap: GasCap | None = field(default=None, compare=False)
+    is_duty: bool = field(default=True, compare=False)
 
     @property
     def data(self) -> bytes:

@@ -1,34 +1,81 @@
-"""List the fills of a venue's pending orders.
+"""List the fills of a venue's pending orders, and decide how much gas they may cost.
 
 An order executes at an oracle price that was unknown when it was placed. Until it is filled, its
 owner can fill it after a favourable move, or let its credit expire. Members therefore fill an
-account's whole queue in one transaction. An order that pays less than the full fee, such as a tiny
-close, is left to its owner, unless another order waits behind it.
+account's queue in one transaction, up to its last order that pays.
+
+An *unpaid* order pays less than the full fee, as a cancelled or tiny close does. Anyone can place
+thousands while gas is cheap, so their cap is proportional to their value. A queue with only such
+orders comes last and within a daily budget. Dust is left to its owner.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 
-from keeper.network.duties.due_calls.call import Check, DueCall, first_for
-from keeper.network.duties.head_logs import Queues
+from keeper.common.units import PPM
+from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
+from keeper.network.duties.due_calls.call import DueCall, GasCap, first_for
+from keeper.network.duties.venue_head import Order, VenueHead
 from keeper.settings.network import ChainSpec
+from keeper.transactions.profiles import TRADE_PROFILE
 
 MAX_FILLS = 16
-"""Fills in one transaction. An owner can queue eight orders, and flows add theirs."""
+"""Fills in one transaction. An owner can queue eight orders, and flows and triggers add theirs."""
+FILL_GAS = 165_000
+CANCEL_GAS = 86_000
+_ORDER_CAP_UUSD = TRADE_PROFILE.cap_usd * PPM
+
+Valuation = Callable[[bytes, int], int]
+"""Returns the µUSD that a size is worth in a market; 0 without a price."""
 
 
-def fills(spec: ChainSpec, queues: Queues, payee: bytes, fee: int) -> Iterator[DueCall]:
-    """Yield a call for each account with pending orders. `fee` is the venue's full fee, µUSD."""
-    venue, pays_in_full = spec.contract("Perps") or b"", Check(range(fee))
-    for account, (completed, placed) in queues.items():
-        if completed < placed:
-            yield DueCall(
-                spec.id,
-                venue,
-                "fill",
-                (account, payee),
-                occasion=completed,
-                first=first_for(account) + completed + 1,
-                check=pays_in_full if placed == completed + 1 else None,
-                times=min(placed - completed, MAX_FILLS),
-                urgent=True,
-            )
+def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> Iterator[DueCall]:
+    """Yield a call for each account with pending orders. Its value is that of its triggers."""
+    address = spec.contract("Perps") or b""
+    for account, (finished, placed) in venue.queues.items():
+        fired = (order for order in venue.queue(account) if order and order.side is not None)
+        yield DueCall(
+            spec.id,
+            address,
+            "fill",
+            (account, payee),
+            occasion=finished,
+            first=first_for(account) + finished + 1,
+            times=min(placed - finished, MAX_FILLS),
+            urgent=True,
+            value_uusd=sum(value(order.market, order.size) for order in fired),
+        )
+
+
+def assumed_fees(orders: Sequence[Order | None], first_fee: int, full_fee: int) -> list[int]:
+    """Return the fees of a queue on a chain where only its first fill can be simulated."""
+    return [first_fee] + [
+        0 if order and order.closes and order.side is None else full_fee for order in orders[1:]
+    ]
+
+
+def fill_cap(
+    orders: Sequence[Order | None], fees: Sequence[int], full_fee: int, value: Valuation
+) -> GasCap:
+    """Return how many orders of a queue members fill, and the cap on their gas.
+
+    `fees` are those of the first orders, as far as they have a price. Unpaid orders ahead of a paid
+    one get a cap in proportion to that one, because they would otherwise hold it up.
+    """
+    values = [value(order.market, order.size) if order else 0 for order in orders[: len(fees)]]
+    caps: dict[int, int] = {}
+    has_trigger = False
+    for at, (order, fee) in enumerate(zip(orders, fees, strict=False)):
+        # The price can fall between a trigger's firing and its fill.
+        if order and order.side is not None and fee and 2 * values[at] >= DUST_UUSD:
+            caps[at] = gas_cap_uusd(values[at])
+            has_trigger = True
+        elif fee >= full_fee:
+            caps[at] = _ORDER_CAP_UUSD
+    if not caps:
+        uusd = sum(gas_cap_uusd(one) for one in values if one >= DUST_UUSD)
+        return GasCap(uusd, CANCEL_GAS * len(fees), len(fees), is_unpaid=True)
+    times = max(caps) + 1
+    ahead = times - len(caps)
+    for_ahead = min(ahead * _ORDER_CAP_UUSD, gas_cap_uusd(max(values[at] for at in caps)))
+    gas = FILL_GAS * len(caps) + CANCEL_GAS * ahead
+    return GasCap(sum(caps.values()) + for_ahead, gas, times, is_for_trigger=has_trigger)

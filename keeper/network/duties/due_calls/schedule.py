@@ -3,16 +3,18 @@
     listed ─▶ simulated ─┬─ succeeds ─▶ this member's turn? ─▶ sent ─▶ simulated again
                          └─ reverts, or fails its check ─▶ simulated again in a later block
 
+A due call can be *held*, for example by a fee above its cap. Its turns begin once that ends.
+
 Each function and chain has its own schedule, so that no flood or halted chain delays the others.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import nsmallest
 
 from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.network.duties.due_calls.call import Check, DueCall, DueFunction
+from keeper.network.duties.due_calls.call import DueCall, DueFunction
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
@@ -35,7 +37,9 @@ class _ScheduledCall:
     block: object = None
     """The head at its last simulation."""
     is_due: bool = False
-    failed_check: Check | None = None
+    is_left: bool = False
+    """It succeeds, but is not worth its gas."""
+    held_by: str = ""
     failure: str = ""
     """Why its last simulation or transaction failed, although it is due."""
 
@@ -55,6 +59,8 @@ class CallSchedule:
         before, self._entries = self._entries, {}
         for call in calls:
             entry = before.get(call) or _ScheduledCall(call, now, now + self._kind.every_s)
+            if call.times > entry.call.times:
+                entry = _ScheduledCall(call, now, now)  # another order has joined the queue
             entry.call, self._entries[call] = call, entry
 
     def to_simulate(self, head: object, now: float) -> list[DueCall]:
@@ -64,8 +70,11 @@ class CallSchedule:
         """
 
         def rank(entry: _ScheduledCall) -> tuple[bool, float]:
-            is_left = entry.failed_check is not None and entry.failed_check == entry.call.check
-            return is_left, entry.simulate_at + self._turn(entry.call) * self._turns.turn_length
+            turn_s = self._turn(entry.call) * self._turns.turn_length
+            return entry.is_left, entry.simulate_at + turn_s
+
+        def rank_of_new(entry: _ScheduledCall) -> tuple[bool, int, tuple[bool, float]]:
+            return entry.is_due, -entry.call.value_uusd, rank(entry)
 
         waiting = [
             entry
@@ -73,13 +82,14 @@ class CallSchedule:
             if now >= entry.simulate_at
             and (entry.block != head or self._is_imminent(entry, now))
             and call not in self._sending
+            and not entry.held_by
         ]
         new = (
             entry
             for entry in waiting
-            if entry.call.urgent and not entry.failed_check and now - entry.listed_at <= NEW_CALL_S
+            if entry.call.urgent and not entry.is_left and now - entry.listed_at <= NEW_CALL_S
         )
-        chosen = nsmallest(BATCH_SIZE // 2, new, rank) + nsmallest(BATCH_SIZE, waiting, rank)
+        chosen = nsmallest(BATCH_SIZE // 2, new, rank_of_new) + nsmallest(BATCH_SIZE, waiting, rank)
         return list(dict.fromkeys(entry.call for entry in chosen))[:BATCH_SIZE]
 
     def simulated(
@@ -99,20 +109,46 @@ class CallSchedule:
         elif not (succeeds and passes and entry.is_due):
             entry.failure = ""
         entry.block, entry.is_due = head, succeeds and passes
-        entry.failed_check = call.check if succeeds and not passes else None
-        is_prompt = call.urgent or entry.is_due
+        entry.is_left = succeeds and not passes
+        is_prompt = entry.is_due or (call.urgent and not entry.is_left)
         pause = 0 if is_prompt else min((now - entry.listed_at) / 2, MAX_PAUSE_S)
         entry.simulate_at = now + max(pause, self._kind.every_s)
 
-    def start(self, now: float) -> list[DueCall]:
-        """Return the calls that this member sends now. Each must be reported to `finish`."""
-        due = [entry.call for entry in self._entries.values() if entry.is_due]
+    @property
+    def due(self) -> int:
+        """The number of due calls."""
+        return sum(entry.is_due for entry in self._entries.values())
+
+    @property
+    def held(self) -> int:
+        """The number of due calls that are held."""
+        return sum(bool(entry.held_by) for entry in self._entries.values())
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether this member has a call in flight."""
+        return bool(self._sending)
+
+    def start(
+        self, now: float, hold: Callable[[DueCall], str] = lambda _: "", *, is_paused: bool = False
+    ) -> list[DueCall]:
+        """Return the calls that this member sends now, the most valuable first.
+
+        Each must be reported to `finish`. `hold` returns why a due call must wait, if it must.
+        While it `is_paused`, none is sent, but the turns go on.
+        """
+        due = []
+        for entry in self._entries.values():
+            entry.held_by = hold(entry.call) if entry.is_due else ""
+            if entry.is_due and not entry.held_by:
+                due.append(entry.call)
+        due.sort(key=lambda call: -call.value_uusd)
         self._turns.set_ready(due, now)
         started = []
         for call in due:
             turn = self._turn(call)
             due_at = self._turns.due_at(call, turn) + call.delay_s + turn * call.turn_s
-            has_room = len(self._sending) < self._kind.concurrent
+            has_room = not is_paused and len(self._sending) < self._kind.concurrent
             if now >= due_at and has_room and call not in self._sending:
                 self._turns.record_attempt(call, now, self._kind.every_s)
                 self._sending.add(call)
@@ -128,7 +164,7 @@ class CallSchedule:
     def pending(self) -> Iterator[PendingWork]:
         """Yield the calls that are due, or that revert for another reason than a wait."""
         for entry in self._entries.values():
-            if entry.is_due or entry.failure:
+            if entry.call.is_duty and (entry.is_due or entry.failure):
                 call = entry.call
                 turns_s = self._size * (self._turns.turn_length + call.turn_s)
                 yield PendingWork(
@@ -136,14 +172,14 @@ class CallSchedule:
                     chain=call.chain,
                     id=call,
                     expected_s=SEND_S + 2 * (call.delay_s + turns_s) + self._kind.every_s,
-                    cause=entry.failure,
+                    cause=entry.held_by or entry.failure,
                     about=call.subject,
                 )
 
     def _is_imminent(self, entry: _ScheduledCall, now: float) -> bool:
         return (
             entry.call.function == "fill"
-            and not (entry.is_due or entry.failed_check or self._turn(entry.call))
+            and not (entry.is_due or entry.is_left or self._turn(entry.call))
             and int(now - entry.listed_at) - self._order_delay_s in QUIET_FILL_AGES_S
         )
 

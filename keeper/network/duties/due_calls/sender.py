@@ -1,42 +1,38 @@
-"""Simulate the listed calls at each chain's head, and send those that are due.
-
-A repeated call, such as the fills of one account, is one Multicall3 transaction. On a chain without
-that contract, its transactions are sent together.
-"""
+"""Simulate the listed calls at each chain's head, and send those that are due."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
 
 import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.port import BlockRef, Call, Simulation
+from keeper.chain.port import BlockRef, Call, Fees, Simulation
 from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
+from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Schedule
 from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.perps import FILLED_TOPIC
-from keeper.network.deploy.creation import Arguments
-from keeper.network.duties.batches import ChainBatches
 from keeper.network.duties.due_calls import payouts, upkeep
-from keeper.network.duties.due_calls.call import KINDS, DueCall
-from keeper.network.duties.due_calls.orders import fills
+from keeper.network.duties.due_calls.call import KINDS, NO_PRICE_YET, UNPAID_FILLS, DueCall, GasCap
 from keeper.network.duties.due_calls.schedule import CallSchedule
+from keeper.network.duties.due_calls.submission import Submitter, repeated_results
+from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
+from keeper.network.duties.due_calls.venue import VenueCalls, over_cap
 from keeper.network.duties.head_logs import HeadLogs
+from keeper.network.objects import TriggerRow
 from keeper.settings.network import ChainSpec
 from keeper.settings.rules import rules_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.reports.agreement import reported_chains
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import TaskOutcome
+from keeper.transactions.request import Mode
 
 log = structlog.get_logger(__name__)
 
@@ -44,6 +40,9 @@ POLL_S = 2.0
 SEARCH_S = 600.0
 """A reserved credit that no known leg explains for this long starts a search of the logs."""
 _SEARCH = "search for flows' openings"
+_UNPAID = "unpaid"
+"""The name of the schedule of unpaid orders. The others are named after their function."""
+_CAPPED = "trigger", "fill", _UNPAID
 
 
 @dataclass(slots=True)
@@ -53,6 +52,7 @@ class _ChainCalls:
     spec: ChainSpec
     watcher: Watcher
     orders: HeadLogs
+    venue: VenueCalls
     schedules: Mapping[str, CallSchedule]
     markets: Sequence[DueCall] = ()
     market_checks: Schedule = field(default_factory=Schedule)
@@ -62,13 +62,9 @@ class _ChainCalls:
     """The last simulated result of each listed call."""
     unread: dict[str, str] = field(default_factory=dict)
     """The name of each read that has failed at its last attempt → the cause."""
-
-
-def _order_delay_s(spec: ChainSpec) -> int:
-    try:
-        return Arguments.of(spec).order_delay_s
-    except ValueError:  # a venue without published arguments has no delay
-        return 0
+    fees: Fees | None = None
+    fees_at: BlockRef | None = None
+    """The head at which `fees` were read."""
 
 
 class DueCallSender:
@@ -82,11 +78,14 @@ class DueCallSender:
         me: int,
         flows: payouts.DecidedFlows,
         metrics: Metrics,
+        budget: UnpaidBudget,
         earned: Callable[..., object] = lambda **_: None,
     ) -> None:
         """`earned(key=, uusd=)` records the fees of a mined transaction."""
         self._setting, self._watchers, self._executor = setting, watchers, executor
         self._me, self._flows, self._earned = me, flows, earned
+        self._budget = budget
+        self._submitter = Submitter(executor, budget, metrics)
         self._payee = setting.network.account(setting.members[me])
         self._snapshot: Snapshot | None = None
         self._chains: dict[ChainId, _ChainCalls] = {}
@@ -99,6 +98,11 @@ class DueCallSender:
         )
         self._filled = metrics.counter(
             "keeper_trades_filled_total", "Traders' orders this keeper tried to fill.", ("status",)
+        )
+        self._held = metrics.gauge(
+            "keeper_due_calls_held",
+            "Due firings, fills and unpaid fills that wait for a lower fee or an agreed price.",
+            ("chain", "kind"),
         )
 
     def on_final(self, snapshot: Snapshot) -> None:
@@ -116,6 +120,26 @@ class DueCallSender:
             for schedule in chain.schedules.values():
                 yield from schedule.pending()
 
+    def triggers(self) -> list[TriggerRow]:
+        """Return the state of the duty on each chain whose venue has triggers."""
+        now = trio.current_time()
+        return [
+            TriggerRow(
+                chain=spec.id,
+                watching=self._executor.mode is Mode.LIVE
+                and chain.orders.events(now) is not None
+                and bool(chain.watcher.prices)
+                and not chain.unread,
+                triggers=len(chain.orders.venue.triggers),
+                reached=len(chain.venue.firings),
+                held=chain.schedules["trigger"].held,
+                unpaid_budget_uusd=self._budget.left_uusd(spec.id),
+            )
+            for chain in self._chains.values()
+            if (spec := chain.spec).contract("Perps")
+            and self._setting.network.contracts_on(spec.id).has_triggers
+        ]
+
     async def run(self) -> None:
         """Send due calls until cancelled."""
         me, size = self._me, len(self._setting.members)
@@ -125,15 +149,16 @@ class DueCallSender:
                 if spec.ledger:  # a Bitcoin-family chain has no contracts
                     continue
                 watcher = self._watchers[spec.id]
-                orders = HeadLogs(
-                    spec, watcher, trio.current_time(), is_reported=spec.id in reported
-                )
+                now = trio.current_time()
+                orders = HeadLogs(spec, watcher, now, is_reported=spec.id in reported)
                 self.head_logs[spec.id] = orders
+                venue = VenueCalls(self._setting, spec, orders, self._payee, now)
                 schedules = {
-                    name: CallSchedule(kind, me, size, _order_delay_s(spec))
-                    for name, kind in KINDS.items()
+                    name: CallSchedule(kind, me, size, venue.order_delay_s)
+                    for name, kind in {**KINDS, _UNPAID: UNPAID_FILLS}.items()
                 }
-                chain = self._chains[spec.id] = _ChainCalls(spec, watcher, orders, schedules)
+                chain = _ChainCalls(spec, watcher, orders, venue, schedules)
+                self._chains[spec.id] = chain
                 nursery.start_soon(self._follow, chain, nursery)
                 nursery.start_soon(self._search, chain)
 
@@ -144,26 +169,32 @@ class DueCallSender:
                 await chain.orders.read(now)
             except RemoteFault as fault:
                 log.warning("orders_not_read", chain=chain.spec.id, error=str(fault))
+            prices = {seen.market: seen.price_e8 for seen in chain.watcher.prices}
+            chain.venue.update(prices, self._snapshot)
             outputs, chain.outputs = chain.outputs, {}
             for call in self._listed(chain):
                 listed[call.function].append(call)
                 chain.outputs[call] = outputs.get(call, b"")
-            for function, schedule in chain.schedules.items():
-                schedule.update(listed[function], now)
-                simulation = f"simulation of {KINDS[function].contract}.{function}"
+            listed[_UNPAID] += chain.venue.unpaid()
+            for name, schedule in chain.schedules.items():
+                schedule.update(listed[name], now)
+                subject = f"{KINDS[name].contract}.{name}" if name in KINDS else "unpaid fills"
+                simulation = f"simulation of {subject}"
                 try:
-                    await self._simulate(chain, schedule, now)
+                    await self._simulate(chain, name, now)
                     chain.unread.pop(simulation, None)
                 except RemoteFault as fault:
                     chain.unread[simulation] = str(fault)
                     log.warning("due_calls_not_read", chain=chain.spec.id, error=str(fault))
-                for call in schedule.start(now):
-                    nursery.start_soon(self._send, chain, call, chain.outputs[call])
+                for call in await self._start(chain, name, now):
+                    cap = chain.venue.cap(call)
+                    nursery.start_soon(self._send, chain, name, call, cap, chain.outputs[call])
             await aligned_sleep(POLL_S)
 
     def _listed(self, chain: _ChainCalls) -> Iterator[DueCall]:
         spec, snapshot, final = chain.spec, self._snapshot, chain.watcher.index.newest
-        yield from fills(spec, chain.orders.queues, self._payee, chain.orders.fee or 0)
+        yield from chain.venue.firings
+        yield from chain.venue.fills
         yield from filter(None, chain.found.values())
         yield from self._flows.calls(spec.id)
         if snapshot is None or final is None:
@@ -174,22 +205,64 @@ class DueCallSender:
             chain.markets = list(upkeep.market_calls(self._setting, snapshot, spec, final.table))
         yield from chain.markets
 
-    async def _simulate(self, chain: _ChainCalls, schedule: CallSchedule, now: float) -> None:
-        seen, client = chain.watcher.head, chain.watcher.chain
+    async def _simulate(self, chain: _ChainCalls, name: str, now: float) -> None:
+        seen, client, schedule = chain.watcher.head, chain.watcher.chain, chain.schedules[name]
         if seen is None or not (calls := schedule.to_simulate(seen, now)):
             return
         checked = {call: call.check.data for call in calls if call.check and call.check.data}
         reads = [Call(call.to, call.data) for call in calls]
         reads += [Call(call.to, data) for call, data in checked.items()]
-        answers = await client.calls(reads, (await client.head()).ref)
+        head = (await client.head()).ref
+        answers = await client.calls(reads, head)
         views: dict[DueCall, Simulation] = dict(zip(checked, answers[len(calls) :], strict=True))
+        succeeding = [call for call, answer in zip(calls, answers, strict=False) if answer.ok]
+        queue_fees = await repeated_results(client, succeeding, head)
         for call, answer in zip(calls, answers, strict=False):
             view = views.get(call, answer)
             passes = call.check is None or (view.ok and call.check.passes(view.output))
-            schedule.simulated(
-                call, seen, now, succeeds=answer.ok, passes=passes, revert=answer.cause
-            )
+            succeeds, revert = answer.ok, answer.cause
+            if succeeds and call.function == "fill":
+                fees = queue_fees.get(call, ())
+                cap = chain.venue.on_simulated(call, unsigned(answer.output, 0), fees)
+                passes = cap.is_unpaid == (name == _UNPAID)
+                if cap.is_unpaid and cap.times < call.times:
+                    succeeds, revert = False, NO_PRICE_YET  # an order behind them may pay
+            schedule.simulated(call, seen, now, succeeds=succeeds, passes=passes, revert=revert)
             chain.outputs[call] = answer.output
+
+    async def _start(self, chain: _ChainCalls, name: str, now: float) -> list[DueCall]:
+        """Return the calls of a schedule that this member sends now."""
+        schedule, seen = chain.schedules[name], chain.watcher.head
+        if name not in _CAPPED:
+            return schedule.start(now)
+        budget = None
+        if schedule.due:
+            if chain.fees_at != seen:
+                chain.fees = None  # the executor enforces each cap also without them
+                with suppress(RemoteFault):
+                    chain.fees = await chain.watcher.chain.fees()
+                    chain.fees_at = seen
+            if name == _UNPAID:
+                budget = self._budget.left_uusd(chain.spec.id)
+        paid = chain.schedules["trigger"], chain.schedules["fill"]
+        is_paused = name == _UNPAID and any(other.is_sending for other in paid)
+        started = schedule.start(now, partial(self._hold, chain, now, budget), is_paused=is_paused)
+        self._held.labels(chain.spec.id, name).set(schedule.held)
+        return started
+
+    def _hold(self, chain: _ChainCalls, now: float, budget: int | None, call: DueCall) -> str:
+        """Return why a firing or a fill that is due must wait, or no text."""
+        cap, fees = chain.venue.cap(call), chain.fees
+        if doubt := chain.venue.doubt(call, now):
+            return doubt
+        if cap is None or fees is None:
+            return "" if budget is None else "the fees cannot be read"
+        wei_per_usd = self._executor.wei_per_usd(call.chain)
+        if cause := over_cap(cap, fees, wei_per_usd):
+            return cause
+        if budget is not None and over_cap(replace(cap, uusd=budget), fees, wei_per_usd):
+            return "the fee is more than the rest of the daily budget for unpaid orders"
+        return ""
 
     async def _search(self, chain: _ChainCalls) -> None:
         """Find the openings that were decided while this keeper was not a running member."""
@@ -221,10 +294,13 @@ class DueCallSender:
                 return
         chain.found |= dict.fromkeys(reserves.items())
 
-    async def _send(self, chain: _ChainCalls, call: DueCall, output: bytes) -> None:
+    async def _send(
+        self, chain: _ChainCalls, name: str, call: DueCall, cap: GasCap | None, output: bytes
+    ) -> None:
         failure = ""
+        submit = self._submitter.submit_unpaid if name == _UNPAID else self._submitter.submit
         try:
-            for outcome, outputs in await self._submit(chain.watcher, call, output):
+            for outcome, outputs in await submit(chain.watcher, call, cap, output):
                 if not outcome.succeeded and outcome.reason is not Reason.MODE_OFF:
                     failure = outcome.detail or outcome.reason or outcome.status
                 status = outcome.status.value
@@ -234,30 +310,9 @@ class DueCallSender:
                     self._filled.labels(status).inc(max(1, len(outputs)))
                     if outcome.succeeded and (fees := sum(unsigned(one, 0) for one in outputs)):
                         self._earned(key=outcome.transaction, uusd=fees)
-        except RemoteFault as fault:
+        except (RemoteFault, StoreBlockedError) as fault:
             failure = str(fault)
             what = call.description
             log.warning("due_call_not_sent", what=what, chain=call.chain, error=str(fault))
         finally:
-            chain.schedules[call.function].finish(call, failure)
-
-    async def _submit(
-        self, watcher: Watcher, call: DueCall, output: bytes
-    ) -> list[tuple[TaskOutcome, Sequence[bytes]]]:
-        """Return each transaction's outcome, with the simulated results of its fills."""
-        profile, plain = KINDS[call.function].profile, ContractCall(call.chain, call.to, call.data)
-        if call.times > 1:
-            # The gas of a fill varies too much to reuse the estimate of an earlier batch.
-            batches = ChainBatches(watcher.chain, self._executor, profile, call.description)
-            sent = await batches.send([plain] * call.times)
-            if sent is not None and sent.outcome is not None:
-                filled = sum(event.topics[:1] == (FILLED_TOPIC,) for event in sent.logs)
-                return [(sent.outcome, sent.outputs[:filled])]
-        deadline = watcher.time + profile.lifetime_s
-        salt = f"{call.chain} {call.occasion} {deadline}".encode() + call.to + plain.data
-        requests = [
-            profile.request(keccak(salt + bytes([at])), plain, deadline, call.description)
-            for at in range(call.times)
-        ]
-        outcomes = await self._executor.submit_together(requests, wait_for_finality=False)
-        return [(outcome, [output]) for outcome in outcomes]
+            chain.schedules[name].finish(call, failure)

@@ -1,0 +1,101 @@
+"""Turn a due call into transactions within its cap.
+
+A repeated call, such as the fills of one account, is one Multicall3 transaction. On a chain without
+that contract, its transactions are sent together.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import takewhile
+
+from keeper.chain.evm.multicall import MULTICALL3
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import BlockRef, Call, Chain
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.metrics import Metrics
+from keeper.common.units import PPM, ceil_div
+from keeper.contracts.port import Call as ContractCall
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.perps import FILLED_TOPIC
+from keeper.network.duties.batches import ChainBatches, aggregate3, batch_results
+from keeper.network.duties.due_calls.call import KINDS, DueCall, GasCap
+from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
+from keeper.transactions.executor import Executor
+from keeper.transactions.request import TaskOutcome
+
+Outcomes = list[tuple[TaskOutcome, Sequence[bytes]]]
+
+
+class Submitter:
+    """Submits one member's due calls. A call's `output` is its simulated result."""
+
+    def __init__(self, executor: Executor, budget: UnpaidBudget, metrics: Metrics) -> None:
+        self._executor = executor
+        self._budget = budget
+        self._unpaid_gas = metrics.counter(
+            "keeper_unpaid_orders_gas_usd_total",
+            "Dollars of gas that this member spent on orders that pay no fill fee.",
+            ("chain",),
+        )
+
+    async def submit_unpaid(
+        self, watcher: Watcher, call: DueCall, cap: GasCap | None, output: bytes
+    ) -> Outcomes:
+        """Charge the cap to the budget before sending, and return the part that was not used."""
+        assert cap is not None, "an unpaid fill without one is held"
+        budget, hour = self._budget, self._budget.hour
+        cap = replace(cap, uusd=min(cap.uusd, budget.left_uusd(call.chain)))
+        budget.charge(call.chain, hour, cap.uusd)
+        try:
+            outcomes = await self.submit(watcher, call, cap, output)
+        except RemoteFault:
+            budget.charge(call.chain, hour, -cap.uusd)
+            raise
+        wei = sum(outcome.fee for outcome, _ in outcomes)
+        uusd = ceil_div(wei * PPM, self._executor.wei_per_usd(call.chain))
+        budget.charge(call.chain, hour, uusd - cap.uusd)
+        self._unpaid_gas.labels(call.chain).inc(uusd / PPM)
+        return outcomes
+
+    async def submit(
+        self, watcher: Watcher, call: DueCall, cap: GasCap | None, output: bytes
+    ) -> Outcomes:
+        """Return each transaction's outcome, with the simulated results of its fills."""
+        profile, plain = KINDS[call.function].profile, ContractCall(call.chain, call.to, call.data)
+        times = call.times
+        if cap is not None:
+            times = cap.times
+            wei = cap.uusd * self._executor.wei_per_usd(call.chain) // (PPM * times)
+            # A small cap could otherwise block the account's later nonces in a gas spike.
+            profile = replace(profile, cap_wei=wei, urgent=cap.is_for_trigger or cap.is_unpaid)
+        if times > 1:
+            # The gas of a fill varies too much to reuse the estimate of an earlier batch.
+            batches = ChainBatches(watcher.chain, self._executor, profile, call.description)
+            sent = await batches.send([plain] * times)
+            if sent is not None and sent.outcome is not None:
+                filled = sum(event.topics[:1] == (FILLED_TOPIC,) for event in sent.logs)
+                return [(sent.outcome, sent.outputs[:filled])]
+        deadline = watcher.time + profile.lifetime_s
+        salt = f"{call.chain} {call.occasion} {deadline}".encode() + call.to + plain.data
+        requests = [
+            profile.request(keccak(salt + bytes([at])), plain, deadline, call.description)
+            for at in range(times)
+        ]
+        outcomes = await self._executor.submit_together(requests, wait_for_finality=False)
+        return [(outcome, [output]) for outcome in outcomes]
+
+
+async def repeated_results(
+    client: Chain, calls: Sequence[DueCall], head: BlockRef
+) -> dict[DueCall, list[int]]:
+    """Return each repeated call's results up to its first revert; none without Multicall3."""
+    if not (repeated := [call for call in calls if call.times > 1]):
+        return {}
+    batches = ([ContractCall(call.chain, call.to, call.data)] * call.times for call in repeated)
+    reads = [Call(MULTICALL3, aggregate3(batch, may_fail=True)) for batch in batches]
+    results = {}
+    for call, answer in zip(repeated, await client.calls(reads, head), strict=True):
+        rows = batch_results(answer.output, call.times) if answer.ok else ()
+        results[call] = [unsigned(data, 0) for _, data in takewhile(lambda row: row[0], rows)]
+    return results

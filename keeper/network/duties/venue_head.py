@@ -1,0 +1,110 @@
+"""Keep a venue's pending orders and triggers at its chain's head. No I/O.
+
+The records of a final block are the start, and the newer logs change them.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from keeper.contracts.port import Records
+from keeper.contracts.records.events import rows, signed, unsigned
+from keeper.contracts.records.perps import (
+    FILLED_TOPIC,
+    ORDERED_TOPIC,
+    POSITION_TOPIC,
+    TRIGGER_SET_TOPIC,
+    logged_trigger,
+    order_queues,
+)
+from keeper.contracts.triggers import Side, Trigger, ordering_side
+from keeper.settings.network import ChainSpec
+
+VENUE_TOPICS = ORDERED_TOPIC, FILLED_TOPIC, TRIGGER_SET_TOPIC, POSITION_TOPIC
+
+
+class Order(NamedTuple):
+    """A pending order. `side` is that of the trigger that placed it, if one did."""
+
+    market: bytes
+    size: int
+    closes: bool
+    side: Side | None
+
+
+class VenueHead:
+    """One venue.
+
+    The records have only an account's last order. `known` gives the earlier pending ones.
+    """
+
+    def __init__(
+        self, spec: ChainSpec, final: Records, known: Mapping[tuple[bytes, int], Order]
+    ) -> None:
+        self._venue = spec.contract("Perps") or b""
+        self._final = final
+        self._sizes: dict[tuple[bytes, bytes], int] = {}
+        self.queues = {at: queue for at, queue in order_queues(spec, final).items() if _has(queue)}
+        """Account → (finished orders, placed orders), while one is pending."""
+        self.orders = dict(known)
+        """By account and number."""
+        self.triggers: dict[tuple[bytes, int], Trigger] = {}
+        """By account and slot."""
+        self.changes = 0
+        """The number of logs that were applied."""
+        for account in self.queues:
+            self._add_order(account, final.get(self._venue, ORDERED_TOPIC, account) or b"")
+        for topics, data in rows(final, self._venue, TRIGGER_SET_TOPIC, topics=2, words=1):
+            self._set_trigger(topics, data)
+
+    def apply(self, topics: Sequence[bytes], data: bytes) -> None:
+        """Apply the next log of one of the `VENUE_TOPICS`."""
+        topic, account = topics[:2]
+        self.changes += 1
+        if topic == POSITION_TOPIC:
+            self._sizes[account, topics[2]] = signed(data, 0)
+        elif topic == TRIGGER_SET_TOPIC:
+            self._set_trigger(topics[1:], data)
+        else:
+            number = unsigned(data, 0)
+            finished, placed = self.queues.pop(account, (number - 1, number - 1))
+            if topic == FILLED_TOPIC:
+                finished = max(finished, number)
+            else:
+                self._add_order(account, data)
+            if _has(queue := (finished, max(placed, number))):
+                self.queues[account] = queue
+
+    def size(self, account: bytes, market: bytes) -> int:
+        """Return the signed size of a position."""
+        if (size := self._sizes.get((account, market))) is not None:
+            return size
+        return signed(self._final.get(self._venue, POSITION_TOPIC, account, market) or b"", 0)
+
+    def queue(self, account: bytes) -> tuple[Order | None, ...]:
+        """Return an account's pending orders, the oldest first. An unknown one is None."""
+        finished, placed = self.queues.get(account, (0, 0))
+        return tuple(self.orders.get((account, at + 1)) for at in range(finished, placed))
+
+    def pending_orders(self) -> dict[tuple[bytes, int], Order]:
+        """Return the known orders that are not finished."""
+        return {
+            (account, number): order
+            for (account, number), order in self.orders.items()
+            if account in self.queues and number > self.queues[account][0]
+        }
+
+    def _add_order(self, account: bytes, data: bytes) -> None:
+        order = Order(data[32:64], signed(data, 2), bool(unsigned(data, 3)), ordering_side(data))
+        self.orders[account, unsigned(data, 0)] = order
+
+    def _set_trigger(self, indexed: Sequence[bytes], data: bytes) -> None:
+        slot, trigger = logged_trigger(indexed, data)
+        if trigger is None:
+            self.triggers.pop((indexed[0], slot), None)
+        else:
+            self.triggers[indexed[0], slot] = trigger
+
+
+def _has(queue: tuple[int, int]) -> bool:
+    finished, placed = queue
+    return finished < placed

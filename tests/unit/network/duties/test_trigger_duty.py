@@ -1,0 +1,253 @@
+"""Members fire and fill triggers, and end unpaid orders, within caps that follow from the value."""
+
+from dataclasses import dataclass, field, replace
+
+import pytest
+from eth_abi.abi import decode, encode
+
+from keeper.chain.evm.multicall import MULTICALL3
+from keeper.chain.index.observation import SeenPrice
+from keeper.chain.port import BlockRef, Log, Simulation
+from keeper.common.store import Store
+from keeper.common.units import PPM, symbol
+from keeper.contracts import encode_call, selector
+from keeper.contracts.records import perps
+from keeper.contracts.triggers import Side, Trigger
+from keeper.margin.feeds import FeedGap
+from keeper.network.deploy.creation import Arguments, Delays, NewMarket
+from keeper.network.duties.due_calls.orders import fill_cap
+from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD, UnpaidBudget
+from keeper.network.duties.due_calls.venue import FIRST_VIEW_S
+from keeper.network.duties.venue_head import Order
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.decisions import AgreedPrice
+from keeper.snapshot.derive import genesis
+from keeper.transactions.profiles import UNPRICED_WEI
+from keeper.transactions.request import Status, TaskOutcome
+from tests.support.clearing_model import ClearingEnv
+from tests.support.due_calls import StubChain, run_member
+
+ETH_USD = symbol("ETH-USD")
+VENUE = b"\x07" * 20
+FEE = 100_000
+E8 = 10**8
+GWEI = 10**9
+PRICE_E8 = 1_000 * E8
+STOP = Trigger(0, Side.BELOW, PRICE_E8)
+TRIGGER_LIMIT = 2**59 - 4
+
+
+def account_id(number):
+    return (4 * number).to_bytes(4) + b"a" * 28
+
+
+@dataclass
+class Venue(StubChain):
+    """A venue at which ether costs $1,000. Only the simulations of its transactions exist."""
+
+    fees_of: dict[bytes, list[int]] = field(default_factory=dict)
+    """An account → the fees of its orders that have a price."""
+    simulations: int = 0
+    gas_used: int = 0
+
+    def __post_init__(self):
+        self.prices = (SeenPrice(ETH_USD, PRICE_E8, self.time),)
+        base = ClearingEnv().setting
+        arguments = Arguments(bytes(20), Delays(), True, (NewMarket(ETH_USD, PRICE_E8),), {})
+        chain = base.network.hub
+        spec = ChainSpec(chain, (("Perps", VENUE),), version=6, arguments=arguments.publish())
+        first = genesis(base)
+        self.setting = replace(base, network=replace(base.network, chains=(spec,)))
+        self.snapshot = first
+        self.unit = 10 ** base.parameters.margin.market_of[ETH_USD].decimals
+
+    def emit(self, topics, *words):
+        data = b"".join(
+            one if isinstance(one, bytes) else one.to_bytes(32, signed=True) for one in words
+        )
+        block = BlockRef(self.id, len(self.logs) + 1, b"")
+        self.logs.append(Log(block, 0, b"", VENUE, topics, data))
+
+    def hold(self, number, dollars, trigger=STOP):
+        account = account_id(number)
+        self.emit((perps.POSITION_TOPIC, account, ETH_USD), dollars * self.unit // 1_000, 0, 0)
+        self.emit((perps.TRIGGER_SET_TOPIC, account, trigger.slot.to_bytes(32)), trigger.terms)
+
+    def close(self, number, dollars, limit=0, count=1):
+        for order in range(count):
+            words = order + 1, ETH_USD, -dollars * self.unit // 1_000, 1, limit
+            self.emit((perps.ORDERED_TOPIC, account_id(number)), *words)
+
+    def answer(self, data):
+        if data == encode_call("Perps", "fill_fee"):
+            return FEE
+        self.simulations += 1
+        if data[:4] == selector("Perps", "trigger"):
+            return self.result
+        return next(iter(self.fees_of.get(data[4:36], ())), None)
+
+    async def calls(self, calls, at):
+        if calls[0].to != MULTICALL3:
+            return await super().calls(calls, at)
+        return [Simulation(True, self._batch(call.data)) for call in calls]
+
+    def _batch(self, data):
+        (rows,) = decode(["(address,bool,bytes)[]"], data[4:])
+        results = [(True, fee.to_bytes(32)) for fee in self.fees_of[rows[0][2][4:36]]]
+        results += [(False, b"")] * (len(rows) - len(results))
+        return encode(["(bool,bytes)[]"], [results])
+
+    async def submit_together(self, requests, **options):
+        await super().submit_together(requests, **options)
+        fee = self.gas_used * self.base_fee
+        return [TaskOutcome(one.key, Status.SUCCEEDED, fee=fee) for one in requests]
+
+    async def run(self, seconds=3):
+        """Run the only member, and return the accounts and the caps in dollars that it sent."""
+        sent = await run_member(self.setting, self, seconds, self.snapshot, size=1)
+        return [
+            (int.from_bytes(one.data[4:8]) // 4, round(one.fee_cap / UNPRICED_WEI, 2))
+            for one in sent
+        ]
+
+
+async def test_reached_triggers_are_fired_each_with_a_cap_from_its_value(autojump_clock):
+    venue = Venue()
+    for number, dollars in enumerate((9, 1_000, 1_000_000, -20_000)):
+        venue.hold(number, dollars)
+    venue.hold(4, 4_000, replace(STOP, share_ppm=PPM // 2))
+    venue.hold(5, 5_000, replace(STOP, price_e8=PRICE_E8 - 1))
+    venue.hold(6, 3_000, Trigger(0, Side.ABOVE, PRICE_E8))
+    assert sorted(await venue.run()) == [(1, 5), (2, 150), (3, 100), (4, 10), (6, 15)]
+
+
+async def test_the_largest_triggers_go_first_among_thousands(autojump_clock):
+    venue = Venue(mines=False)
+    for number in range(2_000):
+        venue.hold(number, 100 + number)
+    assert {number for number, _ in await venue.run(1)} >= set(range(1_968, 2_000))
+
+
+async def test_idle_ended_and_queued_triggers_are_not_simulated(autojump_clock):
+    venue = Venue()
+    venue.hold(0, 1_000, replace(STOP, price_e8=PRICE_E8 - 1))
+    venue.hold(1, 1_000)
+    venue.emit((perps.TRIGGER_SET_TOPIC, account_id(1), bytes(32)), 0)
+    assert await venue.run(30) == []
+    assert venue.simulations == 0
+    venue.hold(2, 1_000)
+    venue.close(2, 1_000, TRIGGER_LIMIT)
+    assert await venue.run() == []
+
+
+@pytest.mark.parametrize("is_fired", [False, True])
+async def test_a_trigger_waits_as_overdue_work_until_its_cap_allows_the_fee(
+    autojump_clock, is_fired
+):
+    venue = Venue(base_fee=100 * GWEI)
+    for number, dollars in enumerate((1_000, 100_000)):
+        venue.hold(number, dollars)
+        if is_fired:
+            venue.close(number, dollars, TRIGGER_LIMIT)
+            venue.fees_of[account_id(number)] = [FEE]
+    assert await venue.run() == [(1, 150)]
+    assert {work.about: work.cause for work in venue.pending}[account_id(0)] == (
+        "the fee of 100 gwei is more than this transaction may cost"
+    )
+    venue.base_fee = GWEI
+    assert (0, 5) in await venue.run()
+
+
+@pytest.mark.parametrize(
+    ("revert", "causes"), [("perps: not due", []), ("perps: stale price", ["perps: stale price"])]
+)
+async def test_a_trigger_that_the_venue_refuses_is_pending_unless_it_is_not_due(
+    autojump_clock, revert, causes
+):
+    venue = Venue(result=None, revert=revert)
+    venue.hold(0, 1_000)
+    assert await venue.run() == []
+    assert [work.cause for work in venue.pending] == causes
+
+
+async def test_no_trigger_is_fired_at_an_outvoted_feed_or_before_the_first_view(autojump_clock):
+    venue = Venue()
+    venue.hold(0, 1_000)
+    gap = FeedGap(venue.setting.network.hub, PRICE_E8, PRICE_E8, 2 * PRICE_E8, 0)
+    prices = {ETH_USD: AgreedPrice(ETH_USD, 2 * PRICE_E8, False, gaps=(gap,))}
+    venue.snapshot = replace(venue.snapshot, state=replace(venue.snapshot.state, prices=prices))
+    assert await venue.run(60) == []
+    (work,) = (work for work in venue.pending if work.about)
+    assert work.name == "call Perps.trigger"
+    assert work.cause == "the venue's feed is too far from the agreed price"
+    venue.snapshot = None
+    assert await venue.run(FIRST_VIEW_S - 1) == []
+    assert await venue.run(FIRST_VIEW_S + 3) == [(0, 5)]
+
+
+@pytest.mark.parametrize("count", [1, 8])
+async def test_unpaid_orders_stay_within_the_daily_budget_also_after_a_restart(
+    autojump_clock, count
+):
+    venue = Venue(base_fee=GWEI, gas_used=86_000)
+    for number in range(200):
+        venue.close(number, 10_000 + number, limit=2 * PRICE_E8, count=count)
+        venue.fees_of[account_id(number)] = [0] * count
+    sent = await venue.run(400)
+    assert DAILY_UUSD * 0.8 <= len(sent) * 258_000 <= DAILY_UUSD
+    assert await venue.run(60) == []
+    assert venue.pending == []
+
+
+async def test_the_cancelled_order_of_a_trigger_that_can_fire_again_is_overdue_work(autojump_clock):
+    venue = Venue(base_fee=100 * GWEI)
+    venue.hold(0, 1_000)
+    venue.close(0, 1_000, TRIGGER_LIMIT)
+    venue.close(1, 1_000, TRIGGER_LIMIT)
+    venue.fees_of = {account_id(0): [0], account_id(1): [0]}
+    assert await venue.run(9) == []
+    assert [work.about for work in venue.pending] == [account_id(0)]
+    venue.base_fee = 0
+    assert set(await venue.run(9)) == {(0, 5), (1, 5)}
+
+
+async def test_unpaid_orders_wait_while_the_member_sends_paid_ones(autojump_clock):
+    venue = Venue(mines=False, fees_of={account_id(0): [FEE], account_id(1): [0]})
+    venue.close(0, 100)
+    venue.close(1, 10_000)
+    assert await venue.run(60) == [(0, 20)]
+
+
+def close(dollars, side=None):
+    return Order(ETH_USD, dollars, True, side)
+
+
+@pytest.mark.parametrize(
+    ("queue", "fees", "times", "dollars", "is_unpaid"),
+    [
+        ([close(1)], [FEE], 1, 20, False),
+        ([None], [FEE], 1, 20, False),
+        ([close(9)], [FEE - 1], 1, 0, True),
+        ([close(1_000)] * 8, [0] * 8, 8, 40, True),
+        ([close(1_000)] * 8, [FEE] + [0] * 7, 1, 20, False),
+        ([close(10**6)] * 7 + [close(200)], [0] * 7 + [FEE], 8, 21, False),
+        ([close(1)] * 7 + [close(10**6)], [0] * 7 + [FEE], 8, 160, False),
+        ([close(1), close(10**6, Side.BELOW)], [0, FEE], 2, 170, False),
+        ([close(1_000), close(10**6, Side.BELOW)], [FEE], 1, 20, False),
+        ([close(8, Side.BELOW)], [FEE - 1], 1, 0.04, False),
+        ([close(1, Side.BELOW)], [FEE - 1], 1, 0, True),
+    ],
+)
+def test_a_queue_is_filled_up_to_its_last_paid_order(queue, fees, times, dollars, is_unpaid):
+    cap = fill_cap(queue, fees, FEE, lambda _, size: size * PPM)
+    assert (cap.times, cap.uusd / PPM, cap.is_unpaid) == (times, dollars, is_unpaid)
+
+
+def test_the_budget_counts_the_last_24_hours_of_each_chain():
+    now = [1_800_000_000 + 3_599]
+    budget = UnpaidBudget(Store(":memory:"), lambda: now[0])
+    budget.charge(1, budget.hour, DAILY_UUSD + 5)
+    now[0] += 86_400
+    assert (budget.left_uusd(1), budget.left_uusd(2)) == (0, DAILY_UUSD)
+    now[0] += 1
+    assert budget.left_uusd(1) == DAILY_UUSD
