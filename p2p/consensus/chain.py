@@ -5,7 +5,7 @@
 
 A block may extend a notarized block if all views between them are nullified. A body is a block's
 content, which may be missing, because certificates arrive without it. A block is adopted once the
-application holds the state after it. The voting rules are in `p2p.consensus.core`.
+application holds the state after it. The voting rules are in `p2p.consensus.rules`.
 """
 
 from collections.abc import Set

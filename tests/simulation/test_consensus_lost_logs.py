@@ -140,7 +140,7 @@ class Omitter(Keeper):
 
     def boot(self) -> None:
         super().boot()
-        self.core.chain = self.Chain(self.core.final)
+        self.core.state.chain = self.Chain(self.core.final)
 
 
 class HiddenFinality(SplitCluster):

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from p2p.consensus import core
+from p2p.consensus import state
 from p2p.consensus.core import Consensus
 from p2p.consensus.voting import slash_arguments, verify_evidence
 from p2p.consensus.wal import OpenedLog, Record
@@ -156,7 +156,7 @@ def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
         others = [d for other, d in mine.items() if Kind.NULLIFY not in (other, kind)]
         return all(other == digest for other in others)
 
-    monkeypatch.setattr(core, "may_sign", may_sign)
+    monkeypatch.setattr(state, "may_sign", may_sign)
     broken = 0
     for seed in range(50):
         byzantine = seed % 4

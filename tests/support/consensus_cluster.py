@@ -35,15 +35,7 @@ from p2p.consensus.history import finalized_since
 from p2p.consensus.signing import SignatureVerifier, VoteSigner, sign_observation, vote_hash
 from p2p.consensus.voting import Evidence, VoteTally, verify_evidence
 from p2p.consensus.wal import OpenedLog
-from p2p.types import (
-    Certificate,
-    Committee,
-    Kind,
-    Member,
-    Message,
-    Proposal,
-    Vote,
-)
+from p2p.types import Certificate, Committee, Kind, Member, Message, Proposal, Vote
 from p2p.wire import digest_of
 from tests.support.memory_log import MemoryLog
 
@@ -216,8 +208,9 @@ class NetworkFaults:
 class UncheckedCore(Consensus):
     """A Byzantine core that keeps running when it sees its own votes that its log lacks."""
 
-    def _check_own_vote(self, vote: Vote) -> None:
-        pass
+    def start(self, now: float) -> tuple[Effect, ...]:
+        self.state.unlogged_vote_view = 2**64  # only a newer vote would stop it
+        return super().start(now)
 
 
 @dataclass

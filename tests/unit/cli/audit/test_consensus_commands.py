@@ -225,7 +225,7 @@ def test_a_record_is_replayed(tmp_path: Path) -> None:
 def test_a_mismatched_record_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "flight"
     write_flight_record(path)
-    monkeypatch.setattr("p2p.consensus.core._CERTIFIED_EVENTS", dict.fromkeys(Kind, "other"))
+    monkeypatch.setattr("p2p.consensus.state._CERTIFIED_EVENTS", dict.fromkeys(Kind, "other"))
     code, _ = run(replay.app, path, "--json")
     assert code == 1
     with pytest.raises(ConfigError, match="cannot read"):

@@ -10,14 +10,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict, Wrong
-from p2p.consensus.core import (
-    MAX_RELAYING_COMMITTEE,
-    OWN_VOTE_VIEW,
-    OWN_VOTE_WAIT_BOUNDS,
-    VIEWS_AHEAD,
-    VIEWS_KEPT,
-    Consensus,
-)
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
     Broadcast,
     Effect,
@@ -29,7 +22,10 @@ from p2p.consensus.effects import (
     Timing,
 )
 from p2p.consensus.history import answer_need
+from p2p.consensus.lost_votes import OWN_VOTE_VIEW, OWN_VOTE_WAIT_BOUNDS
+from p2p.consensus.messages import MAX_RELAYING_COMMITTEE, VIEWS_AHEAD
 from p2p.consensus.signing import sign_observation, vote_hash
+from p2p.consensus.state import VIEWS_KEPT
 from p2p.consensus.voting import certificate_of
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.types import (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.consensus.core import RULES
+from p2p.consensus.rules import RULES
 from p2p.consensus.voting import VOTING_RULES, F, N, Z
 
 PAGE = Path(__file__).parents[4] / "docs" / "explanation/consensus.md"
