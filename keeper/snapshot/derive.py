@@ -374,6 +374,120 @@ def _prices(
     return agree_prices(ages_ms, before, observed, quorum=quorum, now_ms=now_ms)
 
 
+def _tables_at(
+    tables: Tables, cut: Mapping[ChainId, CutBlock], previous: Mapping[ChainId, CutBlock]
+) -> dict[ChainId, Table] | MissingInputs:
+    """Return each chain's table at the cut, or the blocks that this node's index lacks."""
+    at_cut: dict[ChainId, Table] = {}
+    missing_blocks = []
+    for chain, ref in cut.items():
+        table = tables.at(ref)
+        last = previous.get(chain)
+        if table is None or (last is not None and last.number < table.complete_after):
+            missing_blocks.append(ref)  # not indexed yet, or already pruned past the parent's cut
+        else:
+            # `since` drops the records, such as closed orders, that ended by the parent's cut.
+            at_cut[chain] = table if last is None else table.since(last.number)
+    return MissingInputs(blocks=tuple(missing_blocks)) if missing_blocks else at_cut
+
+
+def _forgeries(
+    setting: EpochSetting,
+    before: Mapping[str, bytes],
+    tables: Mapping[ChainId, Table],
+    in_flight: Sequence[Decision],
+    now_s: int,
+) -> forgery.Forgery:
+    """Find the leaves that contracts have executed with a stolen key.
+
+    A leaf is legitimate if it was in flight or is *unspent*: no longer tracked as in flight, but
+    still accepted by its contract.
+    """
+    rules = rules_of(setting.rule_set)
+    unspent = forgery.unspent_leaves(before.get(forgery.UNSPENT_KEY, b""))
+    legitimate = concatenate((decision.leaf for decision in in_flight), unspent)
+    queued = before.get(forgery.QUEUED_KEY, b"") if rules.tracks_queued_forgeries else None
+    replaying = [chain for chain in tables if rules.expects_replays and is_cursed(before, chain)]
+    state = before.get(forgery.STATE_KEY, b"")
+    return forgery.advance(state, setting.network, tables, legitimate, now_s, queued, replaying)
+
+
+def _leg_sources(
+    setting: EpochSetting,
+    before: Mapping[str, bytes],
+    tables: Mapping[ChainId, Table],
+    in_flight: Sequence[Decision],
+    forged: forgery.Forgery,
+    parameters: Parameters,
+    prices: Mapping[bytes, AgreedPrice],
+) -> LegSources:
+    """Return the tables, with the corrections that the rule set makes to their balances."""
+    network = setting.network
+    rules = rules_of(setting.rule_set)
+    sources = LegSources(tables, before.get(LEDGER_STATE, b""))  # the ledger of settled PnL
+    if rules.reverses_forged_payments:
+        corrections = collateral_corrections(network, tables, forged, before)
+        sources = replace(sources, corrections=corrections)
+    if rules.omits_dust:
+        small = dust.advance(before.get(dust.STATE_KEY, b""), parameters, prices, setting.rule_set)
+        sources = replace(sources, dust=small)
+    if rules.deducts_unmined_releases:
+        releases = concatenate.from_iterable(deducted_releases(network, in_flight).values())
+        unused = (decision for decision in releases if not is_used(decision, tables))
+        sources = replace(sources, releases=deducted_releases(network, unused))
+    return sources
+
+
+def _unspent_after(context: Context, in_flight: Sequence[Decision]) -> bytes:
+    """Return the unspent leaves, with those that have now expired for the rules only."""
+    unspent = context.previous_states.get(forgery.UNSPENT_KEY, b"")
+    if not context.rules.tracks_unspent_leaves:
+        return unspent
+    clocks = context.clocks
+    expired = [
+        decision.leaf
+        for decision in in_flight
+        if decision.kind in forgery.WITHOUT_EXPIRY and is_expired(decision, clocks)
+    ]
+    return forgery.with_unspent(unspent, expired)
+
+
+def _states_without_rule(
+    context: Context, in_flight: Sequence[Decision], dust_state: bytes
+) -> dict[str, bytes]:
+    """Return the parts of the next state that no rule derives."""
+    rules = context.rules
+    states = {
+        governance.STATE_KEY: context.governance_state,
+        block_rate.STATE_KEY: context.block_rates,
+    }
+    optional = {
+        forgery.STATE_KEY: context.forgery.encode(),
+        forgery.QUEUED_KEY: context.forgery.encode_queued(),
+        forgery.UNSPENT_KEY: _unspent_after(context, in_flight),
+        FIXED_LATENCY_KEY: b"\1" if rules.fixed_latency else b"",
+        RULE_SET_KEY: context.rule_set.to_bytes(4) if rules.names_rule_set else b"",
+        dust.STATE_KEY: dust_state,
+    }
+    return states | {name: encoded for name, encoded in optional.items() if encoded}
+
+
+def _with_open_decisions(
+    context: Context, in_flight: tuple[Decision, ...], checked: Mapping[ChainId, int]
+) -> Context:
+    """Add the decisions that are still in flight at the cut, and those that were executed."""
+    outstanding = still_outstanding(in_flight, context.tables, context.clocks, checked)
+    if len(outstanding) == len(in_flight):
+        return replace(context, outstanding=outstanding)
+    still_open = {decision.leaf for decision in outstanding}
+    executed = tuple(
+        decision
+        for decision in in_flight
+        if decision.leaf not in still_open and is_used(decision, context.tables)
+    )
+    return replace(context, outstanding=outstanding, executed=executed)
+
+
 def _prepare(
     setting: EpochSetting,
     tables: Tables,
@@ -383,78 +497,44 @@ def _prepare(
     observed: Sequence[AttachedObservation],
 ) -> _Prepared | MissingInputs:
     """Agree on the cut and the prices, and read and evaluate the accounts at them."""
-    network, rules = setting.network, rules_of(setting.rule_set)
-    cut = choose_cut(
-        [chain.id for chain in network.chains],
-        parent.cut,
-        observed,
-        faults=setting.faults,
-        quorum=setting.quorum,
-    )
-    at_cut: dict[ChainId, Table] = {}
-    missing_blocks = []
-    for chain, ref in cut.items():
-        table, last = tables.at(ref), parent.cut.get(chain)
-        if table is None or (last is not None and last.number < table.complete_after):
-            missing_blocks.append(ref)  # not indexed yet, or already pruned past the parent's cut
-        else:
-            # `since` drops the records, such as closed orders, that ended by the parent's cut.
-            at_cut[chain] = table if last is None else table.since(last.number)
-    if missing_blocks:
-        return MissingInputs(blocks=tuple(missing_blocks))
+    network = setting.network
+    before = parent.state.rules
+    cache = parent.cache
     now_ms = network.genesis_time_ms + tick * network.tick_ms
-    state = governance.advance(
-        parent.state.rules.get(governance.STATE_KEY, b""),
+    now_s = now_ms // 1000
+
+    chains = [chain.id for chain in network.chains]
+    cut = choose_cut(chains, parent.cut, observed, faults=setting.faults, quorum=setting.quorum)
+    at_cut = _tables_at(tables, cut, parent.cut)
+    if isinstance(at_cut, MissingInputs):
+        return at_cut
+    governed = governance.advance(
+        before.get(governance.STATE_KEY, b""),
         network,
         at_cut,
-        now_ms // 1000,
+        now_s,
         setting.parameters,
         setting.rule_set,
     )
-    parameters = governance.in_force(setting.parameters, state)
+    parameters = governance.in_force(setting.parameters, governed)
     prices = _prices(setting, parameters, parent.state.prices, observed, at_cut, now_ms)
-    before, in_flight = parent.state.rules, _in_flight_after(setting, parent, at_cut)
-    # A leaf that a contract executed is forged, with a stolen key, unless it was in flight or is
-    # "unspent": no longer tracked as in flight, but still accepted by its contract.
-    unspent = before.get(forgery.UNSPENT_KEY, b"")
-    legitimate = concatenate(
-        (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
-    )
-    queued = before.get(forgery.QUEUED_KEY, b"") if rules.tracks_queued_forgeries else None
-    replaying = [chain for chain in cut if rules.expects_replays and is_cursed(before, chain)]
-    forged = forgery.advance(
-        before.get(forgery.STATE_KEY, b""),
-        network,
-        at_cut,
-        legitimate,
-        now_ms // 1000,
-        queued,
-        replaying,
-    )
-    sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))  # the ledger of settled PnL
-    if rules.reverses_forged_payments:
-        corrections = collateral_corrections(network, at_cut, forged, before)
-        sources = replace(sources, corrections=corrections)
-    if rules.omits_dust:
-        small = dust.advance(before.get(dust.STATE_KEY, b""), parameters, prices, setting.rule_set)
-        sources = replace(sources, dust=small)
-    if rules.deducts_unmined_releases:
-        releases = concatenate.from_iterable(deducted_releases(network, in_flight).values())
-        unused = (decision for decision in releases if not is_used(decision, at_cut))
-        sources = replace(sources, releases=deducted_releases(network, unused))
-    cache = parent.cache
+
+    in_flight = _in_flight_after(setting, parent, at_cut)
+    forged = _forgeries(setting, before, at_cut, in_flight, now_s)
+    sources = _leg_sources(setting, before, at_cut, in_flight, forged, parameters, prices)
     legs, changed = legs_at(network, sources, (cache.sources, parent.legs) if cache else None)
-    small_accounts = dust.small_accounts(
+    small = dust.small_accounts(
         sources.dust, setting.rule_set, legs, changed, cache.small if cache else None
     )
-    fixed = rules.fixed_latency
-    marks = marks_of(network, parameters.margin, prices, at_cut, cut, now_ms, fixed)
+
+    fixed_latency = rules_of(setting.rule_set).fixed_latency
+    marks = marks_of(network, parameters.margin, prices, at_cut, cut, now_ms, fixed_latency)
     engine = Engine(marks.replace(payable=payable_shares(covers_in(before))))
     context = Context(
         network=network,
         parameters=parameters,
-        governance_state=state,
-        block_rates=block_rate.advance(parent.state.rules.get(block_rate.STATE_KEY, b""), cut),
+        governance_state=governed,
+        block_rates=block_rate.advance(before.get(block_rate.STATE_KEY, b""), cut),
         epoch=setting.epoch,
         rule_set=setting.rule_set,
         view=view,
@@ -476,31 +556,10 @@ def _prepare(
         previous_states=before,
         deducted=sources.releases,
     )
-    clocks = context.clocks  # per chain, the time or block number that expiries are compared with
-    if rules.tracks_unspent_leaves:
-        without_expiry = (
-            decision for decision in in_flight if decision.kind in forgery.WITHOUT_EXPIRY
-        )
-        unspent = forgery.with_unspent(
-            unspent, [d.leaf for d in without_expiry if is_expired(d, clocks)]
-        )
-    optional = {
-        forgery.STATE_KEY: forged.encode(),
-        forgery.QUEUED_KEY: forged.encode_queued(),
-        forgery.UNSPENT_KEY: unspent,
-        FIXED_LATENCY_KEY: b"\1" if fixed else b"",
-        RULE_SET_KEY: setting.rule_set.to_bytes(4) if rules.names_rule_set else b"",
-    }
-    if sources.dust:
-        optional[dust.STATE_KEY] = dust.next_state(sources.dust, small_accounts)
-    states = {governance.STATE_KEY: state, block_rate.STATE_KEY: context.block_rates}
-    states |= {name: encoded for name, encoded in optional.items() if encoded}
-    outstanding = still_outstanding(in_flight, at_cut, clocks, _checked(setting, parent, cut))
-    ended = in_flight if len(outstanding) < len(in_flight) else ()
-    still_open = {decision.leaf for decision in outstanding} if ended else set[bytes]()
-    executed = tuple(d for d in ended if d.leaf not in still_open and is_used(d, at_cut))
-    context = replace(context, outstanding=outstanding, executed=executed)
-    return _Prepared(context, states, sources, changed, small_accounts)
+    dust_state = dust.next_state(sources.dust, small) if sources.dust else b""
+    states = _states_without_rule(context, in_flight, dust_state)
+    context = _with_open_decisions(context, in_flight, _checked(setting, parent, cut))
+    return _Prepared(context, states, sources, changed, small)
 
 
 def _assemble(

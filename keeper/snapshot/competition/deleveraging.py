@@ -37,6 +37,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.clearing.pool_value import holdings_at
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
 from keeper.snapshot.competition.deleveraging_shares import Excess, RankedPosition, share_excesses
+from keeper.snapshot.competition.selection import liquidatable_markets
 from keeper.snapshot.competition.state import AwardState, BrokenHedge, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     AwardedTasks,
@@ -46,7 +47,6 @@ from keeper.snapshot.competition.task import (
     RequiredClose,
     Target,
     capacity_of,
-    liquidatable_markets,
 )
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.feed_prices import FeedKey, feed_readings

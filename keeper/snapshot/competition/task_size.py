@@ -15,6 +15,7 @@ from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.deleveraging import Deleveraging, awaits_feed, lagging_markets
 from keeper.snapshot.competition.outvoted import expected_advantage
 from keeper.snapshot.competition.pending_awards import pending_tasks
+from keeper.snapshot.competition.selection import required_closes
 from keeper.snapshot.competition.state import AwardState, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     MAX_TASKS,
@@ -24,7 +25,6 @@ from keeper.snapshot.competition.task import (
     RequiredClose,
     Target,
     make_task,
-    required_closes,
 )
 from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Context

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.settings.rules import NEWEST_RULE_SET
-from keeper.snapshot.competition import task
+from keeper.snapshot.competition import selection, task, unplanned_closes
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.snapshot.competition.task_size import HALVING_VIEWS, SPARE_STALE_VIEWS
 from tests.support.clearing_model import BTC, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
@@ -46,7 +46,7 @@ def test_a_tiny_position_does_not_displace_a_larger_one(
     healths = {account: margin.health_ppm for account, margin in env.view().margins.items()}
     assert healths[SMALL] < healths[LARGE]
     assert tasks(env) == [SMALL, LARGE], "riskiest first"
-    monkeypatch.setattr(task, "MAX_TASKS", 1)
+    monkeypatch.setattr(selection, "MAX_TASKS", 1)
     env.view()
     assert tasks(env) == [LARGE]
 
@@ -58,7 +58,7 @@ def test_from_rule_set_3_on_several_tiny_positions_of_an_account_displace_no_lar
     env = fallen({LARGE: 4}, rule_set)
     for market in (ETH, BTC):
         env.chains[B].set_position(SMALL, market, 1, -USD)
-    monkeypatch.setattr(task, "MAX_TASKS", 2)
+    monkeypatch.setattr(selection, "MAX_TASKS", 2)
     env.view()
     assert (LARGE in tasks(env)) is has_task
 
@@ -74,14 +74,15 @@ def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(
     for chain in (A, B):
         env.chains[chain].set_position(LARGE, BTC, 1, 0)
     env.prices[ETH] = 1_820 * 10**8
-    monkeypatch.setattr(task, "MAX_LEGS", 2)
+    for module in (selection, unplanned_closes):
+        monkeypatch.setattr(module, "MAX_LEGS", 2)
     assert env.view().margins[LARGE].equity < 0
     assert [task.target.market for task in env.competition.tasks] == [market] * 2
 
 
 def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     env = fallen({LARGE: 4, OTHER: 3})
-    monkeypatch.setattr(task, "MAX_TASKS", 1)
+    monkeypatch.setattr(selection, "MAX_TASKS", 1)
     env.view()
     assert tasks(env) == [LARGE]
     award(env, LARGE)

@@ -9,16 +9,10 @@ from keeper.common.units import PPM
 from keeper.margin.book import Book
 from keeper.margin.cover import PoolCover
 from keeper.margin.feeds import FeedGap
-from keeper.snapshot.competition import task
+from keeper.snapshot.competition import selection
+from keeper.snapshot.competition.selection import liquidatable_markets, required_closes
 from keeper.snapshot.competition.standing_bids import MAX_STANDING, standing_tasks
-from keeper.snapshot.competition.task import (
-    RequiredClose,
-    bond_lock,
-    covered_price,
-    liquidatable_markets,
-    make_task,
-    required_closes,
-)
+from keeper.snapshot.competition.task import RequiredClose, bond_lock, covered_price, make_task
 from tests.support.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
@@ -187,14 +181,14 @@ def test_rule_set_2_closes_both_sides_of_a_hedge_whole_the_last_chain_first():
 
 @pytest.mark.parametrize(("rule_set", "closed"), [(3, [900, 850]), (4, [900, 100])])
 def test_from_rule_set_4_on_each_chain_gets_places(monkeypatch, rule_set, closed):
-    monkeypatch.setattr(task, "MAX_TASKS", 2)
+    monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [perp(700)], [perp(900)], [perp(800)], [perp(100, A)], [perp(850, C)]
     assert values(traders(*accounts, rule_set=rule_set)) == closed
 
 
 @pytest.mark.parametrize(("rule_set", "closed"), [(2, [200, 100]), (3, [900])])
 def test_from_rule_set_3_on_small_positions_displace_no_large_one(monkeypatch, rule_set, closed):
-    monkeypatch.setattr(task, "MAX_TASKS", 2)
+    monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [perp(200), perp(100, B, BTC)], [cash(1), perp(900)]
     assert values(traders(*accounts, rule_set=rule_set)) == closed
 
@@ -202,7 +196,7 @@ def test_from_rule_set_3_on_small_positions_displace_no_large_one(monkeypatch, r
 @pytest.mark.parametrize("side", [1, -1])
 @pytest.mark.parametrize(("blocked", "closed"), [(1, [800, 50]), (2, [50])])
 def test_only_as_many_blocked_hedges_as_places_get_a_plan(monkeypatch, side, blocked, closed):
-    monkeypatch.setattr(task, "MAX_TASKS", 2)
+    monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [[perp(side * 9_000), perp(-side * 9_000, A)]] * blocked
     accounts += [[perp(side * 900), perp(-side * 100, A)], [perp(side * 50), perp(side * 40, A)]]
     assert values(traders(*accounts, network=with_contracts(A, Awards=None))) == closed
@@ -307,12 +301,12 @@ def test_the_accounts_nearest_to_liquidation_get_the_standing_tasks():
     ids=["used window", "awarded", "enough awarded", "wrong feed"],
 )
 def test_an_account_that_can_get_no_task_leaves_its_place(monkeypatch, legs, options, fields):
-    monkeypatch.setattr(task, "MAX_TASKS", 1)
+    monkeypatch.setattr(selection, "MAX_TASKS", 1)
     assert values(traders(legs, [perp(50, B, BTC)], **fields), **options) == [50]
 
 
 def test_an_account_takes_only_as_many_places_as_it_has_positions(monkeypatch):
-    monkeypatch.setattr(task, "MAX_TASKS", 3)
+    monkeypatch.setattr(selection, "MAX_TASKS", 3)
     accounts = [perp(900), perp(800, B, BTC), perp(0, B, SOL)], [perp(50)]
     assert values(traders(*accounts)) == [900, 800, 50]
 

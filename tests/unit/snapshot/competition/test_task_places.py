@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.competition import task
+from keeper.snapshot.competition import selection
 from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 
 @pytest.mark.parametrize(("rule_set", "liquidated"), [(2, 2), (3, 4)])
 def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch, rule_set, liquidated):
-    monkeypatch.setattr(task, "MAX_TASKS", 2)
+    monkeypatch.setattr(selection, "MAX_TASKS", 2)
     env = ClearingEnv(rule_set=rule_set)
     keepers = env.addresses[:2]
     for keeper in keepers:
@@ -38,7 +38,7 @@ def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(rule_set, liq
     )
     network = replace(NETWORK, chains=(without_awards, NETWORK.chain(B)))
     env = ClearingEnv(network=network, rule_set=rule_set)
-    hedges = range(task.MAX_TASKS + 1)
+    hedges = range(selection.MAX_TASKS + 1)
     sizes = [(number, chain, size) for number in hedges for chain, size in ((A, 90), (B, -20))]
     for number, chain, size in (*sizes, (999, B, 5)):
         quote = -size * env.value(ETH, UNIT)
