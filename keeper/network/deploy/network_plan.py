@@ -453,11 +453,11 @@ def read(path: Path) -> NetworkPlan:
         if not any(chain.tokens for chain in plan.chains):
             raise ValueError("no chain accepts collateral: add a token under [chains.ID.tokens]")
     except (KeyError, TypeError, ValueError, AttributeError) as error:
-        raise ConfigError(
-            f"cannot read the network's plan: {error}",
-            where=str(path),
-            remedy="compare it with the template that `keeper network new` writes",
-        ) from error
+        remedy = "compare it with the template that `keeper network new` writes"
+        if str(error).startswith("Cannot overwrite a value"):  # tomllib's text for a repeated key
+            remedy = "remove one of the two rows; `keeper network new --empty` adds no known ones"
+        problem = f"cannot read the network's plan: {error}"
+        raise ConfigError(problem, where=str(path), remedy=remedy) from error
     return plan
 
 

@@ -5,6 +5,7 @@ from eth_utils.address import is_checksum_address
 
 from keeper.bridges import known
 from keeper.chain.index.accounts import AccountIndex
+from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import MarketPlan
@@ -24,6 +25,14 @@ def test_the_template_needs_no_edit_and_has_three_feeds_of_each_asset(tmp_path, 
         assert len(chain.markets) == (chain.id != chains[0])
         assert any(chain.sequencer) == (chain.id in MAIN[1:])
     assert "\nUSDC" not in network_plan.template("mine", chains[0], endpoints, empty=True)
+
+
+def test_a_row_that_repeats_a_known_one_names_the_option_without_them(tmp_path):
+    text = network_plan.template("mine", 1, [(chain, "http://127.0.0.1:1") for chain in MAIN])
+    (path := tmp_path / "mine.toml").write_text(text.replace("\nUSDC", "\nUSDC = 1\nUSDC", 1))
+    with pytest.raises(ConfigError) as raised:
+        network_plan.read(path)
+    assert "--empty" in raised.value.remedy
 
 
 def test_no_address_has_a_typo():
