@@ -53,24 +53,29 @@ _AUDIT = {
 }
 _GUARD = {"standby": Command("guard.standby", "Let a network's bonded keepers protect a loan.")}
 SECTIONS: dict[str, dict[str, Command]] = {
-    "Start": {
-        "portfolio": Command("portfolio", "Show an address's positions and liquidation prices."),
+    "Run a keeper": {
         "init": Command("init", "Create a keeper's home: its directory of settings and keys."),
         "run": Command("run", "Run the keeper."),
         "status": Command("status", "Show the status of a running keeper."),
         "doctor": Command("doctor", "Check settings, keys, endpoints and funds."),
         "mode": Command("mode", "Switch between shadow and live mode."),
-    },
-    "Protect": {
-        "guard": Command("guard.app", "Protect positions from liquidation.", _GUARD),
         "wallet": Command("wallet.app", "Show, withdraw and export the keeper's funds."),
-        "bridge": Command("bridge.app", "Add, check and test bridges for the guard's funds."),
     },
-    "Liquidate": {
+    "Networks": {
+        "devnet": Command("devnet.app", "Run a complete network on local chains."),
+        "network": Command("network.app", "Create, join and operate a network.", _NETWORK),
+        "policy": Command("policy.app", "Write, check, backtest and promote policies."),
+        "trade": Command("", "Trade on a network.", _TRADE),
+        "audit": Command("", "Verify and debug what a network decides.", _AUDIT),
+        "route": Command("route.app", "Quote and check cross-chain routes."),
+    },
+    "Without a network": {
+        "portfolio": Command("portfolio", "Show an address's positions and liquidation prices."),
+        "guard": Command("guard.app", "Protect positions from liquidation.", _GUARD),
+        "bridge": Command("bridge.app", "Add, check and test bridges for the guard's funds."),
         "venue": Command(
             "venue.app", "Add lending markets to liquidate on, and see whether it pays."
         ),
-        "policy": Command("policy.app", "Write, check, backtest and promote policies."),
     },
     "Operate": {
         "top": Command("top", "Watch a running keeper in the terminal."),
@@ -79,13 +84,6 @@ SECTIONS: dict[str, dict[str, Command]] = {
         "backup": Command("backup", "Create or restore a backup."),
         "service": Command("service", "Generate a hardened systemd service."),
         "mcp": Command("mcp", "Serve read-only MCP tools for an assistant."),
-    },
-    "Networks": {
-        "devnet": Command("devnet.app", "Run a complete network on local chains."),
-        "network": Command("network.app", "Create, join and operate a network.", _NETWORK),
-        "trade": Command("", "Trade on a network.", _TRADE),
-        "audit": Command("", "Verify and debug what a network decides.", _AUDIT),
-        "route": Command("route.app", "Quote and check cross-chain routes."),
     },
 }
 COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}

@@ -21,12 +21,15 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.text import printable
 
 ABOUT = (
-    "Flowkeeper is an open keeper network for cross-chain derivatives. It has three uses.\n\n"
-    "Compete in a network: 'keeper devnet up --scenario arena --keep --dir net' starts the arena on"
-    " local chains. 'keeper policy new' writes a policy, and 'keeper network join' runs it.\n\n"
-    "Guard a loan or a hedge: 'keeper portfolio ADDRESS' shows a wallet's loans. After"
-    " 'keeper init --standalone', 'keeper guard' protects them with funds from any chain.\n\n"
-    "Liquidate on Aave or Morpho: after the same 'init', 'keeper venue add' adds a market."
+    "Flowkeeper is an open keeper network for cross-chain derivatives: collateral on one chain"
+    " secures positions on another.\n\n"
+    "Run a keeper: 'keeper init' creates its home, and 'keeper network join' posts its bond.\n\n"
+    "Join a devnet: 'keeper devnet up --scenario arena --keep --dir net' starts one on local"
+    " chains, and 'keeper network join net' joins it.\n\n"
+    "Write a policy: 'keeper policy new' creates one, and 'keeper policy backtest' scores it.\n\n"
+    "Trade: 'keeper trade page' serves the trader's page.\n\n"
+    "Without a network: after 'keeper init --standalone', 'keeper guard' protects loans and hedges,"
+    " and 'keeper venue add' adds a market of Aave or Morpho to liquidate on."
 )
 RECURSION_LIMIT = 1_000
 """Python's default limit. py_ecc, which eth-account imports, raises it to 100,000, and a deeply

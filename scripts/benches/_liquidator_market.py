@@ -46,9 +46,9 @@ from tests.support import lending as packages
 from tests.support.anvil import CACHE
 from tests.support.lending import E8, ETHER, USD, Lending, lending
 from tests.support.morpho import Morpho, deploy_morpho
+from tests.support.new_liquidator import PLACE, Newcomer
 from tests.support.price_oracles import feed_proxy, morpho_oracle
 from tests.support.private_relay import PrivateRelay
-from tests.support.readme_commands import PLACE, Newcomer
 
 CHAIN = ChainId(8453)
 ONE_WAY_S = 0.025

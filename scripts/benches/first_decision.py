@@ -9,13 +9,13 @@ import trio
 from keeper.devnet.chains import ensure_anvil
 from scripts.benches._figure import at_most, figure
 from tests.support.anvil import CACHE
-from tests.support.readme_commands import lines, newcomer
+from tests.support.new_liquidator import lines, newcomer
 
 MAX_S = 120
 
 
 async def measure(home: Path) -> None:
-    """Type the README's lines after the setup, and print what each takes."""
+    """Type the manual's lines after the setup, and print what each takes."""
     _, init, add, _ = lines()
     async with newcomer(ensure_anvil(CACHE), home) as user:
         began = last = time.monotonic()

@@ -47,8 +47,8 @@ from scripts.benches._liquidator_market import (
     new_account,
 )
 from tests.support.lending import E8, ETHER, USD, Lending
+from tests.support.new_liquidator import PASSWORD
 from tests.support.private_relay import PrivateRelay
-from tests.support.readme_commands import PASSWORD
 
 BLOCK_S = 0.2
 WINDOW_S = 60

@@ -13,8 +13,8 @@ from keeper.settings import config
 from keeper.transactions.session import open_session
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
+from tests.support.new_liquidator import PASSWORD, PLACE, newcomer
 from tests.support.price_oracles import feed_proxy, svr_feed
-from tests.support.readme_commands import PASSWORD, PLACE, newcomer
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -11,7 +11,7 @@ from tests.integration.test_venue_morpho import BROKEN_ORACLES, another_market
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD
 from tests.support.morpho import deploy_morpho
-from tests.support.readme_commands import PASSWORD, PLACE, newcomer
+from tests.support.new_liquidator import PASSWORD, PLACE, newcomer
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -45,10 +45,8 @@ def commands(text, language):
 
 
 def test_three_commands_and_2000_words_lead_from_the_readme_to_a_protected_loan():
-    (block,) = re.findall(r"## Guard a loan\n.*?```\nscripts/setup.*?\n(.*?```)", README, re.DOTALL)
-    typed = [re.sub(r"\$\w+_RPC", "https://…", line) for line in commands(PAGE, "sh")[:3]]
-    assert commands(f"```\n{block}", "") == [line.replace("$", "0x") for line in typed]
-    assert typed[-1] == "keeper run"
+    assert "(docs/tutorials/guard-a-position.md)" in README
+    assert commands(PAGE, "sh")[2] == "keeper run"
     assert len(README.split()) + len(PAGE.split()) <= 2_000
 
 

@@ -23,7 +23,7 @@ from keeper.web.server import Server
 from tests.support import prometheus_files as monitoring
 from tests.support.clearing_model import A
 from tests.support.dashboard import DashboardFixture
-from tests.support.readme_commands import PASSWORD, lines, newcomer
+from tests.support.new_liquidator import PASSWORD, lines, newcomer
 from tests.support.reference_pages import declared
 from tests.support.timeouts import fail_after
 

@@ -13,7 +13,7 @@ from scripts.benches._liquidator_market import (
     morpho_loans,
 )
 from scripts.benches.liquidator import SlowNode, many_pairs
-from tests.support.readme_commands import PASSWORD
+from tests.support.new_liquidator import PASSWORD
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]

@@ -11,13 +11,14 @@ from keeper.cli.commands import ALIASES, COMMANDS, HIDDEN_OPTIONS, SECTIONS
 from tests.support.reference_pages import below
 
 
-def test_the_help_lists_at_most_22_names_and_the_guard_before_the_networks():
+def test_the_help_lists_at_most_22_names_in_the_order_of_the_readme():
     text = CliRunner().invoke(main.app, ["--help"]).stdout
     listing = text[text.index(f"\n{next(iter(SECTIONS))}:\n") :]
     names = re.findall(r"^  ([a-z]+) ", listing, re.MULTILINE)
     assert names == list(COMMANDS)
     assert len(names) <= 22
-    assert names.index("guard") < names.index("network")
+    uses = ["run", "devnet", "policy", "trade", "guard", "venue"]
+    assert [name for name in names if name in uses] == uses
 
 
 RELEASED_PATHS = {name: path for name, (path, _) in ALIASES.items()} | {

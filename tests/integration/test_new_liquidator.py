@@ -1,4 +1,4 @@
-"""The README's commands lead to a first decision, with Aave at its known addresses."""
+"""The manual's commands lead to a first decision, with Aave at its known addresses."""
 
 import os
 import re
@@ -10,7 +10,7 @@ from keeper.venues import close_contract
 from tests.support import preloaded
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
-from tests.support.readme_commands import Newcomer, lines, newcomer
+from tests.support.new_liquidator import Newcomer, lines, newcomer
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
@@ -24,7 +24,7 @@ async def forked(user: Newcomer, line: str, *, fails: bool = False) -> str:
 
 
 @pytest.mark.fresh_processes
-async def test_the_readmes_commands_lead_to_a_first_decision(
+async def test_the_manuals_commands_lead_to_a_first_decision(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     setup, init, add, run = lines()

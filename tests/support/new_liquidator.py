@@ -1,4 +1,4 @@
-"""Run the README's commands as a new user, on a local chain with Aave at its known addresses."""
+"""Run the manual's commands as a new user, on a local chain with Aave at its known addresses."""
 
 import re
 import sys
@@ -22,10 +22,11 @@ PLACE, PASSWORD = "aave_v3@base", "alone"
 
 
 def lines() -> list[str]:
-    """Return the README's commands for a new user."""
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    (block,) = re.findall(r"## Liquidate on Aave\n.*?```\n(.*?)```", text, re.DOTALL)
-    return [line.partition("  #")[0].rstrip() for line in block.splitlines()]
+    """Return the manual's commands from the installation to a running liquidator."""
+    pages = "how-to/install.md", "tutorials/first-liquidation.md"
+    install, tutorial = ((ROOT / "docs" / page).read_text(encoding="utf-8") for page in pages)
+    setup = re.findall(r"^scripts/setup .*", install, re.MULTILINE)[:1]
+    return setup + re.findall(r"^keeper .*", tutorial, re.MULTILINE)[:3]
 
 
 @dataclass
@@ -53,7 +54,7 @@ class Newcomer:
         return output
 
     def init(self, line: str) -> str:
-        """Return the README's `keeper init` for this chain."""
+        """Return the tutorial's `keeper init` for this chain."""
         return line.replace("https://…", self.made.harness.anvil.url) + f" --http-port={self.port}"
 
     async def decides(self) -> dict[str, Any]:
