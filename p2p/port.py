@@ -110,7 +110,6 @@ class Limits:
     follower_requests_at_once: int = 16
     connections: int = 128
     connections_per_peer: int = 3
-    publish_gap_s: float = 0.005
     publish_queue: int = 256
     keep_alive_s: float = 1.0
     dead_s: float = 5.0

@@ -1,192 +1,309 @@
-"""Gossipsub 1.2 with a faster, hardened read loop.
+"""Gossip on libp2p streams: one that we write to each peer, and those that it writes to us.
 
     bytes ─► split by varint length ─► size ─► parse ─► per message, in order, no task spawned:
        rate of the forwarder ─► topic known? ─► seen? ─► origin bonded? ─► signature ─► inbox
-                                                                                 └─► forward
+                                                                                 └─► router
+    publish ─► outbox ─► paced, signed ─► router ─► a queue for each peer ─► its stream
 
 The origin signs each message (StrictSign) and is accountable for its content. The forwarder is
-accountable for messages that it should have dropped. Upstream py-libp2p reads lengths byte by byte,
-acknowledges every read, verifies a signed peer record in every message, and sends IDONTWANT ("do
-not send me this message") to every peer. That costs 3.7 ms per delivery, against 0.7 ms here.
+accountable for messages that it should have dropped. A keeper sends its messages to every keeper
+itself, so they are forwarded only to followers and to keepers without a connection to the origin.
+
+py-libp2p's own gossipsub is not used. It drops a peer's messages without notice once 32 are
+waiting, and sends none at all to a connected peer after one failure of a stream.
 
 `Gate`, the connection gater, applies admission and rate limits. It mutes a peer with a bad score,
 whose messages are then not forwarded. A follower, unlike Raft's, is a peer without a bond that only
-reads. An RPC is gossipsub's unit on the wire: messages, subscriptions and control entries.
+reads.
 """
 
+import itertools
+import math
 import time
-from collections import OrderedDict
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
 
+import structlog
 import trio
-from libp2p.abc import IHost, INetStream
-from libp2p.custom_types import TProtocol
-from libp2p.peer.id import ID
-from libp2p.pubsub.gossipsub import PROTOCOL_ID_V11, PROTOCOL_ID_V12, GossipSub
+from libp2p.abc import INetStream
 from libp2p.pubsub.pb import rpc_pb2
-from libp2p.pubsub.pubsub import Pubsub
-from libp2p.pubsub.validators import PUBSUB_SIGNING_PREFIX
+from nacl.signing import SigningKey
 
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
+from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from p2p.gater import Gate
+from p2p.gater import MIN_WAIT_S, Gate
 from p2p.identity import is_peer_id, is_signed_by, peer_id_text
 from p2p.port import Role
 from p2p.scoring import Ignore, PeerRateLimiter, Reject
 from p2p.transport.gossip_control import TOPICS, filter_control
-from p2p.transport.links import FLOOD_PAUSE_S
+from p2p.transport.gossip_router import HEARTBEAT_S, MAX_ORIGINS, SEQNO_BYTES, Router, Send
+from p2p.transport.hardening import reset
+from p2p.transport.links import FLOOD_PAUSE_S, READ_BYTES, WRITE_BYTES
 
-PROTOCOLS = [TProtocol(PROTOCOL_ID_V12), TProtocol(PROTOCOL_ID_V11)]
-DEGREE = 64
-"""Mesh peers per topic. With fewer than the committee size, prune backoffs partition the mesh."""
-MIN_IDONTWANT_BYTES = 4096
-"""Below this size, a duplicate costs less than the IDONTWANT that prevents it."""
-SEEN_PER_ORIGIN = 2048
-MAX_ORIGINS = 512
+log = structlog.get_logger(__name__)
+
+PROTOCOLS = "/meshsub/1.2.0", "/meshsub/1.1.0"
+SIGNING_PREFIX = b"libp2p-pubsub:"
 ORIGIN_MESSAGES_PER_S, ORIGIN_MESSAGES_BURST = 100.0, 400.0
 ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST = 1024.0 * 1024, 4.0 * 1024 * 1024
+OWN_BURST_SHARE = 0.5
+"""The part of an origin's burst that we use. The rest is for messages that are delayed, and then
+arrive together."""
 RPC_OVERHEAD_BYTES = 8192
 """Allowance beyond one message, for control entries and the first RPC's signed peer record."""
-SEQNO_BYTES = 8
 MAX_SUBSCRIPTIONS_PER_RPC = 64
+FAILURES_TO_WARN = 8
+"""Streams to a keeper that fail in a row, over at least ten seconds, before the log says so."""
 
 
-class SeenIds:
-    """Seen message ids, bounded per origin so that one origin's flood cannot evict the others."""
+class _OriginLimit:
+    """The rate limits of one origin's messages and bytes."""
+
+    def __init__(self, burst_share: float = 1.0) -> None:
+        self._messages = PeerRateLimiter(ORIGIN_MESSAGES_PER_S, burst_share * ORIGIN_MESSAGES_BURST)
+        self._bytes = PeerRateLimiter(ORIGIN_BYTES_PER_S, burst_share * ORIGIN_BYTES_BURST)
+
+    def take(self, now: float, size: int) -> bool:
+        return self._messages.take(now) and self._bytes.take(now, size)
+
+    def delay(self, now: float, size: int) -> float:
+        return max(
+            self._messages.seconds_until_available(now),
+            self._bytes.seconds_until_available(now, size),
+        )
+
+
+class _Neighbour:
+    """A peer that is connected, or whose streams are still being read."""
 
     def __init__(self) -> None:
-        self._by_origin: OrderedDict[bytes, OrderedDict[bytes, None]] = OrderedDict()
+        self.is_connected = False
+        self.readers = 0
+        self.writer: trio.CancelScope | None = None
+        self.has_stream = False
+        self.had_stream_at = -math.inf
+        self.queue: deque[bytes] = deque()
+        self.queued_bytes = 0
+        self.queued = trio.lowlevel.ParkingLot()
 
-    def has(self, message_id: bytes) -> bool:
-        """Return whether an id (origin ‖ sequence number) was seen."""
-        return message_id[-SEQNO_BYTES:] in self._by_origin.get(message_id[:-SEQNO_BYTES], ())
-
-    def add(self, message_id: bytes) -> bool:
-        """Note an id; returns whether it was new."""
-        origin, number = message_id[:-SEQNO_BYTES], message_id[-SEQNO_BYTES:]
-        numbers = self._by_origin.setdefault(origin, OrderedDict())
-        self._by_origin.move_to_end(origin)
-        if number in numbers:
-            return False
-        numbers[number] = None
-        if len(numbers) > SEEN_PER_ORIGIN:
-            numbers.popitem(last=False)
-        if len(self._by_origin) > MAX_ORIGINS:
-            self._by_origin.popitem(last=False)
-        return True
+    def pop(self) -> bytes:
+        rpc = self.queue.popleft()
+        self.queued_bytes -= len(rpc)
+        return rpc
 
 
-class LeanGossipSub(GossipSub):
-    """The gossipsub router with its costly and unsafe defaults disabled.
+class Gossip:
+    """One node's gossip.
 
-    A keeper sends its messages to every keeper itself. They are therefore forwarded only to
-    followers, and to keepers for which `lacks_connection(peer, origin)` is true. With 7 keepers,
-    this cuts the traffic to 1/7.
+    Invariants: the router knows exactly the neighbours. A neighbour's queue holds no more than its
+    inbox would, and each RPC that it drops is counted. Sequence numbers rise across restarts.
     """
 
     def __init__(
         self,
+        seed: bytes,
         gate: Gate,
-        lacks_connection: Callable[[bytes, bytes], bool] = lambda _peer, _origin: False,
+        metrics: Metrics,
+        open_stream: Callable[[bytes], Awaitable[INetStream]],
+        lacks_connection: Callable[[bytes, bytes], bool],
     ) -> None:
-        super().__init__(
-            PROTOCOLS,
-            degree=DEGREE,
-            degree_low=DEGREE,
-            degree_high=2 * DEGREE,
-            heartbeat_interval=1,
-            prune_back_off=1,
-            unsubscribe_back_off=1,
-            adaptive_gossip_enabled=False,
-            spam_protection_enabled=False,
-            eclipse_protection_enabled=False,
+        """Create the service; nothing is sent before `run`.
+
+        Args:
+            seed: the Ed25519 identity seed.
+            gate: roles, limits and the inbox.
+            metrics: this node's metrics.
+            open_stream: opens a stream of one of `PROTOCOLS` to a peer.
+            lacks_connection: returns whether a keeper has no connection to an origin.
+        """
+        self._key = SigningKey(seed)
+        self._gate = gate
+        self._open_stream = open_stream
+        self._lacks_connection = lacks_connection
+        self._router = Router()
+        self._neighbours: dict[bytes, _Neighbour] = {}
+        self._neighbour_added = trio.lowlevel.ParkingLot()
+        self._by_origin: dict[bytes, _OriginLimit] = {}
+        self._sequence = itertools.count(time.time_ns())
+        self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
+        self._published = trio.lowlevel.ParkingLot()
+        self._publish_drops = metrics.counter(
+            "keeper_p2p_publish_dropped_total", "Own gossip dropped because its queue was full."
         )
 
-        self._gate, self._lacks_connection = gate, lacks_connection
-        self.already_have: dict[bytes, frozenset[bytes]] = {}
-        """For each message being published, by id: the peers that already have its content."""
-
-    def _get_peers_to_send(
-        self,
-        topic_ids: Iterable[str],
-        msg_forwarder: ID,
-        origin: ID,
-        msg_id: bytes | None = None,
-    ) -> Iterable[ID]:
-        is_own = msg_forwarder.to_bytes() == self._gate.me
-        already_have = self.already_have.get(msg_id or b"", frozenset())
-        for peer in super()._get_peers_to_send(topic_ids, msg_forwarder, origin, msg_id):
-            target = peer.to_bytes()
-            is_needed = (
-                target not in already_have
-                if is_own
-                else self._lacks_connection(target, origin.to_bytes())
-            )
-            if is_needed or self._gate.role(target) is Role.FOLLOWER:
-                yield peer
-
-    async def _emit_idontwant_for_message(self, msg_id: bytes, topic_ids: Any) -> None:
-        cached = self.mcache.get(msg_id)
-        if cached is not None and len(cached.data) >= MIN_IDONTWANT_BYTES:
-            await super()._emit_idontwant_for_message(msg_id, topic_ids)
-
-    def send_rpc(self, peer_id: ID, rpc: rpc_pb2.RPC, priority: bool = False) -> None:
-        """Send without the signed peer record, which the stream's first RPC carried."""
-        if rpc.HasField("senderRecord"):
-            rpc.ClearField("senderRecord")
-        super().send_rpc(peer_id, rpc, priority)
-
-    def remove_peer(self, peer_id: ID) -> None:
-        """Remove a disconnected peer and its backoff entry, which py-libp2p would keep forever."""
-        super().remove_peer(peer_id)
-        for peers in self.back_off.values():
-            peers.pop(peer_id, None)
-
-    def _check_equivocation(self, msg: rpc_pb2.Message) -> bool:
-        return True  # `SeenIds` checks ids; py-libp2p would keep 1,000 full messages for this
-
-    async def publish(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message) -> None:
-        """Send a message on, and clear the delivery times that py-libp2p would keep forever."""
-        await super().publish(msg_forwarder, pubsub_msg)
-        self.recent_message_deliveries.clear()
-
-
-class HardenedPubsub(Pubsub):
-    """Pubsub with a custom read loop, and sequence numbers above those of earlier runs.
-
-    It reads a stream only once the pubsub service runs. py-libp2p would crash on an earlier one.
-    """
-
-    def __init__(self, host: IHost, router: LeanGossipSub, gate: Gate) -> None:
-        super().__init__(host, router, allowed_topics=TOPICS, max_subscriptions_per_peer=16)
-        self._gate, self._router = gate, router
-        self._seen = SeenIds()
-        self.seen_messages.stop()  # its thread would outlive every host that crashes
-        self.seen_messages = self._seen  # type: ignore[assignment]  # the router only calls `has`
-        self.counter = time.time_ns()
-        self._by_origin: dict[bytes, tuple[PeerRateLimiter, PeerRateLimiter]] = {}
-
-    async def stream_handler(self, stream: INetStream) -> None:
-        """Read one peer's gossip until the stream ends or the peer violates the protocol."""
-        await self.event_handle_peer_queue_started.wait()
+    async def run(self) -> None:
+        """Publish, and write to every neighbour, until the host stops."""
         try:
-            await self._read(stream)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._publish_all)
+                nursery.start_soon(self._beat)
+                while True:
+                    for peer, neighbour in self._neighbours.items():
+                        if neighbour.writer is None:
+                            neighbour.writer = trio.CancelScope()
+                            nursery.start_soon(self._keep_stream, peer, neighbour, neighbour.writer)
+                    await self._neighbour_added.park()
         finally:
-            peer = stream.muxed_conn.peer_id
-            self._handle_dead_peer(peer)
-            if peer not in self.peers:  # it may never have accepted our outbound stream
-                self.router.remove_peer(peer)
+            for peer, neighbour in tuple(self._neighbours.items()):
+                neighbour.writer = None
+                self.set_connected(peer, up=False)
 
-    async def _read(self, stream: INetStream) -> None:
-        limit = self._gate.limits.gossip_bytes + RPC_OVERHEAD_BYTES
-        peer = stream.muxed_conn.peer_id.to_bytes()
-        buffer = bytearray()
+    async def _beat(self) -> None:
         while True:
-            chunk = await stream.read(65536)
-            if not chunk:
-                return
+            await aligned_sleep(HEARTBEAT_S)
+            self._send(self._router.heartbeat())
+
+    # neighbours
+
+    def set_connected(self, peer: bytes, up: bool) -> None:
+        """Record whether a peer has a live connection."""
+        self._neighbour(peer).is_connected = up
+        self._forget_if_gone(peer)
+
+    def _neighbour(self, peer: bytes) -> _Neighbour:
+        if peer not in self._neighbours:
+            self._neighbours[peer] = _Neighbour()
+            self._router.add_peer(peer)
+            self._neighbour_added.unpark()
+        return self._neighbours[peer]
+
+    def _forget_if_gone(self, peer: bytes) -> None:
+        neighbour = self._neighbours[peer]
+        if not neighbour.is_connected and not neighbour.readers:
+            del self._neighbours[peer]
+            self._router.remove_peer(peer)
+            if neighbour.writer is not None:
+                neighbour.writer.cancel()
+
+    # sending
+
+    def publish(self, topic: str, data: bytes, already_have: frozenset[bytes]) -> None:
+        """Queue a message. It is not delivered to this node or to `already_have`."""
+        if len(self._outbox) >= self._gate.limits.publish_queue:
+            self._outbox.popleft()
+            self._publish_drops.inc()
+        self._outbox.append((topic, data, already_have))
+        self._published.unpark()
+
+    async def _publish_all(self) -> None:
+        """Publish no faster than the peers accept an origin's messages."""
+        limit = _OriginLimit(OWN_BURST_SHARE)
+        while True:
+            while not self._outbox:
+                await self._published.park()
+            topic, data, already_have = self._outbox.popleft()
+            while delay := limit.delay(trio.current_time(), len(data)):  # noqa: ASYNC110  # no event signals a refill
+                await trio.sleep(max(delay, MIN_WAIT_S))
+            limit.take(trio.current_time(), len(data))
+            self._sign_and_send(topic, data, already_have)
+            if self._outbox:
+                await trio.lowlevel.checkpoint()
+
+    def _sign_and_send(self, topic: str, data: bytes, already_have: frozenset[bytes]) -> None:
+        gate = self._gate
+        number = next(self._sequence).to_bytes(SEQNO_BYTES, "big")
+        message = rpc_pb2.Message(data=data, topicIDs=[topic], from_id=gate.me, seqno=number)
+        message.signature = self._key.sign(signed_bytes(message)).signature
+        self._router.seen.add(gate.me + number)
+
+        def needs(peer: bytes) -> bool:
+            return peer not in already_have or gate.role(peer) is Role.FOLLOWER
+
+        self._send(self._router.route(message, None, needs))
+
+    def _send(self, sends: Iterable[Send]) -> None:
+        """Queue RPCs. A peer without a stream gets the recent messages once it has one."""
+        limits = self._gate.limits
+        for peer, rpc in sends:
+            neighbour = self._neighbours.get(peer)
+            if neighbour is None or not neighbour.has_stream:
+                continue
+            queue = neighbour.queue
+            while queue and (
+                len(queue) >= limits.inbox_frames
+                or neighbour.queued_bytes + len(rpc) > limits.inbox_bytes
+            ):
+                neighbour.pop()
+                self._gate.count_overflow(peer)
+            queue.append(rpc)
+            neighbour.queued_bytes += len(rpc)
+            neighbour.queued.unpark()
+
+    async def _keep_stream(
+        self, peer: bytes, neighbour: _Neighbour, scope: trio.CancelScope
+    ) -> None:
+        """Keep a stream to a peer, and open another after any failure."""
+        limits = self._gate.limits
+        back_off = limits.back_off_s
+        failures = 0
+        with scope:
+            while True:
+                started_at = trio.current_time()
+                cause = "the peer ended the stream"
+                try:
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                    await self._write(peer, neighbour, await self._open_stream(peer))
+                except Exception as error:  # noqa: BLE001  # a peer's reply must not crash the host
+                    cause = f"{error!r:.200}"
+                if neighbour.had_stream_at < started_at + limits.dead_s:
+                    failures += 1
+                else:
+                    failures = 0
+                    back_off = limits.back_off_s
+                if failures == FAILURES_TO_WARN and self._gate.role(peer) is not Role.FOLLOWER:
+                    log.warning("gossip_stream_fails", peer=peer_id_text(peer), error=cause)
+                await trio.sleep(back_off)
+                back_off = min(2 * back_off, limits.back_off_max_s)
+
+    async def _write(self, peer: bytes, neighbour: _Neighbour, stream: INetStream) -> None:
+        try:
+            await trio.lowlevel.checkpoint_if_cancelled()  # the neighbour may be gone by now
+            hello, *recent = self._router.on_stream(peer)
+            neighbour.has_stream = True
+            self._send(recent)
+            await stream.write(hello[1])
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_cancel_at_end, stream, nursery.cancel_scope)
+                while True:
+                    while not neighbour.queue:
+                        await neighbour.queued.park()
+                    batch = bytearray()
+                    while neighbour.queue and len(batch) < WRITE_BYTES:
+                        batch += neighbour.pop()
+                    await stream.write(bytes(batch))
+        finally:
+            neighbour.has_stream = False
+            neighbour.had_stream_at = trio.current_time()
+            while neighbour.queue:
+                neighbour.pop()
+            await reset(stream)
+
+    # receiving
+
+    async def read(self, stream: INetStream) -> None:
+        """Read one peer's gossip until the stream ends.
+
+        Raises:
+            RemoteFault: the peer violated the protocol.
+        """
+        peer = stream.muxed_conn.peer_id.to_bytes()
+        neighbour = self._neighbour(peer)
+        neighbour.readers += 1
+        try:
+            # Older releases forget our subscriptions before they open another stream.
+            self._send(self._router.hello(peer))
+            await self._read(peer, stream)
+        finally:
+            neighbour.readers -= 1
+            self._forget_if_gone(peer)
+
+    async def _read(self, peer: bytes, stream: INetStream) -> None:
+        limit = self._gate.limits.gossip_bytes + RPC_OVERHEAD_BYTES
+        buffer = bytearray()
+        while chunk := await stream.read(READ_BYTES):
             buffer += chunk
             offset, dropped, admitted = 0, 0, True
             while (prefix := read_varint(buffer, offset)) is not None:
@@ -201,45 +318,43 @@ class HardenedPubsub(Pubsub):
                 admitted = admitted and self._gate.admit_message(peer, size, limit)
                 dropped += not admitted
                 if admitted:
-                    await self._handle(stream.muxed_conn.peer_id, bytes(buffer[start:offset]))
-                    await trio.lowlevel.checkpoint()
+                    self._handle(peer, bytes(buffer[start:offset]))
+                    if offset < len(buffer):
+                        await trio.lowlevel.checkpoint()
             del buffer[:offset]
             if dropped:  # the first was counted when it was refused
                 self._gate.count_flood_drops(peer, dropped - 1)
                 await trio.sleep(FLOOD_PAUSE_S)
 
-    async def _handle(self, forwarder: ID, raw: bytes) -> None:
-        peer = forwarder.to_bytes()
+    def _handle(self, peer: bytes, raw: bytes) -> None:
         rpc = rpc_pb2.RPC()
         rpc.ParseFromString(raw)  # if malformed, `isolate_exceptions` penalises the peer
-        rpc.ClearField("senderRecord")  # no automatic dialling: ignore gossiped addresses
         for index, message in enumerate(rpc.publish):
             # `_read` counted the RPC's bytes and its first message against the rate limits.
             if index == 0 or self._gate.admit_message(peer, size=0, limit=0):
-                await self._on_message(forwarder, message)
-        for subscription in rpc.subscriptions[:MAX_SUBSCRIPTIONS_PER_RPC]:
-            self.handle_subscription(forwarder, subscription)
-        if len(rpc.subscriptions) > MAX_SUBSCRIPTIONS_PER_RPC:
-            raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, "subscriptions")
+                self._on_message(peer, message)
+        if subscriptions := rpc.subscriptions:
+            if len(subscriptions) > MAX_SUBSCRIPTIONS_PER_RPC:
+                raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, "subscriptions")
+            self._send(self._router.on_subscriptions(peer, subscriptions))
         if rpc.HasField("control"):
             try:
-                rpc.control.CopyFrom(filter_control(rpc.control))
+                control = filter_control(rpc.control)
             except ValueError as error:
                 raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, str(error)) from error
-            await self.router.handle_rpc(rpc, forwarder)
+            self._send(self._router.on_control(peer, control))
 
-    async def _on_message(self, forwarder: ID, message: rpc_pb2.Message) -> None:
-        peer, origin = forwarder.to_bytes(), bytes(message.from_id)
-        gate = self._gate
-        if len(message.topicIDs) != 1 or message.topicIDs[0] not in TOPICS:
+    def _on_message(self, peer: bytes, message: rpc_pb2.Message) -> None:
+        gate, seen = self._gate, self._router.seen
+        origin, number, topics = message.from_id, message.seqno, message.topicIDs
+        is_known_topic = len(topics) == 1 and topics[0] in TOPICS
+        if not is_known_topic or len(number) != SEQNO_BYTES or not is_peer_id(origin):
             gate.report(peer, Reject(Reason.MALFORMED))
             return
-        if len(message.seqno) != SEQNO_BYTES or not is_peer_id(origin):
-            gate.report(peer, Reject(Reason.MALFORMED))
+        if origin == gate.me or seen.has(origin + number):
             return
-        if origin == gate.me or self._seen.has(origin + message.seqno):
-            return
-        if len(message.data) > gate.limits.gossip_bytes:
+        data = message.data
+        if len(data) > gate.limits.gossip_bytes:
             gate.report(peer, Reject(Reason.OVERSIZE))
             return
         if gate.role(origin) is Role.FOLLOWER:
@@ -249,50 +364,34 @@ class HardenedPubsub(Pubsub):
         if not is_signed_by(origin, signed_bytes(message), message.signature):
             gate.report(peer, Reject(Reason.BAD_SIGNATURE))
             return
-        self._seen.add(origin + message.seqno)
-        if not self._may_originate(origin, len(message.data)):
+        seen.add(origin + number)
+        if not self._origin_limit(origin).take(gate.clock(), len(data)):
             gate.report(origin, Ignore(Reason.RATE_LIMITED))
             return
-        gate.enqueue(origin, message.topicIDs[0], message.data, Instant(trio.current_time()))
-        if not gate.is_muted(origin) and not gate.is_muted(peer):
-            await self.router.publish(forwarder, message)
+        gate.enqueue(origin, topics[0], data, Instant(trio.current_time()))
+        if gate.is_muted(origin) or (peer != origin and gate.is_muted(peer)):
+            return
+        # The signature does not cover these, and other implementations would blame us for them.
+        message.ClearField("key")
+        message.DiscardUnknownFields()
 
-    def _may_originate(self, origin: bytes, size: int) -> bool:
-        now = self._gate.clock()
-        buckets = self._by_origin.get(origin)
-        if buckets is None:
+        def needs(target: bytes) -> bool:
+            return gate.role(target) is Role.FOLLOWER or self._lacks_connection(target, origin)
+
+        self._send(self._router.route(message, peer, needs))
+
+    def _origin_limit(self, origin: bytes) -> _OriginLimit:
+        if origin not in self._by_origin:
             if len(self._by_origin) >= MAX_ORIGINS:
                 del self._by_origin[next(iter(self._by_origin))]
-            buckets = self._by_origin[origin] = (
-                PeerRateLimiter(ORIGIN_MESSAGES_PER_S, ORIGIN_MESSAGES_BURST),
-                PeerRateLimiter(ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST),
-            )
-        return buckets[0].take(now) and buckets[1].take(now, size)
+            self._by_origin[origin] = _OriginLimit()
+        return self._by_origin[origin]
 
-    async def sign_and_publish(
-        self, topic: str, data: bytes, already_have: frozenset[bytes] = frozenset()
-    ) -> None:
-        """Sign and publish a message. It is not delivered to this node or to `already_have`."""
-        message = rpc_pb2.Message(
-            data=data, topicIDs=[topic], from_id=self._gate.me, seqno=self._next_seqno()
-        )
-        assert self.sign_key is not None
-        message.signature = self.sign_key.sign(signed_bytes(message))
-        message_id = self._gate.me + message.seqno
-        self._seen.add(message_id)
-        if already_have:
-            self._router.already_have[message_id] = already_have
-        try:
-            await self._router.publish(self.my_id, message)
-        finally:
-            self._router.already_have.pop(message_id, None)
 
-    async def join(self) -> None:
-        """Subscribe to every topic; deliveries go to the inbox, so nothing is queued here."""
-        for topic in sorted(TOPICS):
-            subscription = await self.subscribe(topic)
-            self.subscribed_topics_send[topic].close()
-            del subscription
+async def _cancel_at_end(stream: INetStream, scope: trio.CancelScope) -> None:
+    """Wait until the peer ends our stream, on which it never writes."""
+    await stream.read(1)
+    scope.cancel()
 
 
 def signed_bytes(message: rpc_pb2.Message) -> bytes:
@@ -303,7 +402,7 @@ def signed_bytes(message: rpc_pb2.Message) -> bytes:
         from_id=message.from_id,
         seqno=message.seqno,
     )
-    return PUBSUB_SIGNING_PREFIX.encode() + bare.SerializeToString()
+    return SIGNING_PREFIX + bare.SerializeToString()
 
 
 def read_varint(buffer: bytearray, offset: int) -> tuple[int, int] | None:

@@ -1,14 +1,11 @@
 """Filter and bound a peer's gossip control messages before they reach the router.
 
-    entry       meaning                  kept
-    graft       join a topic's mesh      one per known topic
-    prune       leave a topic's mesh     those of known topics, without their lists of peers
-    ihave       offer messages by id     the first `MAX_IHAVE_IDS` ids
-    iwant       request messages         each id once: 46 bytes can trigger a 64 KiB response
-    idontwant   decline messages         only as many ids as py-libp2p stores
-
-Upstream py-libp2p allocates an entry for every topic that a peer names, dials every peer that a
-prune lists, and answers a repeated id every time.
+entry       meaning                  kept
+graft       join a topic's mesh      one per known topic
+prune       leave a topic's mesh     those of known topics, without their lists of peers
+ihave       offer messages by id     the first `MAX_IDS` ids, for a known topic
+iwant       request messages         the first `MAX_IDS` ids, each once
+idontwant   decline messages         the first `MAX_IDONTWANT_IDS` ids
 """
 
 from libp2p.pubsub.pb import rpc_pb2
@@ -19,15 +16,13 @@ TOPICS = frozenset(topic.value for topic in Topic)
 ENTRIES_MAX = 64
 """Maximum entries per message. An honest peer sends one of each kind per topic."""
 ID_MAX = 128
-"""Length of a message id: 46 bytes, or twice as many hexadecimal digits."""
-MAX_IHAVE_IDS = 256
-"""Maximum ids in one IHAVE: more than a committee publishes in three heartbeats."""
-MAX_IWANT_IDS = 16
-"""Ids of all IWANTs of one message; the answer is at most 1 MiB."""
+"""Maximum length of a message id; ours have 46 bytes."""
+MAX_IDS = 256
+"""Maximum ids offered or requested at once: more than a committee publishes in three heartbeats."""
 MAX_IDONTWANT_IDS = 10
-"""Maximum ids in all IDONTWANTs of one message: as many as py-libp2p stores per peer."""
+"""Maximum ids in all IDONTWANTs of one message: as many as go-libp2p accepts."""
 BACK_OFF_MAX_S = 60
-"""Maximum graft backoff that a peer can request."""
+"""Maximum graft backoff that a peer can request, and the backoff of a prune that names none."""
 
 
 def filter_control(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
@@ -48,10 +43,10 @@ def filter_control(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
     for ihave in control.ihave:
         if ihave.topicID in TOPICS:
             ids = [message_id for message_id in ihave.messageIDs if len(message_id) <= ID_MAX]
-            filtered.ihave.add(topicID=ihave.topicID, messageIDs=ids[:MAX_IHAVE_IDS])
+            filtered.ihave.add(topicID=ihave.topicID, messageIDs=ids[:MAX_IDS])
     wanted = dict.fromkeys(message_id for iwant in control.iwant for message_id in iwant.messageIDs)
     if wanted:
-        filtered.iwant.add(messageIDs=list(wanted)[:MAX_IWANT_IDS])
+        filtered.iwant.add(messageIDs=list(wanted)[:MAX_IDS])
     unwanted = dict.fromkeys(
         message_id for entry in control.idontwant for message_id in entry.messageIDs
     )

@@ -111,12 +111,6 @@ class GatedNoise(Noise):
         return session
 
 
-def cache_listen_addresses(host: BasicHost) -> None:
-    """Cache the listening addresses, which py-libp2p parses for every gossip message."""
-    addresses = host.get_addrs()
-    setattr(host, "get_addrs", lambda: addresses)  # noqa: B010  # no public switch exists
-
-
 class HandshakeSlots:
     """A bounded, fair set of connections that are still in their handshake.
 

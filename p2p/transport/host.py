@@ -1,7 +1,7 @@
 """Run the real network: libp2p over TCP, with Noise encryption and yamux stream multiplexing.
 
-    run ─► supervisor ─► services first, then listen ─┬─ links      one task per member (links.py)
-             ▲ restart, 0.2 … 5 s                     ├─ publisher  paced gossip (gossip.py)
+    run ─► supervisor ─► handlers first, then listen ─┬─ links      one task per member (links.py)
+             ▲ restart, 0.2 … 5 s                     ├─ gossip     one stream per peer (gossip.py)
              └── a crash inside ◄─────────────────────┼─ exchange   addresses (p2p.addresses)
                                                       └─ saver      scores and addresses to disk
 
@@ -14,7 +14,6 @@ forward. In a dial-back, a peer checks this host's port.
 
 import logging
 import time
-from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -33,7 +32,6 @@ from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
 from libp2p.security.noise.transport import PROTOCOL_ID as NOISE
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
-from libp2p.tools.anyio_service import background_trio_service
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
 from keeper.common.aligned_sleep import aligned_sleep
@@ -48,13 +46,12 @@ from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Handler, Limits, PeerView, Role, StreamProtocol, Topic, check_size
 from p2p.scoring import Reject, Verdict
 from p2p.transport import dialback
-from p2p.transport.gossip import PROTOCOLS, HardenedPubsub, LeanGossipSub
+from p2p.transport.gossip import PROTOCOLS, Gossip
 from p2p.transport.hardening import (
     NETWORK_FAULTS,
     ConnectionWatch,
     GatedNoise,
     HandshakeSlots,
-    cache_listen_addresses,
     check_port,
     disable_auto_dial,
     install_muxer,
@@ -144,8 +141,9 @@ class Libp2pNetwork:
         self._request_server.serve(StreamProtocol.DIAL_BACK, self._dial_back)
         self._relaying = Relaying(seed, self.gate, self._link, self._metrics)
         self._links: dict[bytes, tuple[Link, trio.CancelScope]] = {}
-        self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
-        self._published = trio.Event()
+        self._gossip = Gossip(
+            seed, self.gate, self._metrics, self._open_gossip, self._relaying.state.lacks_connection
+        )
         self._roles_changed = trio.Event()
         self._exchange_due = trio.Event()
         self._close_queue: trio.MemorySendChannel[Sequence[INetConn]] | None = None
@@ -154,9 +152,6 @@ class Libp2pNetwork:
         self.addresses: tuple[str, ...] = ()
         self._crashes = self._metrics.counter(
             "keeper_p2p_restarts_total", "Times the peer-to-peer host crashed and started again."
-        )
-        self._publish_drops = self._metrics.counter(
-            "keeper_p2p_publish_dropped_total", "Own gossip dropped because its queue was full."
         )
 
     # lifecycle
@@ -194,12 +189,12 @@ class Libp2pNetwork:
             wait = min(2 * wait, RESTART_MAX_S)
 
     async def _run_once(self, task_status: Any) -> None:
-        async with self._running_host() as (host, pubsub), trio.open_nursery() as nursery:
+        async with self._running_host() as host, trio.open_nursery() as nursery:
             sender, receiver = trio.open_memory_channel[Sequence[INetConn]](256)
             self._host, self._close_queue = host, sender
             try:
                 await nursery.start(self._close_queued, receiver)
-                nursery.start_soon(self._publish_all, pubsub)
+                nursery.start_soon(self._gossip.run)
                 nursery.start_soon(self._maintain_links)
                 nursery.start_soon(self._save_periodically)
                 nursery.start_soon(self._record_alive)
@@ -211,7 +206,7 @@ class Libp2pNetwork:
                 self._save(self.address_book.records_to_save(self.gate.committee))
 
     @asynccontextmanager
-    async def _running_host(self) -> AsyncIterator[tuple[IHost, HardenedPubsub]]:
+    async def _running_host(self) -> AsyncIterator[IHost]:
         host_text, port = endpoint(self._listen)
         check_port(host_text, port)
         host = self._new_host()
@@ -225,11 +220,9 @@ class Libp2pNetwork:
         install_muxer(swarm, self._on_fault, self.gate.cost)
         disable_auto_dial(swarm)
         make_identify_passive(host)
-        router = LeanGossipSub(self.gate, self._relaying.state.lacks_connection)
-        pubsub = HardenedPubsub(host, router, self.gate)
         for version in PROTOCOLS:
             host.set_stream_handler(
-                version, isolate_exceptions(pubsub.stream_handler, self._on_fault)
+                TProtocol(version), isolate_exceptions(self._gossip.read, self._on_fault)
             )
         host.set_stream_handler(
             TProtocol(StreamProtocol.CONSENSUS),
@@ -242,14 +235,7 @@ class Libp2pNetwork:
             answer = partial(self._request_server.handle, protocol)
             host.set_stream_handler(TProtocol(protocol), isolate_exceptions(answer, self._on_fault))
         swarm.set_stream_handler(isolate_exceptions(swarm.common_stream_handler, self._on_fault))
-        # Startup order: a gossip stream that opens before its service runs would end the process.
-        async with (
-            host.run([]),
-            background_trio_service(pubsub),
-            background_trio_service(router),
-        ):
-            await pubsub.wait_until_ready()
-            await pubsub.join()
+        async with host.run([]):
             if not await swarm.listen(Multiaddr(self._listen)):
                 raise LocalError(
                     "cannot listen for peers", where=self._listen, remedy="check [p2p] listen"
@@ -258,9 +244,8 @@ class Libp2pNetwork:
                 str(address).split("/p2p/")[0] for address in host.get_transport_addrs()
             )
             self._sign_own_record()
-            cache_listen_addresses(host)
             try:
-                yield host, pubsub
+                yield host
             finally:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + CLOSE_TIMEOUT_S):
                     await host.close()
@@ -444,6 +429,7 @@ class Libp2pNetwork:
         )
         up = bool(connections) and not refused
         self.gate.set_connected(peer, up)
+        self._gossip.set_connected(peer, up)
         if not up:
             self._relaying.state.disconnected(peer)
         if self.gate.role(peer) is not Role.FOLLOWER:
@@ -511,19 +497,10 @@ class Libp2pNetwork:
         check_size(len(frame), self.limits.gossip_bytes)
         if already_have and already_have.issuperset(self.gate.connected_peers()):
             return
-        if len(self._outbox) >= self.limits.publish_queue:
-            self._outbox.popleft()
-            self._publish_drops.inc()
-        self._outbox.append((topic.value, frame, already_have))
-        self._published.set()
+        self._gossip.publish(topic.value, frame, already_have)
 
-    async def _publish_all(self, pubsub: HardenedPubsub) -> None:
-        while True:
-            while self._outbox:
-                await pubsub.sign_and_publish(*self._outbox.popleft())
-                await trio.sleep(self.limits.publish_gap_s)
-            self._published = trio.Event()
-            await self._published.wait()
+    async def _open_gossip(self, peer: bytes) -> INetStream:
+        return await self._open(peer, *PROTOCOLS)
 
     # requests
 

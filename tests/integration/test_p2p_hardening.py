@@ -3,7 +3,6 @@
 Each test attacks both. If the stock host survives, that hardening is no longer needed.
 """
 
-import gc
 import json
 import subprocess
 import sys
@@ -27,9 +26,7 @@ from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
 from libp2p.peer.peerinfo import PeerInfo
 from libp2p.peer.peerstore import create_signed_peer_record
-from libp2p.pubsub.gossipsub import GossipSub
 from libp2p.pubsub.pb import rpc_pb2
-from libp2p.pubsub.pubsub import Pubsub
 from libp2p.security.insecure.transport import PLAINTEXT_PROTOCOL_ID, InsecureTransport
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
@@ -37,8 +34,7 @@ from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
 from p2p.identity import peer_id_text
 from p2p.port import Limits, StreamProtocol, Topic
-from p2p.transport.gossip import DEGREE, MIN_IDONTWANT_BYTES, HardenedPubsub, LeanGossipSub
-from p2p.transport.gossip_control import ENTRIES_MAX, TOPICS
+from p2p.transport.gossip_control import ENTRIES_MAX
 from p2p.transport.hardening import (
     MAX_CONCURRENT_HANDSHAKES,
     NETWORK_FAULTS,
@@ -246,36 +242,7 @@ async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyP
     assert ended.reads > 50, "stock asks again and again"
 
 
-async def test_4_the_host_listens_only_after_its_services_start(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    order: list[str] = []
-    ready, listen = HardenedPubsub.wait_until_ready, Swarm.listen
-
-    async def ready_first(self: HardenedPubsub) -> None:
-        await ready(self)
-        order.append("services")
-
-    async def then_listen(self: Swarm, *addresses: Multiaddr) -> bool:
-        order.extend("listen" for _ in addresses)
-        return await listen(self, *addresses)
-
-    monkeypatch.setattr(HardenedPubsub, "wait_until_ready", ready_first)
-    monkeypatch.setattr(Swarm, "listen", then_listen)
-    async with hardened():
-        assert order == ["services", "listen"]
-
-
-async def test_4_gossip_that_comes_too_early_waits() -> None:
-    network = Libp2pNetwork(seed_of(VICTIM), "/ip4/127.0.0.1/tcp/0")
-    host = new_host(key_pair=create_new_key_pair(seed_of(VICTIM)))
-    pubsub = HardenedPubsub(host, LeanGossipSub(network.gate), network.gate)
-    with trio.move_on_after(0.05) as scope:
-        await pubsub.stream_handler(None)  # type: ignore[arg-type]  # never looked at
-    assert scope.cancelled_caught
-
-
-async def test_4_services_run_before_anybody_can_connect() -> None:
+async def test_4_gossip_right_after_the_start_does_no_harm() -> None:
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(VICTIM), address)
     network.set_roles(ids(VICTIM), ids(ATTACKER))
@@ -419,31 +386,6 @@ async def test_6_frames_of_two_senders_do_not_interleave() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_7_sequence_numbers_go_on_after_a_restart() -> None:
-    address = Multiaddr("/ip4/127.0.0.1/tcp/0")
-    keys = create_new_key_pair(seed_of(0))
-    network = Libp2pNetwork(seed_of(0), str(address))
-
-    def counters(kind: str) -> tuple[int, int]:
-        sequence_numbers = []
-        for _ in range(2):
-            host = new_host(key_pair=keys, listen_addrs=[address])
-            pubsub: Pubsub = (
-                HardenedPubsub(host, LeanGossipSub(network.gate), network.gate)
-                if kind == "ours"
-                else Pubsub(host, GossipSub([TProtocol(MESHSUB)], 4, 3, 6))
-            )
-            first = int.from_bytes(pubsub._next_seqno(), "big")
-            numbers = [int.from_bytes(pubsub._next_seqno(), "big") for _ in range(1000)]
-            sequence_numbers += [first, numbers[-1]]
-        return sequence_numbers[1], sequence_numbers[2]
-
-    before, after = counters("ours")
-    assert after > before
-    before, after = counters("stock")
-    assert after <= before, "stock says the same numbers again"
-
-
 async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
     ports = free_ports(2)
     addresses = [f"/ip4/127.0.0.1/tcp/{port}" for port in ports]
@@ -464,48 +406,6 @@ async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
             await host.connect(peer)
         await host.close()
         nursery.cancel_scope.cancel()
-
-
-def test_9_unsafe_gossip_defaults_are_off() -> None:
-    network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0")
-    lean, stock_router = LeanGossipSub(network.gate), GossipSub([TProtocol(MESHSUB)], 4, 3, 6)
-    assert (stock_router.spam_protection_enabled, lean.spam_protection_enabled) == (True, False)
-    assert (stock_router.adaptive_gossip_enabled, lean.adaptive_gossip_enabled) == (True, False)
-    assert (stock_router.heartbeat_interval, lean.heartbeat_interval) == (120, 1)
-    assert (stock_router.prune_back_off, lean.prune_back_off) == (60, 1)
-    assert lean.degree == lean.degree_low == DEGREE >= 31
-    message = rpc_pb2.Message(data=bytes(1000), from_id=b"a", seqno=bytes(8))
-    for router in (stock_router, lean):
-        router._check_equivocation(message)
-    assert len(stock_router.equivocation_detection) == 1, "stock keeps whole messages"
-    assert len(lean.equivocation_detection) == 0
-
-
-async def test_9_the_router_sends_no_needless_messages(monkeypatch: pytest.MonkeyPatch) -> None:
-    network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0")
-    lean, notifications = LeanGossipSub(network.gate), []
-    monkeypatch.setattr(
-        GossipSub, "send_rpc", lambda _self, _peer, sent, _first: notifications.append(sent)
-    )
-    lean.send_rpc(ID(b"a"), rpc_pb2.RPC(senderRecord=b"signed"))
-    assert [notification.HasField("senderRecord") for notification in notifications] == [False]
-
-    async def unwanted(_self: GossipSub, msg_id: bytes, _topics: Any) -> None:
-        notifications.append(msg_id)
-
-    async def published(_self: GossipSub, _forwarder: ID, _message: rpc_pb2.Message) -> None: ...
-
-    monkeypatch.setattr(GossipSub, "_emit_idontwant_for_message", unwanted)
-    monkeypatch.setattr(GossipSub, "publish", published)
-    notifications.clear()
-    for size in (MIN_IDONTWANT_BYTES - 1, MIN_IDONTWANT_BYTES):
-        message = rpc_pb2.Message(data=bytes(size), from_id=b"a", seqno=size.to_bytes(8, "big"))
-        lean.mcache.put(message)
-        await lean._emit_idontwant_for_message(b"a" + message.seqno, [Topic.BIDS])
-    assert notifications == [b"a" + MIN_IDONTWANT_BYTES.to_bytes(8, "big")]
-    lean.recent_message_deliveries["topic"] = {b"id": 0.0}
-    await lean.publish(ID(b"a"), message)
-    assert not lean.recent_message_deliveries
 
 
 async def test_9_a_burst_of_gossip_arrives_whole() -> None:
@@ -654,31 +554,18 @@ async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def prunes(attacker: Attacker, topics: int) -> None:
-    stream = await attacker.stream(MESHSUB)
-    for number in range(topics):
-        control = rpc_pb2.RPC()
-        control.control.prune.add(topicID=f"invented {number}", backoff=1 << 30)
-        await stream.write(rpc(control))
-
-
-async def test_14_data_from_untrusted_peers_is_not_stored() -> None:
-    async with hardened() as (network, attacker):
-        swarm = await swarm_of(network, attacker)
-        await prunes(attacker, 50)
-        await eventually(lambda: network.gate.traffic(attacker.me).received_bytes > 50 * 20)
-        router = next(
-            live_object
-            for live_object in gc.get_objects()
-            if isinstance(live_object, LeanGossipSub)
-            and live_object.pubsub
-            and live_object.pubsub.host.get_network() is swarm
-        )
-        assert set(router.back_off) <= TOPICS
-        assert not router.graft_flood_tracking
-        router._add_back_off(ID(attacker.me), Topic.BIDS, False)
-        await attacker.host.close()
-        await eventually(lambda: not any(router.back_off.values()))
-    async with stock() as (_, address, pubsub), attacked(address) as attacker:
-        await prunes(attacker, 50)
-        await eventually(lambda: len(pubsub.router.back_off) == 50)
+async def test_14_gossip_passes_both_ways_with_the_router_of_earlier_releases() -> None:
+    network = Libp2pNetwork(seed_of(1), "/ip4/127.0.0.1/tcp/0")
+    network.set_roles(ids(1), ids(0))
+    async with trio.open_nursery() as nursery, stock() as (host, _, pubsub):
+        await nursery.start(network.run)
+        subscription = await pubsub.subscribe(Topic.BIDS)
+        await host.get_network().dial_addr(Multiaddr(network.addresses[0]), ID(network.me))
+        await eventually(lambda: pubsub.router.mesh[Topic.BIDS] and pubsub.peers)
+        network.publish(Topic.BIDS, b"ours")
+        with fail_after(TIMEOUT_S):
+            assert (await subscription.get()).data == b"ours"
+        await pubsub.publish(Topic.BIDS, b"theirs")
+        assert [item.frame for item in await take(network, 1)] == [b"theirs"]
+        await host.close()
+        nursery.cancel_scope.cancel()

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.transport.gossip import MAX_ORIGINS, SEEN_PER_ORIGIN, SeenIds, read_varint
+from p2p.transport.gossip import read_varint
+from p2p.transport.gossip_router import MAX_ORIGINS, SEEN_PER_ORIGIN, SeenIds
 from p2p.transport.links import MESSAGE, PING, FrameReader, frame
 
 

@@ -8,8 +8,7 @@ from p2p.transport.gossip_control import (
     ENTRIES_MAX,
     ID_MAX,
     MAX_IDONTWANT_IDS,
-    MAX_IHAVE_IDS,
-    MAX_IWANT_IDS,
+    MAX_IDS,
     TOPICS,
     filter_control,
 )
@@ -52,7 +51,7 @@ def test_iwant_ids_are_deduplicated_and_bounded() -> None:
     control.iwant.add(messageIDs=[ID] * 5000)
     control.iwant.add(messageIDs=[ID, *(b"%046d" % number for number in range(5000))])
     (iwant,) = filter_control(control).iwant
-    assert len(iwant.messageIDs) == len(set(iwant.messageIDs)) == MAX_IWANT_IDS
+    assert len(iwant.messageIDs) == len(set(iwant.messageIDs)) == MAX_IDS
 
 
 def test_ids_are_bounded_in_number_and_length() -> None:
@@ -61,7 +60,7 @@ def test_ids_are_bounded_in_number_and_length() -> None:
     control.idontwant.add(messageIDs=[b"a" * (ID_MAX + 1)])
     control.idontwant.add(messageIDs=[b"%046d" % number for number in range(5000)])
     filtered = filter_control(control)
-    assert list(filtered.ihave[0].messageIDs) == [ID] * MAX_IHAVE_IDS
+    assert list(filtered.ihave[0].messageIDs) == [ID] * MAX_IDS
     assert len(filtered.idontwant[0].messageIDs) == MAX_IDONTWANT_IDS
     assert all(len(message_id) <= ID_MAX for message_id in filtered.idontwant[0].messageIDs)
 
