@@ -30,6 +30,8 @@ LINKED_S = 60.0
 """The timeout for forming a full mesh on a loaded machine; measuring starts afterwards."""
 MESHED_S = 2.5
 """Gossip meshes form at a heartbeat of one second."""
+LINGER_S = 60.0
+"""A node that has finished keeps serving the others until `run` ends it, or for this long."""
 
 
 @dataclass
@@ -55,8 +57,9 @@ def percentile_ms(values: Sequence[float], ppm: int) -> float:
 
 
 def _child(
-    index: int, size: int, ports: list[int], job: Job, start_reader: int, ready_writer: int
-) -> dict[str, Any]:
+    index: int, ports: list[int], job: Job, start_reader: int, ready_writer: int, result_writer: int
+) -> None:
+    size = len(ports)
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     known = tuple(
         f"/ip4/127.0.0.1/tcp/{ports[i]}/p2p/{peer_id_text(id_of(i))}"
@@ -67,7 +70,7 @@ def _child(
     members = frozenset(map(id_of, range(size)))
     network.set_roles(members, frozenset())
 
-    async def main() -> dict[str, Any]:
+    async def main() -> None:
         async with trio.open_nursery() as nursery:
             await nursery.start(network.run)
             with trio.fail_after(LINKED_S):
@@ -78,11 +81,13 @@ def _child(
             start = await trio.to_thread.run_sync(os.read, start_reader, 8)
             node = Node(index, size, network, struct.unpack(">d", start)[0])
             await node.until(0.0)
-            result = await job(node)
+            result = json.dumps(await job(node)).encode()
+            await trio.to_thread.run_sync(os.write, result_writer, result)
+            os.close(result_writer)
+            await trio.sleep(LINGER_S)
             nursery.cancel_scope.cancel()
-        return result
 
-    return trio.run(main)
+    trio.run(main)
 
 
 class NodeStartError(Exception):
@@ -104,8 +109,7 @@ def run(size: int, job: Job) -> list[dict[str, Any]]:
         child = os.fork()
         if child == 0:
             try:
-                result = _child(index, size, ports, job, start_reader, ready_writer)
-                os.write(writes, json.dumps(result).encode())
+                _child(index, ports, job, start_reader, ready_writer, writes)
             except BaseException:  # noqa: BLE001  # `os._exit` would discard the traceback
                 traceback.print_exc()
             finally:

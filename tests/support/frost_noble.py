@@ -34,11 +34,11 @@ def install() -> str | None:
 class Noble:
     """A node process that answers one JSON line with another."""
 
-    def __init__(self, script: str) -> None:
+    def __init__(self) -> None:
         reason = install()
         if reason is not None:
             pytest.skip(reason)
-        path: Path = ROOT / "scripts" / "benches" / script
+        path = Path(__file__).with_suffix(".mjs")
         self._process = subprocess.Popen(
             ["node", str(path), str(FOLDER)],
             stdin=subprocess.PIPE,

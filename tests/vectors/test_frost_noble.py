@@ -31,7 +31,7 @@ SESSIONS = [
 
 @pytest.fixture(scope="module")
 def noble() -> Iterator[Noble]:
-    process = Noble("_frost_noble_check.mjs")
+    process = Noble()
     yield process
     process.close()
 

@@ -1,5 +1,5 @@
 // Compares @noble/curves with sessions made in Python, and takes part in key generations with it.
-// usage: node _frost_noble_check.mjs FOLDER   (FOLDER/node_modules holds @noble/curves)
+// usage: node frost_noble.mjs FOLDER   (FOLDER/node_modules holds @noble/curves)
 // one JSON request per line on stdin, one JSON answer per line on stdout
 import { createInterface } from 'node:readline';
 
