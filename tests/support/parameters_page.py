@@ -24,7 +24,7 @@ _INTRODUCTION = """\
 
 This page is generated from the record `Parameters`. `keeper network parameters show` prints a
 network's own values, and the governor can
-[change them](margin.md#changing-parameters).
+[change them](../how-to/govern-a-network.md#change-parameters).
 
 Values are those of the set `devnet`. Where the set `main` differs at 16 minutes to finality, its
 value follows in brackets. A [plan](../how-to/deploy-a-network.md) also derives `window_value`,

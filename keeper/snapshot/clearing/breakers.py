@@ -21,7 +21,7 @@ seals a newer change to supersede it.
 A curse (the stop after a chain broke finality) is not changed once the chain has it: governance
 lifts it there, and the board follows. A global pause on the hub pauses the network. On another
 chain it pauses only that chain, as does a pause of one scope there. A chain is not sent its own
-pauses. See docs/reference/margin.md.
+pauses. See docs/explanation/margin.md.
 """
 
 from collections.abc import Mapping

@@ -8,7 +8,7 @@ position and withdraw its collateral in one transaction, before the loss is sett
 exit must be restarted and waits its whole delay again.
 
 The contract accepts a sealed credit as evidence. This credit is addressed to the vault, which
-grants none, so it has no other use. See docs/reference/clearing.md.
+grants none, so it has no other use. See docs/explanation/clearing.md.
 """
 
 from collections.abc import Mapping, Sequence
