@@ -165,6 +165,17 @@ def test_a_change_waits_for_pending_orders_and_spares_a_later_position(net, said
     assert client.history().entries[0].note == "this ended the stop loss of $3,500.00"
 
 
+def test_a_stop_that_is_too_small_or_in_a_stopped_market_is_shown_with_that_problem(net, said):
+    client, keeper = net
+    client.order("ETH-USD", "0.004", chain=VENUE, stop=2_400, take=3_100)
+    small = f"$2,400.00 for ETH-USD on chain {VENUE} is not watched: keepers fire no trigger"
+    assert small in str(said)
+    keeper.stop_market(VENUE)
+    warnings = str(client.show().warnings)
+    assert small in warnings
+    assert f"$3,100.00 for ETH-USD on chain {VENUE} may close late" in warnings
+
+
 def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
     client, _ = net
     with pytest.raises(RefusedError, match="cancelled the order"):

@@ -12,6 +12,7 @@ from itertools import groupby
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts.triggers import DUST_UUSD
 from keeper.flows.client.closing import closed_legs, hedge_warning
 from keeper.flows.client.perps import Market
 from keeper.flows.client.statement import Missing, Statement
@@ -102,6 +103,17 @@ class TriggerOutlook:
         kept = [one for one in self.triggers if one not in replaced]
         new = [described(at, market.chain.id, market.name, size) for at in encoded(prices, 0, size)]
         return replace(self, triggers=(*kept, *new))
+
+    def too_small(self) -> list[PositionTrigger]:
+        """Return the triggers that close too little for keepers to fire them."""
+        markets = self.statement.engine.parameters.market_of
+        return [
+            trigger
+            for trigger in self.triggers
+            for leg, size in _closes(self.statement.legs, [trigger])
+            if leg.market in markets
+            and size * trigger.price_e8 < DUST_UUSD * 10 ** (markets[leg.market].decimals + 2)
+        ]
 
     def open_sides(self) -> list[str]:
         """Name each side of a hedge that stays open when a trigger closes the other side."""

@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
+from keeper.contracts.triggers import DUST_UUSD
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.flow_triggers import refuse_beside_flow
@@ -24,6 +26,7 @@ NO_GUARANTEE = (
     "a stop loss or take profit guarantees no price: its close is filled at a later oracle price,"
     " and it misses a brief touch"
 )
+TOO_SMALL = f"is not watched: keepers fire no trigger that closes less than {dollars(DUST_UUSD)}"
 NewTriggers = Sequence[tuple[Market, int, TriggerPrices]]
 """For each position: its market, its signed size or side, and the prices of its triggers."""
 
@@ -73,6 +76,7 @@ def review_triggers(
         outlook = outlook.with_prices(market, size, prices)
     dangers = outlook.dangers()
     review.cautions += [*(danger.text for danger in dangers), *outlook.open_sides()]
+    review.cautions += [f"{trigger} {TOO_SMALL}" for trigger in outlook.too_small()]
     chains = sorted({market.chain.id for market, _, prices in changes if prices.sets_any})
     if not chains:
         return review
@@ -90,7 +94,7 @@ def review_triggers(
     for chain in chains:
         if warning := unwatched_text(outlook.statement, chain):
             review.cautions.append(warning)
-        else:
+        elif all(trigger.chain != chain for trigger in outlook.too_small()):
             review.notes.append(f"keepers watch it on chain {chain}, also while you are offline")
     review.notes.append(NO_GUARANTEE)
     return review

@@ -11,10 +11,12 @@ from keeper.flows.client.account import MarginAccountState, PerpPosition
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStore
+from keeper.flows.client.order_queue import stop_warning
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.statement import Statement
 from keeper.flows.client.steps import MonitorStep, read_step
-from keeper.flows.client.trigger_review import danger_texts, unwatched_text
+from keeper.flows.client.trigger_outlook import TriggerOutlook
+from keeper.flows.client.trigger_review import TOO_SMALL, danger_texts, unwatched_text
 from keeper.flows.client.triggers import PositionTrigger, TriggerPrices, market_index, side_of
 from keeper.flows.client.watch_gaps import GAP_S
 
@@ -48,6 +50,8 @@ def with_watchers(
 def _watched(
     connection: Connection, statement: Statement, trigger: PositionTrigger
 ) -> PositionTrigger:
+    if trigger in TriggerOutlook.of(statement).too_small():
+        return replace(trigger, problem=TOO_SMALL)
     if trigger.chain in statement.trigger_chains:
         trigger = replace(trigger, watcher="keepers")
     return replace(trigger, problem=_problem(connection, trigger))
@@ -61,8 +65,10 @@ def _problem(connection: Connection, trigger: PositionTrigger) -> str:
         data = fire_call(connection.account, slot)
         connection.call(chain.id, connection.address(chain, "Perps"), data)
     except RefusedError as error:
-        is_usual = any(text in error.reason for text in ("perps: not due", "perps: no position"))
-        return "" if is_usual else f"cannot fire: {error.what}"
+        if not any(text in error.reason for text in ("perps: not due", "perps: no position")):
+            return f"cannot fire: {error.what}"
+        stopped = stop_warning(connection, chain, trigger.market)
+        return stopped and f"may close late: {stopped}"
     except FlowkeeperError as error:
         return f"could not be checked: {error}"
     return "is reached, but its close is not queued yet; if this lasts, close the position yourself"
