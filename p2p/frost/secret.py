@@ -37,8 +37,7 @@ class Secret:
 
     def wipe(self) -> None:
         """Overwrite and drop the bytes; a second call does nothing."""
-        for index in range(len(self._buffer)):
-            self._buffer[index] = 0
+        self._buffer[:] = bytes(len(self._buffer))  # the length stays, so this writes in place
         self._buffer = bytearray()
 
     @property

@@ -82,9 +82,11 @@ def test_secrets_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
 
 def test_wiped_secret_is_unusable() -> None:
     secret = Secret(b"\x01" * 32)
+    memory = memoryview(secret.buffer)
     secret.wipe()
     secret.wipe()
     assert secret.wiped
+    assert memory == bytes(32)
     with pytest.raises(ValueError, match="wiped"):
         secret.reveal()
 
