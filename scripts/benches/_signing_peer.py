@@ -9,7 +9,7 @@ from collections import defaultdict
 from contextlib import closing
 
 from p2p.frost.suite import TAPROOT_SUITE
-from scripts.benches._figure import at_least, figure
+from scripts.benches._figure import at_most, figure
 from tests.support.frost import deal
 from tests.support.frost_rust import Members, OwnMembers, RustMembers, name
 
@@ -46,7 +46,7 @@ def _compare(sides: dict[str, Members], least: int, members: int) -> None:
         whole_ms[label] = least * (step_ms["commit"] + step_ms["sign"]) + step_ms["aggregate"]
         for step, value in (step_ms | {"whole": whole_ms[label]}).items():
             figure(f"{prefix}.{label}.{step}", value, "ms")
-    at_least(f"{prefix}.speed_against_peer", whole_ms["peer"] / whole_ms["own"], "x", 1)
+    at_most(f"{prefix}.cpu_against_peer", whole_ms["own"] / whole_ms["peer"], "x", 1)
 
 
 def signing() -> None:
