@@ -174,14 +174,15 @@ def test_a_standalone_keeper_saves_an_account_and_earns_behind_providers(
 @on_both_clocks
 def test_answers_to_margin_calls_count_before_they_are_final(tmp_path: Path, program: str) -> None:
     if program == VIRTUAL:
-        prices, size = tmp_path / "minute.csv", ["--finality=40s", "--keepers=1", "--traders=3"]
+        prices, size = tmp_path / "minute.csv", ["--finality=40s", "--keepers=1", "--traders=6"]
         prices.write_text("price\n3000\n2840\n")
     else:
         prices, size = shared_path("data/coinbase_ETH_USD_2024-08-05.jsonl.xz"), ["--finality=2m"]
     arguments = "--scenario=trader", f"--prices={prices}", *size
     status, report = up(tmp_path / "net", *arguments, program=program)
     assert (status, report["failed"]) == (0, [])
-    assert report["answered"] == 2 * report["passive_liquidated"] == 2 * report["traders"] // 3
+    assert report["answered"] == 4 * report["passive_liquidated"] == 2 * report["traders"] // 3
+    assert report["stops_filled"] == report["stops_reached"] == report["traders"] // 6
     assert report["answered_too_late"] < report["answered"]
 
 

@@ -457,7 +457,7 @@ def test_a_loss_that_is_final_before_its_advanced_deposit_is_paid_by_its_owner()
 def test_reorgs_lies_and_races_break_no_property():
     run = RaceRun(1, rounds=6)
     assert not run.play()
-    assert all(run.net.counts[name] for name in ("opened", "TRADES", "DEPOSITS"))
+    assert all(run.net.counts[name] for name in ("opened", "frozen", "TRADES", "DEPOSITS"))
 
 
 def test_the_campaign_notices_more_than_f_liars():

@@ -23,6 +23,7 @@ from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.facts import NO_FACT, REPORT_CODEC, Fact, FactKind, MemberReport
+from tests.support.campaign_chains import FEEDS
 from tests.support.campaign_economy import (
     CHAINS,
     DEPLOYED,
@@ -40,6 +41,8 @@ RACE_PROPERTIES = ("final payments", "true reports", "no gain from races")
 VENUES, CONFIRMATIONS, INSURANCE = (SMALL, LARGE), 10, 100_000
 OWNERS = tuple(f"owner {number}" for number in range(5))
 MOVES = ("deposit", "open", "open", "open", "reduce", "withdraw", "lower", "lend", "stop")
+FROZEN_EVERY = 5
+"""A feed is frozen in one of this many rounds."""
 ROUNDING = 25
 _PAID_FIELDS = {"Release": 4, "Transfer": 4, "Penalty": 3}
 """How many of a decision's first fields name its parties and its amount."""
@@ -137,23 +140,33 @@ class RaceRun:
         self.requested: set[tuple[int, bytes, int]] = set()
         self.most_paid_in = Counter[bytes]()
         self.trend, self._lies = self.draw.choice([-1, 1]), Random(seed)
+        self._frozen_rounds = range(2 + seed % 3, rounds, FROZEN_EVERY)
 
     def play(self) -> dict[str, str]:
         """Race for some finality periods, close and withdraw everything, and count the money."""
         net = self.net
         net.enter(*((LARGE, who, -self.trend * 30_000) for who in OWNERS[:3]))
         try:
-            for _ in range(self.rounds):
+            for number in range(self.rounds):
+                self._freeze(number in self._frozen_rounds)
                 net.price *= 1 + self.trend * self.draw.uniform(0, 0.03)
                 self._moves()
                 with net.reverted(self.draw.choice(CHAINS)):
                     self._moves()
                 self._moves()
                 self._let_pass(self.draw.choice([300, net.final_s]))
+            self._freeze(False)
             self._count_money()
         except Violation as violation:
             return {violation.invariant: str(violation)}
         return {}
+
+    def _freeze(self, is_frozen: bool) -> None:
+        """Let the large venue's feed of ether publish nothing at the present price, or resume."""
+        net = self.net
+        net.stale = {(LARGE, FEEDS[ETH_USD][0])} if is_frozen else set()
+        net.feed_prices = {(LARGE, ETH_USD): net.price} if is_frozen else {}
+        net.counts["frozen"] += is_frozen
 
     def _moves(self) -> None:
         net, draw = self.net, self.draw

@@ -3,8 +3,9 @@
     a trader's turn   close the last position ─▶ deposit ─▶ get credit ─▶ open with nearly all of it
     an order          USDC on one chain, for a little less on the other
 
-Most traders take the side that the next prices go against, so liquidations keep coming. A turn
-starts from the account's state on the chains, so it needs nothing from an earlier run.
+Most traders take the side that the next prices go against, so liquidations keep coming. Some set
+a stop loss. A turn starts from the account's state on the chains, so it needs nothing from an
+earlier run.
 """
 
 import random
@@ -20,6 +21,7 @@ from keeper.common.abi import word
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.order import OnchainOrder, OrderTerms
+from keeper.contracts.triggers import Side, Trigger, order_call
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds
@@ -27,7 +29,7 @@ from keeper.devnet.scenarios.arena_market import INITIAL_PPM, MARKET, PriceRepla
 from keeper.devnet.scenarios.liquidation import Announce
 from keeper.devnet.traders import FIRST_ACCOUNT, GAS, USD, venue_chain
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
-from keeper.network.deploy.creation import FEE_PPM
+from keeper.network.deploy.creation import FEE_PPM, Arguments
 from keeper.transactions.calls import BatchCall
 from keeper.web.client import get_json
 
@@ -49,6 +51,9 @@ CREDIT_PPM, USED_PPM = 985_000, 985_000
 """The share of its equity that a trader asks for as credit, and the share of that which it uses.
 The rest covers fees and one step of the price.
 """
+STOP_EVERY = 5
+STOP_PPM = 5_000
+"""Every fifth trader has a stop loss, this far from the price at which it orders."""
 MIN_EQUITY = 1_000 * USD
 """A trader with less equity deposits more."""
 MAX_CREDIT = 5_000 * USD
@@ -189,9 +194,18 @@ class ArenaTraders:
         size = notional * 10 ** (decimals + 2) // self._feeds.prices[MARKET]
         rises = self._replay.change_ppm(FORESIGHT_STEPS) > 0
         is_short = rises == (self._rng.random() < LOSING_SHARE)
-        # The last argument is the limit price, and 0 accepts any price.
-        order = self._at_venue("order", symbol(MARKET), -size if is_short else size, False, 0)
-        await wallet.send(order)
+        size = -size if is_short else size
+        stops = self._stop_loss(size) if at % STOP_EVERY == STOP_EVERY - 1 else []
+        order = order_call(0, symbol(MARKET), size, False, 0, stops)  # without a price limit
+        await wallet.send(BatchCall(self._perps, order, gas=GAS))
+
+    def _stop_loss(self, size: int) -> list[Trigger]:
+        """Return the stop loss of a new position, unless an older devnet's venue has none."""
+        if not self._cluster.spec.contracts_on(self._venue.id).has_triggers:
+            return []
+        markets = [market.symbol for market in Arguments.of(self._venue).markets]
+        price = self._feeds.prices[MARKET] * (PPM - STOP_PPM if size > 0 else PPM + STOP_PPM) // PPM
+        return [Trigger(markets.index(symbol(MARKET)), Side.of_stop_loss(size), price)]
 
     async def _deposit(self, at: int, amount: int) -> None:
         wallet, token = self._wallet(FIRST_ACCOUNT + at, self._hub.id), self._hub.tokens[0].address

@@ -273,6 +273,8 @@ _TRADER: Lines = {
     "answered_too_late": ("Of these, liquidated in a faster fall", _number),
     "liquidated_while_healthy": ("Healthy accounts that got an award", _number),
     "passive_liquidated": ("Passive traders liquidated", _number),
+    "stops_reached": ("Stop losses that the price reached", _number),
+    "stops_filled": ("Of these, filled by keepers", _number),
     "lowest_equity_usd": ("Lowest equity left", _dollars),
     "bad_debt_usd": ("Bad debt", _dollars),
 }

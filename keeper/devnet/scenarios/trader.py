@@ -3,12 +3,14 @@
 final deposits ─▶ credit ─▶ positions ─▶ the worst minutes, in real time ─▶ losses are paid
 
 A third of the traders answer each margin call with a deposit, a third with a reduction, and the
-others are passive. The chains mine ahead to finality only before and after the crash.
+others are passive. Every second passive trader sets a stop loss before it goes offline. The chains
+mine ahead to finality only before and after the crash.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import groupby
 from random import Random
 from typing import Any
 
@@ -16,6 +18,9 @@ import trio
 
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records import perps
+from keeper.contracts.records.events import signed, unsigned
+from keeper.contracts.triggers import Side, Trigger, ordering_side, set_call
+from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import EXECUTED_TOPIC, ChainFacts, read_chain, read_chains, read_store
@@ -24,14 +29,15 @@ from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.scenarios.trader_accounts import MARKET, TrueAccounts
 from keeper.devnet.scenarios.trader_prices import STEP_S
 from keeper.devnet.sizing import usual_age_s
-from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, venue_chain
+from keeper.devnet.traders import GAS, USD, Trader, TraderActions, make_trader, venue_chain
 from keeper.network.deploy.contract_calls import view
-from keeper.network.deploy.creation import FEE_PPM
+from keeper.network.deploy.creation import FEE_PPM, Arguments
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import DECISION_S
 from keeper.snapshot.clearing.leverage import EXAMPLE_USD, max_leverage_ppm
 from keeper.snapshot.decision_fields import AwardFields, fields_of
+from keeper.transactions.calls import BatchCall
 
 TRADERS = range(3, 101)
 """One of each kind at least. Keepers grant about 50 credits in a view."""
@@ -41,6 +47,10 @@ SAVINGS = 10 * EXAMPLE_USD * USD
 """The tokens in each trader's wallet, which exceed the largest position."""
 AFTERMATH_S = 2 * DECISION_S
 """The time at the last price before the chains mine ahead."""
+STOP_PPM = 990_000
+"""A stop's price as a share of the first. At full leverage, a fall of 3 % starts a liquidation."""
+REACHED_STEPS = 30 // STEP_S
+"""Keepers must notice a stop that the feed has reached for this many prices on end."""
 
 
 def parameters(devnet: Parameters) -> Parameters:
@@ -92,6 +102,9 @@ class _Crash:
         self._venue, self._first_price = venue_chain(cluster), feeds.prices[symbol_text(MARKET)]
         traders = self._traders = full_longs(cluster, options, self._first_price)
         self._passive, self._depositing, self._reducing = (traders[kind::3] for kind in range(3))
+        self._stopping = self._passive[1::2]
+        markets = [market.symbol for market in Arguments.of(self._venue).markets]
+        self._stop = Trigger(markets.index(MARKET), Side.BELOW, self._first_price * STOP_PPM // PPM)
         self._accounts = TrueAccounts(
             cluster.parameters.margin,
             cluster.spec.hub,
@@ -115,7 +128,15 @@ class _Crash:
             "every credit", lambda: liquidation.all_credited(actions), self._options.timeout_s(60)
         )
         await actions.open()
+        await self._set_stops()
         await self._finalize()
+
+    async def _set_stops(self) -> None:
+        chain = self._venue.id
+        rpc = self._cluster.chains[chain].rpc
+        call = BatchCall(self._venue.contract("Perps"), set_call(0, self._stop), gas=GAS)
+        if sends := [(BatchSender(rpc, chain, it.secret), [call]) for it in self._stopping]:
+            await send_together(rpc, sends)
 
     async def _finalize(self) -> None:
         await self._follow()
@@ -210,6 +231,7 @@ class _Crash:
         ]
         liquidated = {log.topics[2] for log in venue.events("Awards", EXECUTED_TOPIC)}
         equities = [accounts.equity(trader.account) for trader in self._traders]
+        reached, filled = self._stops(venue)
         report: dict[str, Any] = {
             "keepers": len(stores),
             "traders": len(self._traders),
@@ -219,7 +241,11 @@ class _Crash:
             "liquidated_while_healthy": len(
                 {award[0] for award in awards if accounts.was_healthy(*award)}
             ),
-            "passive_liquidated": sum(trader.account in liquidated for trader in self._passive),
+            "passive_liquidated": sum(
+                trader.account in liquidated for trader in self._passive[::2]
+            ),
+            "stops_reached": len(reached),
+            "stops_filled": len(filled),
             "lowest_equity_usd": min(equities) / USD,
             "bad_debt_usd": sum(max(0, -equity) for equity in equities) / USD,
             "conserved": conserved(cluster, facts, store),
@@ -229,11 +255,32 @@ class _Crash:
             "traders answered their margin calls": report["answered"] > 0,
             "no healthy account got an award": report["liquidated_while_healthy"] == 0,
             "passive traders were liquidated": report["passive_liquidated"] > 0,
+            "no position is left at a stop that was reached": not any(
+                accounts.holdings(account).size for account in reached
+            ),
             "no bad debt is left": report["bad_debt_usd"] == 0,
             "funds add up on all chains": report["conserved"],
         }
         failed = [name for name, holds in checks.items() if not holds]
         return {"ok": not failed, **report, "failed": failed}
+
+    def _stops(self, venue: ChainFacts) -> tuple[set[bytes], set[bytes]]:
+        """Return the accounts whose stop the feed has reached, and those at which it has traded."""
+        fired = {
+            (log.topics[1], unsigned(log.data, 0))
+            for log in venue.events("Perps", perps.ORDERED_TOPIC)
+            if ordering_side(log.data) is not None
+        }
+        filled = {
+            log.topics[1]
+            for log in venue.events("Perps", perps.FILLED_TOPIC)
+            if (log.topics[1], unsigned(log.data, 0)) in fired and signed(log.data, 2)
+        }
+        reached = {account for account, _ in fired}
+        runs = groupby(self._stop.is_reached(price) for _, price in self._accounts.prices)
+        if any(is_reached and len(list(run)) >= REACHED_STEPS for is_reached, run in runs):
+            reached |= {trader.account for trader in self._stopping}
+        return reached, filled
 
 
 def _slowest_credit_s(venue: ChainFacts) -> int:

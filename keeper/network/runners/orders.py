@@ -42,8 +42,8 @@ async def wait_for_order(
 ) -> OrderOutcome:
     """Wait until an account has no pending order, and return the outcome of the one in `placed`.
 
-    Members skip an order that pays less than the full fee, such as the close of a position that was
-    liquidated meanwhile. The keeper therefore fills an overdue order itself.
+    Members may leave an order that pays less than the full fee, such as the close of a position
+    that was liquidated meanwhile. The keeper therefore fills an overdue order itself.
     """
     query, last_error = encode_call("Perps", "waiting", account), ""
     overdue = trio.current_time() + OWN_FILL_S
