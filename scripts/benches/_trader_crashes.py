@@ -2,7 +2,8 @@
 
 The price jumps to each minute's low, and 30 s later to its close. Every trader opens the largest
 long that $10,000 allow. A passive one does so in each minute before the end of the day's worst
-fall, and six that answer their margin calls do so 30, 15 and 5 minutes before it.
+fall, and six that answer their margin calls do so 30, 15 and 5 minutes before it. In `StopDay`,
+pairs of passive traders open at a leverage of 4, and one of each sets a stop loss.
 """
 
 from dataclasses import dataclass, replace
@@ -10,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from keeper.common.units import PPM, ChainId
+from keeper.contracts.triggers import Side
 from keeper.devnet.scenarios.trader_accounts import MARKET, TrueAccounts
 from keeper.devnet.scenarios.trader_prices import read_minutes, worst_fall
 from keeper.network.deploy.creation import FEE_PPM, ORDER_DELAY_S
@@ -34,6 +36,9 @@ TRADERS = {
     **{f"{answer} {lead}": lead for answer in ("deposit", "reduce") for lead in (30, 15, 5)},
 }
 """Name → the minutes before the low at which the trader opens."""
+PAIRS = {f"{kind} {lead}": lead for kind in ("passive", "stop") for lead in range(2, 31, 2)}
+STOP_LEVERAGE = 4
+STOP_SHARE = 0.96
 VENUE = ChainId(LARGE + 1)
 
 
@@ -41,7 +46,7 @@ VENUE = ChainId(LARGE + 1)
 class Outcome:
     """What happened to one trader that has opened its position. Equities are dollars."""
 
-    is_passive: bool
+    kind: str
     leverage: float
     is_liquidated: bool
     was_healthy: bool
@@ -52,6 +57,8 @@ class Outcome:
 class CrashDay(Economy):
     """A network with a new plan's margins, whose finality advances in steps."""
 
+    traders = TRADERS
+
     def __init__(self, rule_set: int) -> None:
         govern = partial(with_margin_terms, venues=[VENUE])
         planned = main_parameters(SLOW_S)
@@ -60,7 +67,7 @@ class CrashDay(Economy):
         terms = replace(DEPLOYED, initial_ppm=ratios, order_delay_s=ORDER_DELAY_S)
         super().__init__(rule_set, terms=terms, govern=govern)
         self.report_delay_s, self._phase_s = REPORT_S, 0
-        self._ids = {name: self.id(name) for name in TRADERS}
+        self._ids = {name: self.id(name) for name in self.traders}
         self._accounts = TrueAccounts(
             self.parameters.margin, self.network.hub, VENUE, self._ids.values()
         )
@@ -91,10 +98,10 @@ class CrashDay(Economy):
         candles = read_minutes(path)
         _, start = worst_fall(candles, FALL_MINUTES)
         low = min(range(start + 1, start + 1 + FALL_MINUTES), key=lambda index: candles[index].low)
-        first = max(TRADERS.values()) + CREDIT_MINUTES
+        first = max(self.traders.values()) + CREDIT_MINUTES
         self.price = candles[low - first].close / E8
         self.fund(HUB, self.pool_id(LARGE), 5_000_000 * USD)
-        for name in TRADERS:
+        for name in self.traders:
             self.put(name, EXAMPLE_USD)
         self.wait(2)
         low_s = self.now - self.now % 30 + 30 + 60 * first
@@ -106,7 +113,7 @@ class CrashDay(Economy):
         liquidated = {award.task.target.account for award in self.awards}
         return [
             Outcome(
-                name.startswith("passive"),
+                name.split()[0],
                 self._notional_usd / EXAMPLE_USD,
                 self._ids[name] in liquidated,
                 self._ids[name] in self._wronged,
@@ -124,7 +131,7 @@ class CrashDay(Economy):
     def _half_minute(self, price_e8: int, lead: int | None) -> None:
         self.price = price_e8 / E8
         self.let_pass(30 - self.now % 30)
-        for name, own_lead in TRADERS.items():
+        for name, own_lead in self.traders.items():
             if lead == own_lead + CREDIT_MINUTES:
                 ratio_ppm = self.parameters.margin.market_of[MARKET].credit_ppm + FEE_PPM
                 limit = (self._notional_usd + 1) * ratio_ppm
@@ -142,9 +149,28 @@ class CrashDay(Economy):
         if self._accounts.holdings(account).realised:  # it has paid the fee of its opening
             equity = self._accounts.equity(account)
             self._lowest[name] = min(equity, self._lowest.get(name, equity))
-        if not name.startswith("passive"):
+        if name.startswith(("deposit", "reduce")):
             amount, size = self._accounts.answers(account)
             if name.startswith("reduce"):
                 self.order(LARGE, name, size, closes=True)
             elif amount:
                 self.put(name, amount / USD)
+
+
+class StopDay(CrashDay):
+    """Members fire a stop at the round that decides it, and the feed has a round every 15 s."""
+
+    traders = PAIRS
+
+    def __init__(self, rule_set: int) -> None:
+        super().__init__(rule_set)
+        self._leverage_ppm = STOP_LEVERAGE * PPM
+        self._with_stop: set[str] = set()
+
+    def _answer(self, name: str) -> None:
+        super()._answer(name)
+        held = self._accounts.holdings(self._ids[name])
+        if name.startswith("stop") and held.size and name not in self._with_stop:
+            entry = -held.quote / USD / (held.size / E8)
+            if self.set_trigger(LARGE, name, Side.BELOW, STOP_SHARE * entry, PPM):
+                self._with_stop.add(name)

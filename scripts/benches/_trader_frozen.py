@@ -1,7 +1,8 @@
 """Let a hedged owner close at a frozen feed, against whole members, and print the result as JSON.
 
-The hub's feed falls in one round, and the owner closes its long at once. The members must stop the
-market before that order gets the unchanged price. Run this module as its own process.
+The hub's feed falls, and the owner then closes its long at once. The members must stop the market
+before that order gets the unchanged price. The argument is the number of rounds in which the feed
+falls. Run this module as its own process.
 """
 
 from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
@@ -15,6 +16,8 @@ from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clo
     with_row,
 )
 
+import sys
+
 import trio
 
 from keeper.common.units import symbol
@@ -27,11 +30,14 @@ MEMBERS = 4
 SIZE_ETH = 5
 FALLEN_USD = PRICE_USD * 90 // 100
 FROZEN_S = 120
+ROUND_S = 12
 INCREASE = RestrictedAction.INCREASE.to_bytes(32)
 
 
 class FrozenFeed(Journey):
     """A network whose hub has a second feed of ether."""
+
+    rounds = 1
 
     async def edit_plan(self, plan: str) -> str:
         """Add WETH on both chains, so that ETH-USD shares its feeds."""
@@ -47,9 +53,13 @@ class FrozenFeed(Journey):
         long, short = LONGS[:2]
         await self.trade(long, f"order ETH-USD {SIZE_ETH}")
         await self.trade(short, f"order ETH-USD {SIZE_ETH} --short")
-        fall = transaction("DevFeed", self.ether_feed, "set_answer", FALLEN_USD * 10**8)
-        await self.wallets[HUB].send(fall)
-        fell_s = clock.now()
+        fell_s = 0.0
+        for at in range(1, self.rounds + 1):
+            await trio.sleep(ROUND_S * (at > 1))
+            price_e8 = (PRICE_USD - (PRICE_USD - FALLEN_USD) * at // self.rounds) * 10**8
+            fall = transaction("DevFeed", self.ether_feed, "set_answer", price_e8)
+            await self.wallets[HUB].send(fall)
+            fell_s = fell_s or clock.now()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.trade, long, f"order ETH-USD {SIZE_ETH} --close")
             await trio.sleep(FROZEN_S)
@@ -75,4 +85,5 @@ class FrozenFeed(Journey):
 
 
 if __name__ == "__main__":
+    FrozenFeed.rounds = int(sys.argv[1])
     play(FrozenFeed, MEMBERS)

@@ -15,14 +15,17 @@ import json
 import os
 import sys
 import tempfile
+from collections.abc import Mapping
 from contextlib import AsyncExitStack, chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 import trio
 import typer
 
 from keeper.cli.main import app
+from keeper.common.chain_facts import ChainTraits
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
@@ -76,6 +79,8 @@ class Journey:
 
     cluster: Cluster
     final_s = FINAL_S
+    like: Mapping[ChainId, ChainTraits] = MappingProxyType({})
+    """The chains that have a real one's fees."""
 
     def __init__(self, anvils: dict[ChainId, Anvil]) -> None:
         self.anvils = anvils
@@ -251,7 +256,7 @@ async def main(members: int, kind: type[Journey] = Journey) -> None:
     async with AsyncExitStack() as stack:
         anvils = {}
         for chain in (HUB, VENUE):
-            spec = AnvilSpec(chain, block_time_s=BLOCK_S)
+            spec = AnvilSpec(chain, block_time_s=BLOCK_S, like=kind.like.get(chain))
             anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         journey = kind(anvils)
         await journey.deploy(members)

@@ -1,23 +1,29 @@
 """Measure a trader's waits, leverage and safety at 13 to 19 minutes to finality.
 
-`--part` selects parts; by default all run.
+`--part` selects parts; by default all run. `stops` stands for `crowd`, `frozen` and `kept`.
 """
 
 import argparse
 import json
 import subprocess
 import sys
+from pathlib import Path
+from statistics import mean
+from typing import Any
 
+from keeper.common.units import PPM
 from keeper.network.deploy.creation import ORDER_DELAY_S
+from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
 from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches import rpc
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import progress
-from scripts.benches._trader_crashes import LIQUIDATION_S, REPORT_S, CrashDay
+from scripts.benches._trader_crashes import LIQUIDATION_S, REPORT_S, CrashDay, StopDay
 from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.shared_data import ROOT
 
-PARTS = ("waits", "frozen", "crashes", "baseline", "rpc")
+STOPS = ("crowd", "frozen", "kept")
+PARTS = ("waits", *STOPS, "crashes", "baseline", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
 BASELINE_RULE_SET = 4
 UNCHANGED_S = 40
@@ -28,8 +34,7 @@ AFTER_FINAL_S = 60
 
 def waits(members: int) -> None:
     """Print the slowest waits of the public client against whole members."""
-    command = [sys.executable, "-m", "scripts.benches._trader_waits", str(members)]
-    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    seen = _played("_trader_waits", members)
     at_most("credit on final collateral", seen["credit_s"], "s", 15)
     at_most(
         "order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 65 + ORDER_DELAY_S
@@ -49,20 +54,75 @@ def waits(members: int) -> None:
 
 def frozen() -> None:
     """Print what a hedged owner gains by closing at a feed that is frozen 10 % off."""
-    command = [sys.executable, "-m", "scripts.benches._trader_frozen"]
-    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
-    at_most("sudden fall to the market's stop", seen["stop_s"], "s", ORDER_DELAY_S + UNCHANGED_S)
-    figure("the frozen feed's error on the long", seen["error_usd"], "USD")
-    at_most("a hedged owner's gain at the frozen feed", seen["gain_usd"], "USD", 0)
+    for fall, rounds in (("sudden", 1), ("slow", 10)):
+        seen = _played("_trader_frozen", rounds)
+        name = f"{fall} fall to the market's stop"
+        at_most(name, seen["stop_s"], "s", ORDER_DELAY_S + UNCHANGED_S)
+        figure(f"{fall} fall: the frozen feed's error on the long", seen["error_usd"], "USD")
+        at_most(f"{fall} fall: a hedged owner's gain", seen["gain_usd"], "USD", 0)
+
+
+def crowd(triggers: int) -> None:
+    """Print how whole members serve a crowd's triggers."""
+    seen = _played("_trader_stops", triggers)
+    at_least("triggers that a member watches", seen["watched"], "triggers", triggers)
+    for case in ("offline", "restart", "reorg", "spike"):
+        filled, reached, seconds = seen[case]
+        at_least(f"{case}: reached stops that fill once", filled, "stops", reached)
+        figure(f"{case}: the last fill", seconds, "s")
+    filled, allowed = seen["in_spike"]
+    at_least("spike: stops whose cap allows its fee, filled during it", filled, "stops", allowed)
+    figure("spike: stops that waited for a lower fee", seen["held"], "stops")
+    at_most("spike: transactions above their cap", seen["above_cap"], "transactions", 0)
+    at_least("flood: closes that cannot fill", seen["flood"], "orders", triggers)
+    figure("flood: closes that members ended", seen["flood_ended"], "orders")
+    at_most("flood: a member's gas", seen["flood_usd"], "USD", DAILY_UUSD / PPM)
+    figure("flood: the largest rest of a budget", seen["budget_left_usd"], "USD")
+    figure("flood: deciding round to a stop's fill", seen["stop_in_flood_s"], "s")
+    figure("an ordinary close", seen["close_s"], "s")
+    figure("a lone stop beyond that, on average", mean(seen["lone_s"]), "s")
+    at_most("a lone stop beyond that, the slowest", max(seen["lone_s"]), "s", 15)
+    fired, reached = seen["at_wrong_round"]
+    at_least("stops that one wrong round reaches", reached, "stops", seen["offline"][1])
+    at_most("stops that fire at it", fired, "stops", 0)
+    at_least("stops that are fired behind a reopening", seen["behind_reopening"], "stops", 1)
+    at_most("stops that touch the later position", seen["later_position"], "stops", 0)
+    ratio = seen["calls_with"] / seen["calls_without"]
+    at_most("a member's RPC calls with idle triggers, against none", ratio, "x", 1.05)
+
+
+def kept(day: str) -> None:
+    """Print the dollars that longs at a leverage of 4 keep, with a stop loss and without."""
+    outcomes = []
+    for path in _crash_days(day):
+        outcomes += (replayed := StopDay(NEWEST_RULE_SET).replay(path, 0))
+        for kind in ("stop", "passive"):
+            dollars = [row.last_equity for row in replayed if row.kind == kind]
+            progress(f"{path.name}, {kind}: mean ${mean(dollars):,.0f}, least ${min(dollars):,.0f}")
+    for kind, name in (("stop", "4x longs with a stop at 4 %"), ("passive", "4x longs without")):
+        group = [row for row in outcomes if row.kind == kind]
+        figure(name, len(group), "accounts")
+        figure(f"{name}, liquidated", sum(row.is_liquidated for row in group), "accounts")
+        figure(f"{name}, keep on average", mean(row.last_equity for row in group), "USD")
+        figure(f"{name}, keep at least", min(row.last_equity for row in group), "USD")
+
+
+def _played(module: str, argument: int) -> Any:
+    command = [sys.executable, "-m", f"scripts.benches.{module}", str(argument)]
+    return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+
+
+def _crash_days(day: str) -> list[Path]:
+    folder = ROOT.parent / "shared" / "data"
+    if not (paths := [path for path in sorted(folder.glob(DAYS)) if day in path.name]):
+        raise SystemExit(f"{folder} has no such crash day: see docs/development/outside-data.md")
+    return paths
 
 
 def crashes(rule_set: int, phases: int, day: str) -> None:
     """Print what the crash days do to traders. Only the newest rule set has goals."""
-    folder = ROOT.parent / "shared" / "data"
-    if not (paths := [path for path in sorted(folder.glob(DAYS)) if day in path.name]):
-        raise SystemExit(f"{folder} has no such crash day: see docs/development/outside-data.md")
     outcomes = []
-    for path in paths:
+    for path in _crash_days(day):
         for phase in range(phases):
             replayed = CrashDay(rule_set).replay(path, phase * ETHEREUM_STEPS.step_s // phases)
             least = min(outcome.last_equity for outcome in replayed)
@@ -77,7 +137,7 @@ def crashes(rule_set: int, phases: int, day: str) -> None:
 
     figure(f"rule set {rule_set}, leverage", min(outcome.leverage for outcome in outcomes), "x")
     for is_passive in (False, True):
-        group = [outcome for outcome in outcomes if outcome.is_passive == is_passive]
+        group = [outcome for outcome in outcomes if (outcome.kind == "passive") == is_passive]
         name = f"rule set {rule_set}, {'passive' if is_passive else 'answering'} traders"
         at_least(name, len(group), "accounts", 1)
         figure(f"{name}, liquidated", sum(row.is_liquidated for row in group), "accounts")
@@ -93,18 +153,24 @@ def crashes(rule_set: int, phases: int, day: str) -> None:
 def main() -> None:
     """Run the selected parts."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--part", action="extend", nargs="+", choices=PARTS)
+    parser.add_argument("--part", action="extend", nargs="+", choices=(*PARTS, "stops"))
     parser.add_argument("--members", type=int, default=4, help="for the part `waits`")
     parser.add_argument("--day", default="", help="replay only this crash day, such as 2025-02-03")
     parser.add_argument(
         "--phases", type=int, default=1, help="replays of a day, with shifted finality steps"
     )
+    parser.add_argument("--triggers", type=int, default=10_000, help="for the part `crowd`")
     arguments = parser.parse_args()
-    for part in arguments.part or PARTS:
+    chosen = (STOPS if name == "stops" else [name] for name in arguments.part or PARTS)
+    for part in dict.fromkeys(part for parts in chosen for part in parts):
         if part == "waits":
             waits(arguments.members)
         elif part == "frozen":
             frozen()
+        elif part == "crowd":
+            crowd(arguments.triggers)
+        elif part == "kept":
+            kept(arguments.day)
         elif part == "rpc":
             rpc.member()
         else:

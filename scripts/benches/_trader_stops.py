@@ -1,0 +1,460 @@
+"""Let whole members fire a crowd's triggers, on virtual time, and print the results as JSON.
+
+One of four members is down throughout. The traders are margin accounts of Multicall3, each with a
+stop loss and a take profit, and they do nothing once these are set. Their credits are written into
+the venue's storage, because keepers would grant only about 50 in a view. All cases share that
+state: each has its own group of stops, at a lower price than the one before.
+
+The argument is the number of triggers. Run this module as its own process.
+"""
+
+from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
+    BLOCK_S,
+    FOUNDER,
+    HUB,
+    PRICE_USD,
+    USD,
+    VENUE,
+    Journey,
+    play,
+)
+
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from statistics import mean
+from types import MappingProxyType
+from typing import Any
+from unittest.mock import patch
+
+import trio
+
+from keeper.chain import rpc
+from keeper.chain.evm.codec import to_hex
+from keeper.chain.index.audit import PERPS_HOLDINGS
+from keeper.chain.storage import vyper_slot
+from keeper.chain.web3_contracts import bulk_call_data
+from keeper.common.chain_facts import FACTS, GWEI
+from keeper.common.units import symbol
+from keeper.contracts import encode_call, triggers
+from keeper.contracts.records import perps
+from keeper.contracts.records.events import signed, unsigned
+from keeper.contracts.records.positions import pool_account
+from keeper.contracts.triggers import Side, Trigger
+from keeper.devnet import launch
+from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.crowd import BLOCK_GAS, CROWD_OWNER, send_for_crowd
+from keeper.devnet.scenarios.liquidation import all_sealed
+from keeper.network.deploy.contract_calls import transaction
+from keeper.network.duties.due_calls.orders import FILL_GAS
+from keeper.settings.keys import address_of
+from keeper.transactions.calls import BatchCall
+from keeper.transactions.key_derivation import role_address
+from keeper.transactions.request import SenderRole
+from scripts.benches._resource_usage import progress
+from tests.support.faults import clock
+from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.virtual_devnet.keepers import running_home
+
+MEMBERS = 4
+E8 = 10**8
+MARKET = symbol("ETH-USD")
+PERPS_CREDITS = PERPS_HOLDINGS + 1
+CASES = ("offline", "restart", "reorg", "spike", "wrong round")
+STEP_USD = 15
+"""The distance between two cases' stops. It is within the band in which one round fires."""
+REACHED_SHARE = 50
+"""A case reaches one of this many triggers: 200 of 10,000."""
+SMALLEST_USD = 300
+LARGEST_USD = 12_000
+LONE_STOPS = 8
+REOPENED = 4
+POOL_USD = 20_000_000
+ROUND_S = 10
+RPC_WINDOW_S = 180
+TIMEOUT_S = 240
+SPIKE_WEI = 40 * GWEI
+"""The cap allows a fill from about $5,000."""
+FLOOD_WEI = 2 * GWEI
+"""The cap allows every close of the flood, so that only the budget limits the members."""
+FLOOD_S = 200
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """A trader of the crowd. Its position is a long unless `dollars` is negative."""
+
+    index: int
+    account: bytes
+    dollars: int
+    stop_e8: int
+
+    @property
+    def size(self) -> int:
+        """The signed size of its position."""
+        return self.dollars * E8 // PRICE_USD
+
+
+class Stops(Journey):
+    """See the module."""
+
+    like = MappingProxyType({VENUE: FACTS[10]})  # a rollup with blocks of 2 s
+    triggers = 10_000
+
+    def _make_crowd(self) -> None:
+        holders: list[Holder] = []
+
+        def group(sizes: Iterable[int], stops_e8: Iterable[int]) -> list[Holder]:
+            first = len(holders)
+            for dollars, stop_e8 in zip(sizes, stops_e8, strict=False):
+                account = self.cluster.spec.account(CROWD_OWNER, len(holders))
+                holders.append(Holder(len(holders), account, dollars, stop_e8))
+            return holders[first:]
+
+        count = self.triggers // REACHED_SHARE
+        sizes = [SMALLEST_USD + (LARGEST_USD - SMALLEST_USD) * at // count for at in range(count)]
+        levels = [(PRICE_USD - STEP_USD * (at + 1)) * E8 for at in range(len(CASES))]
+        self.groups = {
+            case: group(sizes, [level] * count) for case, level in zip(CASES, levels, strict=True)
+        }
+        cents = [PRICE_USD * E8 - 10**6 * (at + 1) for at in range(LONE_STOPS)]
+        self.lone = group([1_000] * LONE_STOPS, cents)
+        self.closing = group([1_000] * LONE_STOPS, [E8] * LONE_STOPS)
+        self.reopened = group([1_000] * REOPENED, [levels[0]] * REOPENED)
+        (self.in_flood,) = group([1_000], [levels[3] - E8])
+        rest = self.triggers // 2 - len(holders)
+        self.idle = group([SMALLEST_USD * (-1) ** at for at in range(rest)], [E8] * rest)
+        self.holders = holders
+
+    async def fund(self) -> None:
+        """Fund the pool."""
+        spec, wallet, funds = self.cluster.spec, self.wallets[HUB], POOL_USD * USD
+        vault = spec.chain(HUB).vault
+        await wallet.send(
+            transaction("DevToken", self.token, "mint", wallet.address, funds),
+            transaction("DevToken", self.token, "approve", vault, funds),
+            transaction(
+                "Vault", vault, "deposit_for", pool_account(spec, VENUE), self.token, funds
+            ),
+        )
+
+    async def measure(self) -> dict[str, Any]:
+        """Return the figures of all cases."""
+        cluster = self.cluster
+        self.venue = cluster.spec.chain(VENUE).contract("Perps") or b""
+        self.rpc = self.anvils[VENUE].rpc
+        self.price_e8 = PRICE_USD * E8
+        self.round_s = ROUND_S
+        self.members = cluster.keepers[:-1]
+        self.wallet = BatchSender(self.rpc, VENUE, self.anvils[VENUE].key(FOUNDER))
+        self.ordered: dict[bytes, list[tuple[int, int, bool]]] = {}
+        """Account → (number, block, whether a trigger placed it) of its orders."""
+        self.filled: dict[tuple[bytes, int], tuple[int, int]] = {}
+        """(account, number) → (block, traded size)."""
+        self._make_crowd()
+        await launch.stop_keepers(cluster)
+        seen: dict[str, Any] = {"calls_without": await self._idle_calls()}
+        await launch.stop_keepers(cluster)
+        await self._open_positions()
+        seen["calls_with"] = await self._idle_calls()
+        seen["watched"] = (await self._duty(0))["triggers"]
+        self.first_block = await self._head()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._publish_rounds)
+            for case in (
+                self._lone_stops,
+                self._offline,
+                self._restart,
+                self._reorg,
+                self._spike,
+                self._flood,
+                self._wrong_round,
+            ):
+                seen |= (figures := await case())
+                progress(f"{figures}")
+            nursery.cancel_scope.cancel()
+        return seen
+
+    # the shared state
+
+    async def _idle_calls(self) -> float:
+        """Start the members once all is final, and return the RPC calls of one in a window."""
+        await trio.sleep(ETHEREUM_STEPS.final_at(clock.now() + BLOCK_S) + 1 - clock.now())
+        began = clock.now()
+        for member in self.members:
+            await member.start()
+        await self.cluster.wait("a sealed view", all_sealed, 120, self.members)
+        await trio.sleep(max(0, began + 60 - clock.now()))
+        calls, frame = Counter[object](), rpc.frame
+
+        def counted(*arguments: Any) -> Any:
+            calls[running_home()] += 1
+            return frame(*arguments)
+
+        with patch.object(rpc, "frame", counted):
+            await trio.sleep(RPC_WINDOW_S * min(1, self.triggers / 2_000))
+        progress(f"idle calls: {calls}")
+        return mean(calls[member.home] for member in self.members)
+
+    async def _open_positions(self) -> None:
+        """Give each holder collateral of half its position, and let it open with both triggers."""
+        for anvil in self.anvils.values():
+            await anvil.rpc.call("evm_setBlockGasLimit", [hex(BLOCK_GAS)])
+        hub, vault = self.wallets[HUB], self.cluster.spec.chain(HUB).vault
+        amounts = [abs(holder.dollars) * USD // 2 for holder in self.holders]
+        await hub.send(transaction("DevToken", self.token, "mint", CROWD_OWNER, sum(amounts)))
+        approve = BatchCall(self.token, bulk_call_data("DevToken", "approve", vault, sum(amounts)))
+        deposits = (
+            BatchCall(vault, bulk_call_data("Vault", "deposit", index, self.token, amount))
+            for index, amount in enumerate(amounts)
+        )
+        await send_for_crowd(hub, [approve, *deposits])
+        await self._write_credits(self.holders)
+        pool = pool_account(self.cluster.spec, VENUE)
+        for start in range(0, len(self.holders), 2_000):
+            holders = self.holders[start : start + 2_000]
+            await self._as_crowd(map(self._opening, holders))
+            await trio.sleep(34)  # beyond the order delay
+            await self.publish(PRICE_USD)
+            await self._as_crowd(
+                bulk_call_data("Perps", "fill", it.account, pool) for it in holders
+            )
+        progress(f"{len(self.holders):,} positions are open")
+
+    async def _write_credits(self, holders: Sequence[Holder]) -> None:
+        """Write credits that expire before the members return, except those of the reopened."""
+        requests = []
+        for holder in holders:
+            life_s = 4_000 if holder in self.reopened else 600
+            word = (abs(holder.dollars) * USD // 2) << 120 | (int(clock.now()) + life_s) << 16
+            slot = hex(vyper_slot(PERPS_CREDITS, holder.account))
+            requests.append(("anvil_setStorageAt", [to_hex(self.venue), slot, f"0x{word:064x}"]))
+        await self.rpc.batch(requests)
+
+    def _opening(self, holder: Holder) -> bytes:
+        both = Trigger(0, Side.BELOW, holder.stop_e8), Trigger(0, Side.ABOVE, 2 * PRICE_USD * E8)
+        return triggers.order_call(holder.index, MARKET, holder.size, False, 0, both)
+
+    def _closing(self, holder: Holder, limit_e8: int = 0) -> bytes:
+        return triggers.order_call(holder.index, MARKET, abs(holder.size), True, limit_e8)
+
+    async def _as_crowd(self, calls: Iterable[bytes]) -> None:
+        await send_for_crowd(self.wallet, [BatchCall(self.venue, data) for data in calls])
+
+    # the chain
+
+    async def _publish_rounds(self) -> None:
+        while True:
+            await self._set_price(self.price_e8)
+            await trio.sleep(self.round_s)
+
+    async def _set_price(self, price_e8: int) -> None:
+        """Send a round with the market's tip, and do not wait for it."""
+        self.price_e8 = price_e8
+        data = encode_call("DevFeed", "set_answer", price_e8)
+        fees = {name: hex(wei) for name, wei in self.anvils[VENUE].market_fees().items()}
+        sender = to_hex(address_of(self.anvils[VENUE].key(0)))
+        call = {"from": sender, "to": to_hex(self.ether_feed), "data": to_hex(data)}
+        await self.rpc.call("eth_sendTransaction", [call | fees | {"gas": hex(200_000)}])
+
+    async def _head(self) -> int:
+        return int(await self.rpc.call("eth_blockNumber"), 16)
+
+    async def _read_orders(self) -> None:
+        """Read the orders and fills of the present case."""
+        topics = [[to_hex(perps.ORDERED_TOPIC), to_hex(perps.FILLED_TOPIC)]]
+        query = {"fromBlock": hex(self.first_block), "address": to_hex(self.venue)}
+        self.ordered.clear()
+        self.filled.clear()
+        for log in await self.rpc.call("eth_getLogs", [query | {"topics": topics}]):
+            topic, account, data = (bytes.fromhex(it[2:]) for it in (*log["topics"], log["data"]))
+            number, block = unsigned(data, 0), int(log["blockNumber"], 16)
+            if topic == perps.FILLED_TOPIC:
+                self.filled[account, number] = block, signed(data, 2)
+            else:
+                is_fired = triggers.ordering_side(data) is not None
+                self.ordered.setdefault(account, []).append((number, block, is_fired))
+
+    def _firings(self, holder: Holder) -> list[int]:
+        return [number for number, _, fired in self.ordered.get(holder.account, ()) if fired]
+
+    def _stop_fills(self, holder: Holder) -> list[int]:
+        """Return the blocks in which a trigger's order has traded."""
+        ends = (self.filled.get((holder.account, number)) for number in self._firings(holder))
+        return [end[0] for end in ends if end and end[1]]
+
+    def _once(self, holders: Sequence[Holder]) -> int:
+        return sum(len(self._firings(it)) == len(self._stop_fills(it)) == 1 for it in holders)
+
+    async def _until(self, holds: Callable[[], bool], seconds: float = TIMEOUT_S) -> float:
+        """Return the time until a condition on the orders holds, or the timeout."""
+        began = clock.now()
+        await self._read_orders()
+        while not holds() and clock.now() - began < seconds:
+            await trio.sleep(BLOCK_S)
+            await self._read_orders()
+        return clock.now() - began
+
+    async def _duty(self, member: int) -> dict[str, Any]:
+        status = await self.members[member].status() or {}
+        return dict(status["triggers"][0])
+
+    # the cases
+
+    async def _reach(
+        self, case: str, incident: Callable[[], Awaitable[None]] | None = None
+    ) -> dict[str, Any]:
+        """Reach a group's stops, and let an incident follow once a quarter of them is fired."""
+        group, began = self.groups[case], clock.now()
+        await self._set_price(group[0].stop_e8)
+        if incident is not None:
+            await self._until(lambda: 4 * sum(map(bool, map(self._firings, group))) >= len(group))
+            await incident()
+        await self._until(lambda: all(map(self._stop_fills, group)))
+        return {case: [self._once(group), len(group), clock.now() - began]}
+
+    async def _lone_stops(self) -> dict[str, Any]:
+        """Reach single stops, each just after an ordinary close, at a round in every block."""
+        self.round_s = BLOCK_S
+        deciding = []
+        for holder, other in zip(self.lone, self.closing, strict=True):
+            await self._as_crowd([self._closing(other)])
+            await self._set_price(holder.stop_e8)
+            deciding.append(await self._head() + 1)
+            await trio.sleep(5)  # another phase of the members' polls
+        await self._until(lambda: all(map(self._stop_fills, self.lone)))
+        await self._until(lambda: all((it.account, 2) in self.filled for it in self.closing))
+        self.round_s = ROUND_S
+        close = mean(
+            self.filled[it.account, 2][0] - self.ordered[it.account][0][1] for it in self.closing
+        )
+        stops = [self._stop_fills(it)[0] - at for it, at in zip(self.lone, deciding, strict=True)]
+        return {"close_s": BLOCK_S * close, "lone_s": [BLOCK_S * (it - close) for it in stops]}
+
+    async def _offline(self) -> dict[str, Any]:
+        """Some traders have closed and reopened just before, so their stops queue behind that."""
+        self.first_block = await self._head()
+        reopening = (
+            (self._closing(it), triggers.order_call(it.index, MARKET, it.size // 2, False, 0))
+            for it in self.reopened
+        )
+        await self._as_crowd(data for calls in reopening for data in calls)
+        seen = await self._reach("offline")
+        await self._until(lambda: all((it.account, 4) in self.filled for it in self.reopened))
+        behind = [it for it in self.reopened if self._firings(it) and self.filled[it.account, 3][1]]
+        touched = sum(len(self._stop_fills(it)) for it in self.reopened)
+        return seen | {"behind_reopening": len(behind), "later_position": touched}
+
+    async def _restart(self) -> dict[str, Any]:
+        async def restart() -> None:
+            for member in self.members:
+                member.kill()
+            for member in self.members:
+                await member.stop()
+                await member.start()
+
+        self.first_block = await self._head()
+        return await self._reach("restart", restart)
+
+    async def _reorg(self) -> dict[str, Any]:
+        async def reorganise() -> None:
+            """Revert the deciding round and the firings. The feed then reaches the stops again."""
+            await self.rpc.call("anvil_rollback", [await self._head() - self.first_block])
+
+        self.first_block = await self._head()
+        return await self._reach("reorg", reorganise)
+
+    async def _spike(self) -> dict[str, Any]:
+        group, anvil = self.groups["spike"], self.anvils[VENUE]
+        calm_wei, anvil.base_fee = anvil.base_fee, SPIKE_WEI
+        await trio.sleep(2 * BLOCK_S)
+        self.first_block = await self._head()
+        await self._set_price(group[0].stop_e8)
+        # A fill's gas limit is a quarter above its gas, which varies with the accounts.
+        limit_usd = 1.5 * FILL_GAS * SPIKE_WEI * PRICE_USD / 10**18
+        allowed = [it for it in group if triggers.gas_cap_uusd(it.dollars * USD) >= limit_usd * USD]
+        await self._until(lambda: all(map(self._stop_fills, allowed)))
+        during, held = self._once(allowed), (await self._duty(0))["held"]
+        by_account = {it.account: it for it in group}
+        above = sum(
+            uusd > triggers.gas_cap_uusd(by_account[account].dollars * USD)
+            for _, account, uusd in await self._members_calls()
+        )
+        anvil.base_fee = calm_wei
+        seen = await self._reach("spike")
+        return seen | {"in_spike": [during, len(allowed)], "held": held, "above_cap": above}
+
+    async def _flood(self) -> dict[str, Any]:
+        """Place closes with a limit that no price meets: eight in most queues, one in the rest."""
+        anvil, closes = self.anvils[VENUE], self.triggers
+        idle = iter(self.idle)
+        queues = [8 * [it] for it in islice(idle, closes // 10)]
+        holders = [it for queue in queues for it in queue] + list(islice(idle, closes // 5))
+        await self._as_crowd(
+            self._closing(it, 2 * PRICE_USD * E8 if it.size > 0 else E8) for it in holders
+        )
+        calm_wei, anvil.base_fee = anvil.base_fee, FLOOD_WEI
+        self.first_block, began = await self._head() + 1, clock.now()
+        await self._set_price(self.in_flood.stop_e8)
+        stop_s = await self._until(lambda: bool(self._stop_fills(self.in_flood)))
+        await trio.sleep(max(0, began + FLOOD_S - clock.now()))
+        await self._read_orders()
+        spent = Counter[str]()
+        for sender, account, uusd in await self._members_calls():
+            spent[sender] += uusd * (account != self.in_flood.account)
+        left = [(await self._duty(at))["unpaid_budget_uusd"] for at in range(len(self.members))]
+        anvil.base_fee = calm_wei
+        return {
+            "flood": len(holders),
+            "flood_ended": len(self.filled) - 1,
+            "flood_usd": max(spent.values()) / USD,
+            "budget_left_usd": max(left) / USD,
+            "stop_in_flood_s": stop_s,
+        }
+
+    async def _wrong_round(self) -> dict[str, Any]:
+        """Publish one round 5 % too low, which stands for 40 s."""
+        group, true_e8 = self.groups["wrong round"], self.price_e8
+        self.round_s = 3_600
+        await trio.sleep(ROUND_S)
+        self.first_block = await self._head()
+        await self._set_price(true_e8 * 95 // 100)
+        await trio.sleep(40)
+        reached = (await self._duty(0))["reached"]
+        await self._set_price(true_e8)
+        await trio.sleep(12)
+        await self._read_orders()
+        return {"at_wrong_round": [sum(map(bool, map(self._firings, group))), reached]}
+
+    async def _members_calls(self) -> list[tuple[str, bytes, int]]:
+        """Return the sender, account and µUSD of each firing and fill that members sent in a case.
+
+        Reverted transactions count too.
+        """
+        senders = {
+            to_hex(role_address(keys.operator, SenderRole.SETTLEMENT))
+            for member in self.members
+            if (keys := member.keys)
+        }
+        selectors = [
+            encode_call("Perps", function, bytes(32), argument)[:4].hex()
+            for function, argument in (("fill", bytes(32)), ("trigger", 0))
+        ]
+        calls = []
+        for number in range(self.first_block, await self._head() + 1):
+            block = await self.rpc.call("eth_getBlockByNumber", [hex(number), True])
+            for sent in block["transactions"]:
+                found = [at + 8 for one in selectors if (at := sent["input"].find(one)) >= 0]
+                if sent["from"] in senders and found:
+                    receipt = await self.rpc.call("eth_getTransactionReceipt", [sent["hash"]])
+                    wei = int(receipt["gasUsed"], 16) * int(receipt["effectiveGasPrice"], 16)
+                    account = bytes.fromhex(sent["input"][found[0] : found[0] + 64])
+                    calls.append((sent["from"], account, wei * self.price_e8 // 10**20))
+        return calls
+
+
+if __name__ == "__main__":
+    Stops.triggers = int(sys.argv[1])
+    play(Stops, MEMBERS)
