@@ -80,6 +80,11 @@ class Auditor:
     """The records that were proven in one whole pass without changing."""
     _market_indices: dict[bytes, int] = field(default_factory=dict)
 
+    @property
+    def is_within_pass(self) -> bool:
+        """Whether further batches follow before the rotation begins again."""
+        return self._cursor > 0
+
     def has_proven(self, records: Table) -> bool:
         """Return whether all of these records were proven, and none has changed since."""
         return records.events is self._proven_records

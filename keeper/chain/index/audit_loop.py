@@ -1,14 +1,13 @@
 """Audit an index periodically, with whatever state history the endpoints keep.
 
     proof at the newest final block ─▶ compare at once
-          └ refused ─▶ proof at the head ─▶ compare once that block is final and indexed
+          └ too old, or refused ─▶ proof at the head ─▶ compare once that block is final and indexed
 
 An ordinary node has no state as old as a rollup's final block. Only final logs are compared, so
 neither a reorg nor a node whose log index lags can cause a mismatch.
 """
 
 import math
-from collections import deque
 from collections.abc import Callable
 
 import structlog
@@ -16,7 +15,7 @@ import trio
 
 from keeper.chain.index.accounts import AccountIndex, IndexedBlock
 from keeper.chain.index.audit import Auditor, ProvenBatch
-from keeper.chain.port import Chain
+from keeper.chain.port import RECENT_STATES, BlockRef, Chain
 from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -28,18 +27,28 @@ AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
 REAUDIT_S = 60.0
 """The audit interval while the index is fully proven and unchanged, to detect withheld events.
-It is also the interval while the endpoints have no state of the final block.
+It is also the interval between two passes of proofs at the head.
 """
 MAX_WAITING = 60
-"""Batches that wait for their block's finality: one a minute, and no chain takes an hour."""
+"""Batches that wait for their block's finality: one a minute, and no chain takes an hour. A large
+index is proven faster until they are this many."""
+MAX_DEPTH = RECENT_STATES - 16
+"""The greatest depth at which a proof is requested. The known head may be some blocks old."""
 
 
 class AuditLoop:
     """Audits one chain. `index` returns its current index, which a repair replaces."""
 
-    def __init__(self, spec: ChainSpec, chain: Chain, index: Callable[[], AccountIndex]) -> None:
+    def __init__(
+        self,
+        spec: ChainSpec,
+        chain: Chain,
+        index: Callable[[], AccountIndex],
+        head: Callable[[], BlockRef | None],
+    ) -> None:
         self._chain, self._index, self._auditor = chain, index, Auditor(spec, chain)
-        self._waiting = deque[ProvenBatch](maxlen=MAX_WAITING)
+        self._head = head
+        self._waiting = list[ProvenBatch]()
         self._audited_at, self._proven_hash, self._pause_s = -math.inf, b"", 0.0
         self.unproven = ""
         """Why the last state proof could not be fetched, or an empty string."""
@@ -65,20 +74,29 @@ class AuditLoop:
 
     async def _audit(self, newest: IndexedBlock) -> tuple[str, ...]:
         self._audited_at = trio.current_time()
+        head = self._head()
+        if head is not None and head.number - newest.number > MAX_DEPTH:
+            await self._prove_at_head(newest)
+            return ()
         try:
             if (header := await self._chain.block(newest.hash)) is None:
                 raise RemoteFault("endpoints", Reason.MISSING_BLOCK, newest.hash.hex())
             mismatches = await self._auditor.check(newest.table, header)
         except RemoteFault:
-            self._pause_s = REAUDIT_S
             await self._prove_at_head(newest)
             return ()
-        # A slow endpoint causes no longer pause than it could by refusing the proof.
-        self._pause_s = min(REAUDIT_S, (trio.current_time() - self._audited_at) / BACKGROUND_SHARE)
+        self._pace()
         self.unproven, self._proven_hash = "", newest.hash
         return mismatches
 
+    def _pace(self) -> None:
+        # A slow endpoint causes no longer pause than it could by refusing the proof.
+        self._pause_s = min(REAUDIT_S, (trio.current_time() - self._audited_at) / BACKGROUND_SHARE)
+
     async def _prove_at_head(self, newest: IndexedBlock) -> None:
+        self._pause_s = REAUDIT_S
+        if len(self._waiting) == MAX_WAITING:
+            return
         try:
             self._waiting.append(await self._auditor.prove(newest.table, await self._chain.head()))
         except RemoteFault as fault:
@@ -87,6 +105,8 @@ class AuditLoop:
             self.unproven = str(fault)
         else:
             self.unproven = ""
+            if self._auditor.is_within_pass:
+                self._pace()
 
     def _compare_final(self, index: AccountIndex, final: int) -> tuple[str, ...]:
         """Compare the waiting batches whose block is final, and drop those of an orphaned block."""

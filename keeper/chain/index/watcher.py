@@ -125,7 +125,7 @@ class Watcher:
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         """Set and replaced whenever the index changes."""
-        self._audits = AuditLoop(spec, chain, lambda: self.index)
+        self._audits = AuditLoop(spec, chain, lambda: self.index, lambda: self.head)
         self._confirmed: IndexedBlock | None = None
         """The newest agreed block whose root the index had."""
         self._abandoned: AccountIndex | None = None

@@ -14,6 +14,7 @@ from keeper.chain.index.audit import Auditor
 from keeper.chain.index.audit_loop import AUDIT_S, REAUDIT_S
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import RECENT_STATES
 from keeper.chain.port import Log as ChainLog
 from keeper.chain.simulated import CallFrame, SimulatedChain
 from keeper.chain.storage import MAX_SLOTS, vyper_slot
@@ -238,3 +239,28 @@ async def test_a_proof_at_the_head_is_compared_once_its_block_is_final(autojump_
         await trio.sleep(AUDIT_S)
         assert watcher.is_contradicted is (change == "omitted")
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("batches", "proofs"), [(1, 2), (4, 5)])
+async def test_no_proof_is_requested_at_a_final_block_that_geth_has_pruned(
+    autojump_clock, monkeypatch, batches, proofs
+):
+    chain = ForgingChain(CHAIN, DepthFinality(RECENT_STATES))
+    block = chain.mine()
+    chain.lie = tuple(
+        ChainLog(
+            block, n, bytes(32), VAULT, (BALANCE_TOPIC, n.to_bytes(32), word(TOKEN)), bytes(32)
+        )
+        for n in range(batches * MAX_SLOTS - 1)
+    )
+    head = chain.mine(RECENT_STATES + 1)
+    asked = []
+
+    async def compare_slots(_chain, _contract, _expected, at):
+        asked.append(at.ref)
+        return ()
+
+    monkeypatch.setattr(audit, "audit", compare_slots)
+    with trio.move_on_after(REAUDIT_S + 4.5 * AUDIT_S):
+        await Watcher(SPEC, chain).run()
+    assert asked == [head] * proofs
