@@ -25,7 +25,6 @@ import hashlib
 import platform
 import secrets
 import shutil
-import socket
 import subprocess
 import sys
 import tarfile
@@ -47,6 +46,7 @@ from keeper.common.chain_facts import FACTS, ChainTraits
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.npm_registry import fetch_archive
+from keeper.devnet.port_claims import claim_port
 from keeper.devnet.reaper import RegisterChild, stop_process
 
 ANVIL_VERSION = "1.7.1"
@@ -258,16 +258,13 @@ def mnemonic_key(index: int, mnemonic: str = MNEMONIC) -> bytes:
 
 
 def free_port() -> int:
-    """Return a free loopback TCP port that no outgoing connection will take.
+    """Return a free loopback TCP port that no other devnet and no outgoing connection will take.
 
     Systems use ports from 32768 upward for outgoing connections, so those are avoided.
     """
     while True:
         port = PORTS.start + secrets.randbelow(len(PORTS))
-        if port in _recent_ports:
-            continue
-        with socket.socket() as probe, suppress(OSError):
-            probe.bind(("127.0.0.1", port))
+        if port not in _recent_ports and claim_port(port):
             _recent_ports.append(port)
             return port
 

@@ -2,27 +2,13 @@
 
 import itertools
 import os
-import socket
+
+from keeper.devnet.port_claims import claim_port
 
 _next = itertools.count(10_000 + os.getpid() % 500 * 20)
-_claims: list[int] = []
-"""UDP sockets on the latest ports. They keep other test processes from choosing the same ones."""
-_MAX_CLAIMS = 64
 
 
 def free_ports(count: int) -> list[int]:
     """Return ports that are free now."""
-    ports: list[int] = []
-    while len(ports) < count:
-        port = 10_000 + next(_next) % 10_000
-        with socket.socket() as probe, socket.socket(type=socket.SOCK_DGRAM) as claim:
-            try:
-                claim.bind(("127.0.0.1", port))
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            _claims.append(claim.detach())
-        if len(_claims) > _MAX_CLAIMS:
-            os.close(_claims.pop(0))
-        ports.append(port)
-    return ports
+    candidates = (10_000 + number % 10_000 for number in _next)
+    return list(itertools.islice(filter(claim_port, candidates), count))
