@@ -30,9 +30,9 @@ import sys
 import tarfile
 import tempfile
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import count
 from pathlib import Path
@@ -43,6 +43,7 @@ from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 from keeper.chain.http import HttpRpc
 from keeper.chain.port import RECENT_STATES
 from keeper.common.chain_facts import FACTS, ChainTraits
+from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.npm_registry import fetch_archive
@@ -163,6 +164,7 @@ class AnvilSpec:
         history: the number of recent blocks whose state can be read.
         fork_of: the endpoint of a chain whose state it starts from.
         state: the file to which it is saved when it stops, and from which it continues.
+        starts_aged: it starts with the past blocks that give its final block the usual age.
     """
 
     chain: ChainId
@@ -180,6 +182,7 @@ class AnvilSpec:
     history: int = RECENT_STATES
     fork_of: str | None = None
     state: Path | None = None
+    starts_aged: bool = False
 
     def __post_init__(self) -> None:
         if self.like is None and self.block_time_s and not (self.no_mining or self.manual_clock):
@@ -191,6 +194,13 @@ class AnvilSpec:
         if self.like is not None:
             return self.like.block_s
         return 0 if self.no_mining else self.block_time_s or 0
+
+    def past_times(self) -> range:
+        """Return the timestamps of the blocks before the present, from the genesis block on."""
+        blocks = 2 * self.slots_in_an_epoch if self.starts_aged else 0
+        block_s = self.block_time_s or 1
+        now = CLOCK.unix_s()
+        return range(now - (blocks + 1) * block_s, now, block_s)
 
 
 @dataclass(slots=True)
@@ -306,8 +316,9 @@ async def run_anvil(
         UnreachableError: it does not come up.
     """
     port = spec.port or free_port()
+    genesis_s, *past_times = spec.past_times()
     process = await trio.lowlevel.open_process(
-        _command(binary, spec, port),
+        _command(binary, replace(spec, timestamp=genesis_s) if past_times else spec, port),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=None if sys.flags.dev_mode else subprocess.DEVNULL,
@@ -321,6 +332,8 @@ async def run_anvil(
         if register_child is not None:
             await register_child(process.pid)
         await _wait_until_ready(anvil)
+        if past_times:
+            await _mine_past(anvil, past_times)
         if spec.manual_clock:
             await anvil.rpc.call("anvil_setBlockTimestampInterval", [0])
         if spec.timestamp is not None:
@@ -335,6 +348,14 @@ async def run_anvil(
         with trio.CancelScope(shield=True):
             await anvil.rpc.aclose()
             await anvil.stop()
+
+
+async def _mine_past(anvil: Anvil, times: Sequence[int]) -> None:
+    """Mine a block at each of some past times, and return the chain's clock to the present."""
+    for timestamp in times:
+        await anvil.rpc.call("evm_setNextBlockTimestamp", [timestamp])
+        await anvil.mine()
+    await anvil.rpc.call("evm_setTime", [CLOCK.unix_s()])
 
 
 @asynccontextmanager

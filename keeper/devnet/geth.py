@@ -23,7 +23,6 @@ from keeper.chain.evm.multicall import MULTICALL3
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.chain.rpc import RpcError
-from keeper.common.clock import CLOCK
 from keeper.common.errors import LocalError, UnreachableError
 from keeper.common.reasons import Reason
 from keeper.devnet import multicall
@@ -35,6 +34,8 @@ GETH_VERSION = "1.17.10"
 PACKAGE = f"github.com/ethereum/go-ethereum/cmd/geth@v{GETH_VERSION}"
 LOG, VERSION = "geth.log", "version"
 """The files in a chain's folder with geth's log and with its own version string."""
+ADVANCE = "advance"
+"""The file in a chain's folder with the seconds that the next block is to skip."""
 GAS_LIMIT = 60_000_000
 FAUCET_WEI = 10**30
 _FORK_TIMES = "shanghaiTime", "cancunTime", "pragueTime", "osakaTime"
@@ -76,7 +77,7 @@ def ensure_geth(cache: Path) -> Path:
     return target
 
 
-async def initialize(binary: Path, spec: AnvilSpec, folder: Path) -> None:
+async def initialize(binary: Path, spec: AnvilSpec, folder: Path, genesis_s: int) -> None:
     """Create a chain's database in a new folder. Without it, geth would join the main network.
 
     Raises:
@@ -85,7 +86,7 @@ async def initialize(binary: Path, spec: AnvilSpec, folder: Path) -> None:
     await trio.Path(folder).mkdir(parents=True)
     template = await _run(binary, "--dev", "dumpgenesis")
     genesis = trio.Path(folder / "genesis.json")
-    await genesis.write_text(json.dumps(_genesis(json.loads(template), spec)))
+    await genesis.write_text(json.dumps(_genesis(json.loads(template), spec, genesis_s)))
     await trio.Path(folder / "config.toml").write_text(_NO_LISTENER)
     await _run(binary, "init", "--datadir", str(folder), str(genesis))
 
@@ -100,7 +101,7 @@ async def _run(binary: Path, *arguments: str) -> bytes:
     return done.stdout
 
 
-def _genesis(template: dict[str, Any], spec: AnvilSpec) -> dict[str, Any]:
+def _genesis(template: dict[str, Any], spec: AnvilSpec, timestamp: int) -> dict[str, Any]:
     """Return geth's development genesis, which has the system contracts, for one of our chains."""
     config = {
         name: value
@@ -115,7 +116,7 @@ def _genesis(template: dict[str, Any], spec: AnvilSpec) -> dict[str, Any]:
     accounts[MULTICALL3.hex()] = {"balance": "0x0", "code": to_hex(multicall.CODE)}
     return template | {
         "config": config | {"chainId": spec.chain},
-        "timestamp": hex(CLOCK.unix_s() - 1),
+        "timestamp": hex(timestamp),
         "gasLimit": hex(GAS_LIMIT),
         "alloc": template["alloc"] | accounts,
     }
@@ -149,6 +150,24 @@ async def start(binary: Path, spec: AnvilSpec, folder: Path, port: int, ipc: Pat
 def chain_folder(devnet: Path, chain: int) -> Path:
     """Return the folder of a chain's node in a devnet's folder."""
     return devnet / f"geth-{chain}"
+
+
+def request_advance(folder: Path, seconds: int) -> None:
+    """Ask the driver of a chain's folder to move that chain's clock forward."""
+    draft = folder / f"{ADVANCE}.new"
+    draft.write_text(str(seconds))
+    draft.replace(folder / ADVANCE)
+
+
+def take_advance(folder: Path) -> int:
+    """Return and remove the requested seconds; 0 if there is no request."""
+    path = folder / ADVANCE
+    try:
+        seconds = int(path.read_text())
+        path.unlink()
+    except (OSError, ValueError):
+        return 0
+    return seconds
 
 
 def node_report(devnet: Path) -> dict[str, Any]:

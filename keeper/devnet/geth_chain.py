@@ -8,7 +8,7 @@ most one block a second.
 
 import secrets
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -57,16 +57,13 @@ class GethChain(Anvil):
                 parent = await self._block("latest")
                 earliest = int(parent["timestamp"], 16) + 1
                 await trio.sleep(min(max(0, earliest - CLOCK.unix()), 1))
-                attributes = {
-                    "timestamp": hex(max(earliest, CLOCK.unix_s())),
-                    "prevRandao": "0x" + secrets.token_hex(32),
-                    "suggestedFeeRecipient": "0x" + "00" * 20,
-                    "withdrawals": [],
-                    "parentBeaconBlockRoot": "0x" + "00" * 32,
-                }
-                head = await self._drive("testing_commitBlockV1", attributes, None, None)
-                number = int(parent["number"], 16) + 1
-                await self._choose(head, number - 2 * self.spec.slots_in_an_epoch)
+                timestamp = max(earliest, CLOCK.unix_s()) + geth.take_advance(self._folder)
+                await self._commit(int(parent["number"], 16) + 1, timestamp)
+
+    async def mine_past(self, times: Sequence[int]) -> None:
+        """Make a new chain's first blocks, one at each of some past times."""
+        for number, timestamp in enumerate(times, 1):
+            await self._commit(number, timestamp)
 
     async def skip_finality(self) -> None:
         """Make the head final. Further blocks at once would have timestamps in the future."""
@@ -114,6 +111,17 @@ class GethChain(Anvil):
     async def _block(self, tag: str) -> dict[str, Any]:
         return dict(await self._drive("eth_getBlockByNumber", tag, False))
 
+    async def _commit(self, number: int, timestamp: int) -> None:
+        attributes = {
+            "timestamp": hex(timestamp),
+            "prevRandao": "0x" + secrets.token_hex(32),
+            "suggestedFeeRecipient": "0x" + "00" * 20,
+            "withdrawals": [],
+            "parentBeaconBlockRoot": "0x" + "00" * 32,
+        }
+        head = await self._drive("testing_commitBlockV1", attributes, None, None)
+        await self._choose(head, number - 2 * self.spec.slots_in_an_epoch)
+
     async def _choose(self, head: str, final: int) -> None:
         """Name the head and the final block, which never moves back."""
         self._final = max(self._final, final)
@@ -147,7 +155,8 @@ async def run_geth(
         LocalError: geth does not start, or makes no block.
     """
     folder = geth.chain_folder(devnet, spec.chain)
-    await geth.initialize(binary, spec, folder)
+    genesis_s, *past_times = spec.past_times()
+    await geth.initialize(binary, spec, folder, genesis_s)
     with tempfile.TemporaryDirectory() as sockets:  # a socket's path has at most 103 bytes
         ipc = Path(sockets) / "geth.ipc"
         port = spec.port or free_port()
@@ -158,6 +167,7 @@ async def run_geth(
             version = await chain.rpc.call("web3_clientVersion")
             await trio.Path(folder / geth.VERSION).write_text(version)
             try:
+                await chain.mine_past(past_times)
                 await chain.mine()
             except RemoteFault as fault:
                 remedy = f"use geth {geth.GETH_VERSION}, which has testing_commitBlockV1"

@@ -9,14 +9,16 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from string import Template
 from typing import Any
 
 import trio
 
-from keeper.common.errors import LocalError
+from keeper.common.errors import LocalError, RemoteFault
 from keeper.devnet.cluster import KeeperProcess
+from keeper.web.client import request
 
 PASSWORD = "devnet"
 _GET = (
@@ -100,6 +102,11 @@ class Operator(KeeperProcess):
 
     async def page(self, path: str) -> str:
         """Return a page of the keeper's HTTP API, or an empty text while it does not answer."""
+        if not self.machine.prefix:
+            with suppress(RemoteFault):
+                url = f"http://127.0.0.1:{self.http_port}"
+                return (await request("GET", url, path=path)).body.decode()
+            return ""
         fetch = [sys.executable, "-I", "-S", "-c", _GET, str(self.http_port), path]
         result = await trio.run_process(
             [*self.machine.prefix, *fetch], capture_stdout=True, capture_stderr=True, check=False

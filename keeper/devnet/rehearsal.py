@@ -22,7 +22,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.devnet.clients import ChainClient
 from keeper.devnet.feeds import FIRST_PRICES
-from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
+from keeper.devnet.launch import FIRST_CHAIN, PASSWORD, TICK_MS
 from keeper.devnet.litecoind import CHAIN, LEDGER, Litecoind, run_litecoind
 from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.devnet.sizing import DevnetSize
@@ -80,14 +80,15 @@ class Rehearsal:
             (folder / name).touch(0o600)
             (folder / name).write_text(self.anvils[0].key(account).hex() + "\n")
 
-    def complete_plan(self, template: str, wait_s: int) -> str:
+    def complete_plan(self, template: str, wait_s: int, tick_ms: int = TICK_MS) -> str:
         """Return a new plan with these tokens and feeds, and with short waits.
 
         Args:
             template: the text that `keeper network new` writes.
             wait_s: the time between payouts, and the timelock of a committee change.
+            tick_ms: the time between two views.
         """
-        text = template.replace("tick_ms = 1000", "tick_ms = 500")
+        text = template.replace("tick_ms = 1000", f"tick_ms = {tick_ms}")
         text = text.replace("# payout_s = 86_400", f"payout_s = {wait_s}")
         text = text.replace("# timelock_s = 172_800", f"timelock_s = {wait_s}")
         text = text.replace("# order_delay_s = 30", "order_delay_s = 10")
@@ -157,10 +158,9 @@ async def run_chains(
     async with AsyncExitStack() as stack:
         register_child = await stack.enter_async_context(run_reaper())
         extra = () if host == "127.0.0.1" else ("--host", host)
-        specs = [
-            replace(size.chain(ChainId(FIRST_CHAIN + at), RECENT_STATES), extra=extra)
-            for at in (0, 1)
-        ]
+        specs = [size.chain(ChainId(FIRST_CHAIN + at), RECENT_STATES) for at in (0, 1)]
+        # `keeper network deploy` derives its time limits from the age of the final block.
+        specs = [replace(spec, extra=extra, starts_aged=finality_s > 0) for spec in specs]
         anvils = [
             await stack.enter_async_context(run_chain(spec, register_child)) for spec in specs
         ]

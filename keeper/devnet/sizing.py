@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from keeper.chain.port import RECENT_STATES
-from keeper.common.units import ChainId, ceil_div, symbol
+from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.devnet.batch_sender import RECEIPT_TIMEOUT_S
 from keeper.devnet.chains import AnvilSpec
 from keeper.margin.latency import latency_haircut, time_to_act
@@ -55,6 +55,11 @@ def added_margin_ppm(parameters: Parameters) -> int:
         return latency_haircut(margin.latency, ether, time_to_act(chain, usual_age_s(chain)))
 
     return haircut(parameters.margin) - haircut(Parameters.devnet([1]).margin)
+
+
+def lowered_leverage_ppm(leverage_ppm: int, added_ppm: int) -> int:
+    """Return the leverage of a position that has a further share of its value as collateral."""
+    return leverage_ppm * PPM // (PPM + leverage_ppm * added_ppm // PPM)
 
 
 @dataclass(frozen=True, slots=True)

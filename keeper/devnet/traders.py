@@ -25,7 +25,7 @@ from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.crowd import CROWD_OWNER, granted_credits, send_for_crowd
-from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, pool_funds
+from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, lowered_leverage_ppm, pool_funds
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.creation import Arguments
 from keeper.settings.network import ChainSpec
@@ -77,7 +77,7 @@ def make_traders(cluster: Cluster, seed: int, count: int, price_e8: int) -> list
     for at in range(count):
         deposit = rng.randrange(2_000, 20_000) * USD
         leverage = rng.choice(HIGH_LEVERAGE_PPM if rng.random() < 0.4 else SAFE_LEVERAGE_PPM)
-        leverage = leverage * PPM // (PPM + leverage * added_ppm // PPM)
+        leverage = lowered_leverage_ppm(leverage, added_ppm)
         short = rng.random() < 0.25
         on_venue = deposit // 5 if at % 4 == 3 else 0
         terms = deposit, leverage, price_e8, on_venue

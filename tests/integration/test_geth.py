@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from keeper.common.errors import RemoteFault, UnreachableError
+from keeper.common.errors import RemoteFault
 from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.devnet import geth
@@ -15,20 +15,20 @@ from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, take_positions, until
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.transactions.calls import BatchCall
-from tests.integration.test_devnet_scenarios import check_liquidations, left_behind, up
+from tests.integration.test_devnet_scenarios import VIRTUAL, check_liquidations, left_behind, up
 from tests.support.anvil import CACHE
+from tests.support.geth import FINALITY_S, ON_GETH, require_geth
+from tests.support.shared_data import shared_path
 
 pytestmark = pytest.mark.libp2p
+LIMIT_S = 3_600
 BURN = BatchCall(None, b"\xfe", gas=geth.GAS_LIMIT // 4)
 """An invalid instruction uses all of its gas."""
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _geth():
-    try:
-        geth.ensure_geth(CACHE)
-    except UnreachableError as error:
-        pytest.skip(f"no geth: {error}")
+    require_geth()
 
 
 def test_the_main_job_runs_on_geth(tmp_path):
@@ -39,11 +39,21 @@ def test_the_main_job_runs_on_geth(tmp_path):
 
 
 @pytest.mark.long
+def test_the_main_job_runs_on_geth_at_three_minutes_to_finality(tmp_path):
+    status, report = up(tmp_path / "net", "--client", "geth", "--finality", "3m", limit_s=LIMIT_S)
+    check_liquidations(report)
+    assert (status, report["unexpected_rpc_errors"]) == (0, {})
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
-    "options", [("--finality", "3m"), ("--scenario", "flows"), ("--scenario", "founding")]
+    "scenario", ["flows --tick=4s --keepers=1", "founding --tick=4s", "trader --keepers=1"]
 )
-def test_a_scenario_runs_on_geth(tmp_path, options):
-    status, report = up(tmp_path / "net", "--client", "geth", *options, limit_s=1_800)
+def test_a_scenario_runs_on_geth_without_the_final_state(tmp_path, scenario):
+    options = ["--scenario", *scenario.split(), *ON_GETH]
+    if "trader" in options:
+        options += "--prices", str(shared_path("data/coinbase_ETH_USD_2024-08-05.jsonl.xz"))
+    status, report = up(tmp_path / "net", *options, program=VIRTUAL, limit_s=LIMIT_S)
     assert (status, report["failed"], report["unexpected_rpc_errors"]) == (0, [], {})
 
 
@@ -61,7 +71,13 @@ async def fill_blocks(chain, blocks, quarters):
 
 @pytest.mark.long
 async def test_an_order_is_filled_once_through_a_reorg_a_tenfold_fee_and_a_restart(tmp_path):
-    options = {"keepers": 4, "chains": 2, "accounts": 21, "finality_s": 140, "tick_ms": 1_000}
+    options = {
+        "keepers": 4,
+        "chains": 2,
+        "accounts": 21,
+        "finality_s": FINALITY_S,
+        "tick_ms": 1_000,
+    }
     running = run_cluster(tmp_path, CACHE, announce=print, client=ChainClient.GETH, **options)
     async with running as cluster:
         async with publishing_prices(cluster) as (feeds, _):

@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -17,10 +18,11 @@ from typer.testing import CliRunner
 from keeper.chain.http import HttpRpc
 from keeper.cli.main import app
 from keeper.contracts import encode_call
-from keeper.devnet import control
+from keeper.devnet import control, geth
 from keeper.devnet.chains import free_port
 from keeper.network.deploy import network_plan
 from tests.support.bitcoin_vault import require_litecoind
+from tests.support.geth import FINALITY_S, ON_GETH, require_geth
 from tests.support.shared_data import ROOT
 
 pytestmark = pytest.mark.anvil
@@ -33,6 +35,8 @@ def net(request, tmp_path, anvil_binary):
     options = getattr(request, "param", ())
     if "--coins" in options:
         require_litecoind()
+    if "geth" in options:
+        require_geth()
     command = [sys.executable, "-m", *START.split(), *options]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -92,10 +96,28 @@ def test_a_plan_with_litecoin_is_accepted_and_has_a_daemon(net):
     assert f"export COINS=31601={daemon}\n" in (net / "env.sh").read_text()
 
 
+@pytest.mark.parametrize(
+    "net", [ON_GETH[2:], pytest.param(ON_GETH, marks=pytest.mark.long)], indirect=True
+)
+def test_new_chains_have_their_finality_at_once_and_their_clocks_advance(net):
+    measured = re.findall(
+        r"final after (\d+) s", str(answer("network", "verify", net / "mine.toml"))
+    )
+    assert len(measured) == 2
+    assert all(FINALITY_S <= int(seconds) < 2 * FINALITY_S for seconds in measured)
+    for moment in answer("devnet", "advance", net, "--by", "1h").values():
+        assert abs(datetime.fromisoformat(moment).timestamp() - time.time() - 3_600) < 60
+
+
 @pytest.mark.long
 @pytest.mark.libp2p
+@pytest.mark.parametrize("net", [(), ON_GETH], indirect=True, ids=["anvil", "geth"])
 def test_the_guide_founds_pays_and_releases_a_bond(net):
     script = "\n".join(STEPS)
+    if is_on_geth := bool(geth.node_report(net)):  # half an hour of waits needs less CPU time
+        script = re.sub(r"do sleep [25];", "do sleep 15;", script)
+        plan = net / "mine.toml"
+        plan.write_text(plan.read_text().replace("tick_ms = 500", "tick_ms = 2000"))
     for usual in ("4000", "9640"):  # the guide's own ports may be in use
         ports = " ".join(str(free_port()) for _ in range(6))
         script = f"P{usual}=({ports})\n" + script.replace(
@@ -113,7 +135,7 @@ def test_the_guide_founds_pays_and_releases_a_bond(net):
             start_new_session=True,
         )
         try:
-            shell.communicate(b"y\n", timeout=900)
+            shell.communicate(b"y\n", timeout=3_000 if is_on_geth else 900)
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
@@ -123,3 +145,4 @@ def test_the_guide_founds_pays_and_releases_a_bond(net):
     assert re.search(r"collateral . USDC +. 3\.7", output), "a quarter of the members' fee share"
     assert re.search(r"this keeper's bond is unbonding until \d{4}-", output)
     assert re.search(r" bond +0 *\n", output.partition("keeper network bond withdraw")[2])
+    assert not geth.node_report(net).get("unexpected_rpc_errors")

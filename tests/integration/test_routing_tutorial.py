@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 import trio
 
+from keeper.devnet import geth
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.scenarios import rebate_policy
 from keeper.settings import config
 from keeper.web.client import get_json
+from tests.support.geth import FINALITY_S, ON_GETH, require_geth
 from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
@@ -23,15 +25,16 @@ RESTOCK, REBATES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 class Reader(Shell):
     """A folder with the tutorial's two files, and a shell."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, finality_s=0):
         super().__init__(folder)
+        self.wait_s = 60 + 4 * finality_s
         (folder / "restock.py").write_text(RESTOCK)
         (folder / "rebates.py").write_text(REBATES)
 
     async def until(self, find):
         """Return the first thing that `find` finds in the status of the reader's keeper."""
         port = config.load(self.folder / "net/joiner").http.port
-        with trio.move_on_after(scaled_timeout(60)):
+        with trio.move_on_after(scaled_timeout(self.wait_s)):
             while True:
                 status = await get_json("127.0.0.1", port, "/status") or {}
                 if match := "order_auctions" in status and find(status):
@@ -58,9 +61,13 @@ def test_the_tutorial_shows_the_policy_that_the_scenario_runs():
 
 
 @pytest.mark.long
-async def test_the_readers_policies_win_auctions(tmp_path):
+@pytest.mark.parametrize("client", ["anvil", "geth"])
+async def test_the_readers_policies_win_auctions(tmp_path, client):
     up, _, _, join, shipments, fund, small, auctions, account, large, _, down = COMMANDS
-    reader = Reader(tmp_path)
+    reader = Reader(tmp_path, FINALITY_S if client == "geth" else 0)
+    if client == "geth":
+        require_geth()
+        up = " ".join([up, *ON_GETH, "--tick 2s"])
     # `join` runs the checks too, and refuses a policy that fails them.
     async with reader.terminal(f"{up} -n 2", "running in"), reader.terminal(join, "is bonded"):
         await reader.types(fund)
@@ -73,7 +80,7 @@ async def test_the_readers_policies_win_auctions(tmp_path):
         assert row["keeper"] == me
         assert 0 < row["rebate_uusd"] < 5 * 10**6
         assert "USDC" in await reader.types(account)
-        with trio.fail_after(scaled_timeout(60)):
+        with trio.fail_after(scaled_timeout(reader.wait_s)):
             while "arrived" not in await reader.types(shipments):  # noqa: ASYNC110
                 await trio.sleep(2)
         row = await reader.orders(large)
@@ -82,6 +89,7 @@ async def test_the_readers_policies_win_auctions(tmp_path):
             rf"{row['order'][2:14]}\W+delivered\W+{me[:10]}", await reader.types(auctions)
         )
         await reader.types(down)
+    assert not geth.node_report(tmp_path / "net").get("unexpected_rpc_errors")
 
 
 async def test_the_tutorials_checks_pass(tmp_path):

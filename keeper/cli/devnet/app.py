@@ -112,7 +112,7 @@ STANDALONE = {
 """Scenarios that start and stop their own two chains, with the options that they do not support."""
 AT_SIZE = ("cross-chain-liquidation", "calm", "idle")
 """The scenarios that support more than `ORDINARY_TRADERS` traders."""
-WITH_FINALITY = (*AT_SIZE, "trader")
+WITH_FINALITY = (*AT_SIZE, "flows", "founding", "trader")
 ON_ANVIL = ("arena", "basis", "crash-night", "guard", "protect", "standby")
 """The scenarios that save their chains, or set code and balances on them."""
 NOT_IN_REPLAYS = (_RPC_PROFILE, "--light-client", "--coins", "--shock")
@@ -263,6 +263,7 @@ def up(
     previous = _release(from_release, old_keeper) if scenario == "upgrade" else None
     if scenario in ("arena", "trader") and not was_given(context, "tick"):
         tick = arena.TICK_S
+    tick_ms = round(tick * 1000)
     needs_anvil = {
         f"the scenario {scenario}": scenario in ON_ANVIL,
         f"more than {KEYED_TRADERS} traders": traders > KEYED_TRADERS,
@@ -360,7 +361,8 @@ def up(
                 exit_status = run_until_stopped(folder, play, progress, value, report)
             elif scenario in STANDALONE:
                 runs = {"basis": guarded_basis_trade.run, "protect": protect.run}
-                run = runs.get(scenario, partial(founding.run, client=client))
+                found = partial(founding.run, client=client, finality_s=finality, tick_ms=tick_ms)
+                run = runs.get(scenario, found)
                 play = partial(run, folder, CACHE, progress.announce)
                 exit_status = run_until_stopped(folder, play, progress, value, report)
             else:
@@ -372,7 +374,7 @@ def up(
                 loans = lending.TUTORIAL_LOANS if aave else {}
                 new_cluster = partial(
                     run_cluster, folder, CACHE, keepers=keepers, announce=progress.announce,
-                    chains=chains, providers=profiles, tick_ms=round(tick * 1000),
+                    chains=chains, providers=profiles, tick_ms=tick_ms,
                     policies=POLICIES.get(scenario), accounts=traders + SPARE_ACCOUNTS,
                     finality_s=finality, adjust=trader.parameters if scenario == "trader" else None,
                     light_client=light_client, coins=has_coins, coin_history=coin_history,
@@ -533,7 +535,7 @@ async def _play(
         case "quorum-lost":
             return await quorum.run(cluster, progress.announce)
         case "flows":
-            return await flows.run(cluster, progress.announce)
+            return await flows.run(cluster, options, progress.announce)
         case "upgrade":
             return await upgrade.run(cluster, options, progress.announce)
         case "bitcoin":

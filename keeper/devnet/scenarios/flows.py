@@ -40,13 +40,14 @@ from keeper.devnet.scenarios.flows_report import (
 from keeper.devnet.scenarios.hedged_pair_flow import HedgedOwner, PlannedReduction
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
+    Options,
     all_sealed,
     cut_passed,
     until,
     wait_until_idle,
 )
 from keeper.devnet.scenarios.report import unhealthy
-from keeper.devnet.sizing import usual_age_s
+from keeper.devnet.sizing import added_margin_ppm, lowered_leverage_ppm, usual_age_s
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions, make_trader
 from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
@@ -74,7 +75,7 @@ LEVERAGE_PPM = 6 * PPM
 NEAR_PPM = 1_800_000
 """The health at which the owner acts. It leaves enough time for the slowest route."""
 TARGETS_PPM = (2_000_000, 2_300_000, 2_600_000)
-STEP_PPM, MAX_STEPS = -10_000, 20
+STEP_PPM, MAX_STEPS = -10_000, 40
 DEPOSIT_PPM = 10_000
 PLEDGE_S, LOCK_S = 60, 180
 """Seconds within which payers must pledge, and lock."""
@@ -89,10 +90,10 @@ ASSET = symbol("USDC")
 Announce = Callable[[str], None]
 
 
-async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
+async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster of three chains and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _FlowsScenario(cluster, feeds, announce).play()
+        return await _FlowsScenario(cluster, feeds, options, announce).play()
 
 
 def _usdc_for(micro_usd: int) -> int:
@@ -105,14 +106,17 @@ class _FlowsScenario:
 
     cluster: Cluster
     feeds: Feeds
+    options: Options
     announce: Announce
     fillers: list[bytes] = field(default_factory=list)
     minted: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         cluster, price = self.cluster, self.feeds.prices[MARKET]
+        # The health is about 2 at first, so twice the added margin keeps it there.
+        leverage_ppm = lowered_leverage_ppm(LEVERAGE_PPM, 2 * added_margin_ppm(cluster.parameters))
         self.owner, self.twin = (
-            make_trader(cluster, at, COLLATERAL, LEVERAGE_PPM, price) for at in range(2)
+            make_trader(cluster, at, COLLATERAL, leverage_ppm, price) for at in range(2)
         )
         names = ("near", "over", "on", "far", "griefer")
         self.near, self.over, self.on, self.far, self.griefer = (
@@ -148,7 +152,7 @@ class _FlowsScenario:
         order, (pair, reduced) = results
         await self._lower_price_until_twin_fails()
         await self._finish(grief, ABORT, GRIEF_LOCK_S + 60)
-        await wait_until_idle(cluster, "everything cleared", 120)
+        await wait_until_idle(cluster, "everything cleared", self.options.timeout_s(120))
         self.announce("computing the report")
         facts = await read_chains(cluster)
         stores = [await read_store(keeper) for keeper in cluster.keepers]
@@ -183,15 +187,18 @@ class _FlowsScenario:
         await self.cluster.wait("a sealed view", all_sealed, 90)
         await gather([actions.deposit_and_request_credit, self.hedge.deposit_and_request_credit])
         await gather([self._fund_keepers, self._deposit_reserve])
+        await self.cluster.skip_finality()
+        seconds = self.options.timeout_s(60)
 
         async def credited() -> bool:
             return await actions.credited() == 2 and await self.hedge.credited()
 
         async def open_at_venue(traders: TraderActions) -> None:
             last = await traders.open()
-            await self.cluster.wait("a cut with all", cut_passed(traders.venue.id, last), 60)
+            await self.cluster.skip_finality()
+            await self.cluster.wait("a cut with all", cut_passed(traders.venue.id, last), seconds)
 
-        await until("four sealed credits", credited, 60)
+        await until("four sealed credits", credited, seconds)
         await gather([partial(open_at_venue, traders) for traders in (actions, *self.hedge.sides)])
 
     async def _fund_parties(self) -> None:
@@ -254,7 +261,7 @@ class _FlowsScenario:
         async def arrived() -> bool:
             return await self.actors.token_balance(self.hub, owner) >= RESERVE
 
-        await until("the release of the reserve", arrived, 90)
+        await until("the release of the reserve", arrived, self.options.timeout_s(90))
         self.announce("the reserve has left its account by a sealed release")
 
     # The flows.
@@ -334,6 +341,7 @@ class _FlowsScenario:
         async def settled() -> bool:
             return 0 not in (await self.actors.outcomes(flow)).values()
 
+        seconds = self.options.timeout_s(seconds)
         await until(f"the outcome of the flow {played.description}", settled, seconds)
         if set((await self.actors.outcomes(flow)).values()) != {outcome}:
             raise LocalError(f"the flow {played.description} has another outcome")
@@ -343,7 +351,7 @@ class _FlowsScenario:
             tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
             return not payments(self.cluster.spec, tables, flow.id)
 
-        await until(f"the payments of the flow {played.description}", paid, 60)
+        await until(f"the payments of the flow {played.description}", paid, seconds)
 
     async def _offer_states(
         self, facts: Mapping[ChainId, ChainFacts]
@@ -439,7 +447,7 @@ class _FlowsScenario:
         async def paid() -> bool:
             return await self.actors.token_balance(self.hub, settler) == 0
 
-        await until("a delivery by a keeper, and its payment", paid, 90)
+        await until("a delivery by a keeper, and its payment", paid, self.options.timeout_s(90))
         return ScenarioOrder(resolved.order_id, ORDER_INPUT, ORDER_OUTPUT, frozenset(self.fillers))
 
     # The final price fall.
@@ -455,7 +463,10 @@ class _FlowsScenario:
             if self.twin.account in unhealthy_accounts:
                 self.announce("the same position without flows is below maintenance")
                 for chain, read in facts.items():  # keepers are idle until they see the price
-                    await self.cluster.wait("a cut with the fall", cut_passed(chain, read.head), 60)
+                    passed = cut_passed(chain, read.head)
+                    await self.cluster.wait(
+                        "a cut with the fall", passed, self.options.timeout_s(60)
+                    )
                 return
             await self.feeds.move(MARKET, STEP_PPM)
         raise LocalError("the position without flows never fell below maintenance")

@@ -26,6 +26,7 @@ from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.gas_faucet import give_gas
+from keeper.devnet.launch import TICK_MS
 from keeper.devnet.operators import Machine, Operator
 from keeper.devnet.rehearsal import Rehearsal, run_chains
 from keeper.devnet.scenarios.liquidation import (
@@ -78,17 +79,20 @@ class Hosts:
 class FoundingScenario:
     """The founder and the operators of one network."""
 
-    def __init__(self, founder: Operator, operators: list[Operator], chains: Rehearsal) -> None:
+    def __init__(
+        self, founder: Operator, operators: list[Operator], chains: Rehearsal, finality_s: int
+    ) -> None:
         self.founder, self.operators, self._chains = founder, operators, chains
         self.folder = founder.home.parent
+        self.options = Options(traders=TRADERS, final_s=finality_s)
         self.dial_backs: dict[int, str] = {}
         """The report of `keeper doctor` for each operator that ran it."""
 
-    async def deploy(self) -> Cluster:
+    async def deploy(self, tick_ms: int = TICK_MS) -> Cluster:
         """Write and edit the plan, and deploy it."""
         await self.founder.run(NEW)
         plan = self.folder / "mine.toml"
-        plan.write_text(self._chains.complete_plan(plan.read_text(), WAIT_S))
+        plan.write_text(self._chains.complete_plan(plan.read_text(), WAIT_S, tick_ms))
         await self.founder.run(DEPLOY)
         spec = network.load(self.folder / "mine.json")
         chains = {anvil.chain: anvil for anvil in self._chains.anvils}
@@ -124,11 +128,13 @@ class FoundingScenario:
         await _run_concurrently(others, self.prepare)
         await _run_concurrently(others, lambda operator: operator.launch(JOIN))
         cluster.keepers += members
-        await cluster.wait("the first key", _waiting_for("registration"), 120)
+        await cluster.wait(
+            "the first key", _waiting_for("registration"), self.options.timeout_s(120)
+        )
         announce("the founder checks the ceremony's record and registers the key")
         shutil.copy(first.home / "keys" / "recovery-1.bin", self.folder)
         await self.founder.run(FOUND, answer=b"y\n")
-        await cluster.wait("a sealed view", all_sealed, 60)
+        await cluster.wait("a sealed view", all_sealed, self.options.timeout_s(60))
         await _run_concurrently(others, self.check)
         return sum(len(operator.command_lines) for operator in (self.founder, *members))
 
@@ -150,10 +156,16 @@ def _waiting_for(code: str) -> Callable[[KeeperStatuses], bool]:
 
 @asynccontextmanager
 async def prepared(
-    folder: Path, cache: Path, hosts: Hosts, client: ChainClient = ChainClient.ANVIL
+    folder: Path,
+    cache: Path,
+    hosts: Hosts,
+    client: ChainClient = ChainClient.ANVIL,
+    finality_s: int = 0,
 ) -> AsyncIterator[FoundingScenario]:
     """Run two chains without a network, and yield operators that have typed nothing yet."""
-    async with run_chains(folder, cache, hosts.chains, client=client) as chains:
+    async with run_chains(
+        folder, cache, hosts.chains, client=client, finality_s=finality_s
+    ) as chains:
         operators, listed = [], list[str]()
         for at, machine in enumerate((*hosts.machines, Machine())):
             home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
@@ -181,7 +193,7 @@ async def prepared(
                 )
             )
         try:
-            yield FoundingScenario(operators[-1], operators[:-1], chains)
+            yield FoundingScenario(operators[-1], operators[:-1], chains, finality_s)
         finally:
             with trio.CancelScope(shield=True):
                 await _run_concurrently(operators, Operator.stop)
@@ -194,11 +206,14 @@ async def run(
     hosts: Hosts | None = None,
     *,
     client: ChainClient = ChainClient.ANVIL,
+    finality_s: int = 0,
+    tick_ms: int = TICK_MS,
 ) -> dict[str, Any]:
     """Play the scenario and return its report."""
-    async with prepared(folder, cache, hosts or Hosts(), client) as scenario:
+    async with prepared(folder, cache, hosts or Hosts(), client, finality_s) as scenario:
+        options = scenario.options
         announce("the founder writes the plan and deploys it")
-        cluster = await scenario.deploy()
+        cluster = await scenario.deploy(tick_ms)
         report: dict[str, Any] = {}
         async with publishing_prices(cluster) as (feeds, _):
             report["founding_commands"] = await scenario.found(cluster, announce)
@@ -215,13 +230,15 @@ async def run(
                 for at in range(TRADERS)
             ]
             traders = TraderActions(cluster, leveraged)
-            await take_positions(cluster, traders, traders, Options(traders=TRADERS), announce)
-            await cluster.wait("the fifth bond", _waiting_for("seat_price"), 60, [fifth])
+            await take_positions(cluster, traders, traders, options, announce)
+            await cluster.wait(
+                "the fifth bond", _waiting_for("seat_price"), options.timeout_s(60), [fifth]
+            )
             await scenario.check(fifth)
             announce(f"{MARKET} falls by 12 %")
             await feeds.move(MARKET, -120_000)
-            report |= await _earnings(members, fifth, announce)
-            report |= await _handover(cluster, members, fifth, announce)
+            report |= await _earnings(members, fifth, options, announce)
+            report |= await _handover(cluster, members, fifth, options, announce)
         report["dial_back"] = {str(at): grade for at, grade in sorted(scenario.dial_backs.items())}
     checks = {
         "founding took at most 14 commands": report["founding_commands"] <= 14,
@@ -233,7 +250,9 @@ async def run(
     return {"ok": not failed, "failed": failed, **report}
 
 
-async def _earnings(members: list[Operator], fifth: Operator, announce: Announce) -> dict[str, Any]:
+async def _earnings(
+    members: list[Operator], fifth: Operator, options: Options, announce: Announce
+) -> dict[str, Any]:
     """Wait until awards are executed, and the winning bids are paid out as rewards."""
 
     async def income(operator: Operator, row: str) -> int:
@@ -250,9 +269,9 @@ async def _earnings(members: list[Operator], fifth: Operator, announce: Announce
             [await income(operator, "Member rewards") for operator in members]
         )
 
-    await until("an award of the keeper without a seat", awards, 90)
+    await until("an award of the keeper without a seat", awards, options.timeout_s(90))
     announce("the keeper without a seat has liquidated; the pools are filled and paid out")
-    await until("a payout to every member and to the winner", paid, 120)
+    await until("a payout to every member and to the winner", paid, options.timeout_s(120))
     rewards = [await income(operator, "Member rewards") for operator in members]
     status = await fifth.status() or {}
     return {
@@ -266,14 +285,14 @@ async def _earnings(members: list[Operator], fifth: Operator, announce: Announce
 
 
 async def _handover(
-    cluster: Cluster, members: list[Operator], fifth: Operator, announce: Announce
+    cluster: Cluster, members: list[Operator], fifth: Operator, options: Options, announce: Announce
 ) -> dict[str, Any]:
     """Let the fifth keeper buy a seat and a member leave; wait until the new committee seals."""
     announce("the fifth keeper raises its bond, and a member leaves")
     leaver, next_ = members[1], [members[0], *members[2:], fifth]
     await leaver.run(LEAVE)
     await fifth.run(POST)
-    await cluster.wait("the timelock", _waiting_for("timelock"), 180, [fifth])
+    await cluster.wait("the timelock", _waiting_for("timelock"), options.timeout_s(180), [fifth])
     await fifth.run(STATUS)
 
     # `began` is the previous epoch's last view.
@@ -284,7 +303,9 @@ async def _handover(
             for status in seen.values()
         )
 
-    seen = await cluster.wait("a seal of the next committee", sealing, 120, list(next_))
+    seen = await cluster.wait(
+        "a seal of the next committee", sealing, options.timeout_s(120), list(next_)
+    )
     left = await leaver.status() or {}
     sizes = {status["members"] for status in seen.values()}
     relayed = sum(peer["relayed"] for status in seen.values() for peer in status["peers"])

@@ -17,6 +17,7 @@ from keeper.contracts.records.positions import accounts
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.flow_actors import Party
 from keeper.devnet.results import ChainFacts
+from keeper.devnet.sizing import added_margin_ppm, lowered_leverage_ppm
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
 from keeper.margin.engine import Engine
@@ -42,8 +43,10 @@ class HedgedOwner:
         self, cluster: Cluster, at: int, price_e8: int, venues: tuple[ChainId, ChainId]
     ) -> None:
         self._cluster = cluster
+        added_ppm = 2 * added_margin_ppm(cluster.parameters)  # for each of the two positions
+        leverage_ppm = lowered_leverage_ppm(LEVERAGE_PPM, added_ppm)
         # `at` selects a test account. `on_hub` is the deposit, which is made only once.
-        long = make_trader(cluster, at, COLLATERAL, LEVERAGE_PPM, price_e8)
+        long = make_trader(cluster, at, COLLATERAL, leverage_ppm, price_e8)
         short = replace(long, on_hub=0, size=-long.size)
         self.owner, self.account = long.owner, long.account
         self.party = Party("hedger", long.secret)  # the owner as a participant in flows

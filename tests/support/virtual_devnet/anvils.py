@@ -102,7 +102,9 @@ def virtual_anvils(
         if "--chain-id" not in command:
             return await open_process(command, **options)
         words = [word for word in command if word != "--no-mining"]
-        words += "--no-mining", "--timestamp", str(int(clock.now()))
+        words.append("--no-mining")
+        if "--timestamp" not in words:
+            words += "--timestamp", str(int(clock.now()))
         process, port = await open_process(words, **options), int(words[words.index("--port") + 1])
         automines = "--no-mining" not in command
         anvils[port] = _VirtualAnvil(_connect(process, port), steps, automines=automines)

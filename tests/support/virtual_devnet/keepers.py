@@ -3,7 +3,6 @@
 import io
 import json
 import os
-import shlex
 import shutil
 import signal
 import time
@@ -22,7 +21,7 @@ import trio
 
 from keeper.cli.main import app
 from keeper.devnet.cluster import KeeperProcess, keeper_command
-from keeper.devnet.operators import Operator
+from keeper.devnet.operators import PASSWORD, Operator
 from keeper.node import supervisor
 from keeper.settings import config, keys
 from tests.support.faults.machine import node_of
@@ -120,32 +119,36 @@ def locked_homes() -> AbstractContextManager[Any]:
 def keepers_as_tasks() -> Iterator[None]:
     """Start no process for a node or a command inside the context."""
     run_process, program, turn = trio.run_process, keeper_command(), trio.Lock()
+    joining = trio.Lock()
 
     async def run(command: Sequence[str], **options: Any) -> CompletedProcess[bytes]:
         if list(command[: len(program)]) != program:
             return await run_process(command, **options)
         output, notes = io.StringIO(), io.StringIO()
-        async with turn:  # all commands share the standard streams
-            status = await run_command(app, command[len(program) :], output, notes)
+        async with turn:  # all commands share the standard streams, the folder and the variables
+            with (
+                chdir(options.get("cwd") or "."),
+                patch.dict(os.environ, options.get("env", {})),
+                patch("sys.stdin", io.StringIO(options.get("stdin", b"").decode())),
+            ):
+                status = await run_command(app, command[len(program) :], output, notes)
         return CompletedProcess(
             command, status, output.getvalue().encode(), notes.getvalue().encode()
         )
 
     async def join(operator: Operator, line: str) -> None:
         """Run `keeper network join` up to the start of its node, which then becomes a task."""
-        with (
-            chdir(operator.home.parent),
-            patch("keeper.cli.network.join.run") as run_node,
-        ):
-            result = await run([*program, *shlex.split(line)[1:]])
-            assert not result.returncode, result.stderr
-            home = run_node.call_args.kwargs["home"].resolve()
-        operator.process = cast(trio.Process, _NodeTask(home))
+        async with joining:
+            with patch("keeper.cli.network.join.run") as run_node:
+                await operator.run(line)
+        home = operator.home.parent / run_node.call_args.kwargs["home"]
+        operator.process = cast(trio.Process, _NodeTask(home.resolve()))
 
     with (
         patch.object(KeeperProcess, "start", _start),
         patch.object(Operator, "launch", join),
         patch("trio.run_process", run),
+        patch.dict(os.environ, KEEPER_PASSWORD=PASSWORD),  # an operator's node has that variable
         patch("os.getloadavg", lambda: (0.0, 0.0, 0.0)),
     ):
         yield
