@@ -115,7 +115,7 @@ def make_report(
         "double_executions": sum(len(logs) > 1 for logs in by_task.values()),
         "keeper_restarts": record.restarts,
         "tick_to_final_ms": percentiles(tick_to_final(cluster.spec, stores)),
-        "shock_to_award_s": percentiles(_shock_to_award(best.views, record)),
+        "shock_to_award_s": percentiles(shock_to_award(stores, record)),
         "shock_to_claim_s": percentiles(shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
         "transactions_per_task": _per_task(venue, len(by_task)),
@@ -205,23 +205,17 @@ def tick_to_final(spec: NetworkSpec, stores: Sequence[StoreFacts]) -> list[float
     return [sorted(times)[needed - 1] for times in delays.values() if len(times) >= needed]
 
 
-def _first_time(views: Sequence[ArchivedView], kind: str) -> dict[bytes, float]:
-    """Return leaf → unix seconds at which a kind of decision was sealed."""
-    return {
-        decision.leaf: view.sealed_ms / 1000
-        for view in views
-        if view.sealed_ms is not None
-        for decision in view.decisions
-        if decision.kind == kind
-    }
-
-
-def _shock_to_award(views: Sequence[ArchivedView], record: RunRecord) -> list[float]:
+def shock_to_award(stores: Sequence[StoreFacts], record: RunRecord) -> list[float]:
+    """Return seconds from the shock to each award's first seal. A killed keeper can lack it."""
     if not record.shock_s:
         return []
-    return [
-        at - record.shock_s for at in _first_time(views, "Award").values() if at > record.shock_s
-    ]
+    sealed_ms: dict[bytes, int] = {}
+    for view in (view for store in stores for view in store.views):
+        for decision in view.decisions:
+            if decision.kind == "Award" and view.sealed_ms is not None:
+                earlier_ms = sealed_ms.get(decision.leaf, view.sealed_ms)
+                sealed_ms[decision.leaf] = min(earlier_ms, view.sealed_ms)
+    return [ms / 1000 - record.shock_s for ms in sealed_ms.values() if ms > 1000 * record.shock_s]
 
 
 def shock_to_claim(

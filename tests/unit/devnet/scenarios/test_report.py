@@ -9,6 +9,7 @@ from keeper.devnet.scenarios.report import (
     UNEXPLAINED,
     RunRecord,
     extra_transactions,
+    shock_to_award,
     shock_to_claim,
     tick_to_final,
 )
@@ -54,3 +55,12 @@ def test_the_time_to_finality_leaves_out_the_downtime_of_a_restarted_member():
         for delay_ms in (90, 17_800, 70, 80)
     ]
     assert tick_to_final(NETWORK, stores) == [90]
+
+
+def test_an_award_counts_from_its_first_seal_at_any_keeper():
+    award = SimpleNamespace(kind="Award", leaf=b"award")
+    stores = [
+        SimpleNamespace(views=[SimpleNamespace(decisions=[award], sealed_ms=sealed_ms)])
+        for sealed_ms in (None, 102_500, 109_000)
+    ]
+    assert shock_to_award(stores, RunRecord(100, frozenset(), 1, (0, 0))) == [2.5]
