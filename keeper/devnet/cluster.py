@@ -46,6 +46,11 @@ def scaled_timeout(seconds: float) -> float:
     return seconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
 
 
+def poll_s(shortest_s: float, timeout_s: float) -> float:
+    """Return the pause between two polls. It grows to 2 s for the long waits of slow finality."""
+    return max(shortest_s, min(2.0, timeout_s / 1_000))
+
+
 def keeper_command() -> list[str]:
     """Return the command that an operator types as `keeper`."""
     return [sys.executable, "-m", "keeper"]
@@ -221,6 +226,7 @@ class Cluster:
         """
         chosen = self.keepers if keepers is None else keepers
         statuses: dict[int, dict[str, Any]] = {}
+        pause_s = poll_s(POLL_S, seconds)
         seconds = scaled_timeout(seconds)
         with suppress(trio.TooSlowError), trio.fail_after(seconds):
             while True:
@@ -233,7 +239,7 @@ class Cluster:
                 if len(statuses) == len(chosen) and condition(statuses):
                     return statuses
                 accounts = max((it.get("accounts") or 0 for it in statuses.values()), default=0)
-                await trio.sleep(POLL_S * (1 + accounts // POLL_ACCOUNTS))
+                await trio.sleep(max(pause_s, POLL_S * (1 + accounts // POLL_ACCOUNTS)))
         shown = {index: _short(value) for index, value in statuses.items()}
         raise LocalError(
             f"{description} did not happen in {seconds:g} s: {shown}",

@@ -17,7 +17,7 @@ import trio
 
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
-from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
+from keeper.devnet.cluster import Cluster, KeeperProcess, poll_s, scaled_timeout
 from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_events, read_store
@@ -154,10 +154,11 @@ async def until(description: str, condition: Callable[[], Any], seconds: float) 
     Raises:
         LocalError: the wait timed out.
     """
+    pause_s = poll_s(POLL_S, seconds)
     seconds = scaled_timeout(seconds)
     with trio.move_on_after(seconds):
         while not await condition():  # noqa: ASYNC110  # it polls other processes
-            await trio.sleep(POLL_S)
+            await trio.sleep(pause_s)
         return
     raise LocalError(f"{description} did not happen in {seconds:g} s")
 

@@ -93,14 +93,18 @@ def _write_to_nodes_log(_logger: Any, level: str, event: Any) -> Any:
     raise structlog.DropEvent
 
 
-async def _start(keeper: KeeperProcess) -> None:
+def _node_task(home: Path) -> trio.Process:
     structlog.configure(
         processors=[structlog.processors.format_exc_info, _write_to_nodes_log],
         wrapper_class=structlog.make_filtering_bound_logger(
             os.environ.get("KEEPER_LOG_LEVEL", "info")
         ),
     )
-    keeper.process = cast(trio.Process, _NodeTask(keeper.home))
+    return cast(trio.Process, _NodeTask(home))
+
+
+async def _start(keeper: KeeperProcess) -> None:
+    keeper.process = _node_task(keeper.home)
     await trio.lowlevel.checkpoint()
 
 
@@ -139,10 +143,13 @@ def keepers_as_tasks() -> Iterator[None]:
     async def join(operator: Operator, line: str) -> None:
         """Run `keeper network join` up to the start of its node, which then becomes a task."""
         async with joining:
-            with patch("keeper.cli.network.join.run") as run_node:
+            with (
+                patch("keeper.cli.network.join.run") as run_node,
+                patch("keeper.cli.network.join._check_can_start"),  # it nests two event loops
+            ):
                 await operator.run(line)
         home = operator.home.parent / run_node.call_args.kwargs["home"]
-        operator.process = cast(trio.Process, _NodeTask(home.resolve()))
+        operator.process = _node_task(home.resolve())
 
     with (
         patch.object(KeeperProcess, "start", _start),
