@@ -155,9 +155,10 @@ class Stops(Journey):
         """(account, number) → (block, traded size)."""
         self._make_crowd()
         await launch.stop_keepers(cluster)
+        await self._open_positions()
         seen: dict[str, Any] = {"calls_without": await self._idle_calls()}
         await launch.stop_keepers(cluster)
-        await self._open_positions()
+        await self._as_crowd(data for holder in self.holders for data in self._setting(holder))
         seen["calls_with"] = await self._idle_calls()
         seen["watched"] = (await self._duty(0))["triggers"]
         self.first_block = await self._head()
@@ -187,19 +188,20 @@ class Stops(Journey):
             await member.start()
         await self.cluster.wait("a sealed view", all_sealed, 120, self.members)
         await trio.sleep(max(0, began + 60 - clock.now()))
-        calls, frame = Counter[object](), rpc.frame
+        calls = Counter[str]()
+        frame = rpc.frame
 
-        def counted(*arguments: Any) -> Any:
-            calls[running_home()] += 1
-            return frame(*arguments)
+        def counted(number: int, method: str, params: Sequence[Any]) -> Any:
+            calls[method] += running_home() is not None
+            return frame(number, method, params)
 
         with patch.object(rpc, "frame", counted):
             await trio.sleep(RPC_WINDOW_S * min(1, self.triggers / 2_000))
-        progress(f"idle calls: {calls}")
-        return mean(calls[member.home] for member in self.members)
+        progress(f"idle calls: {dict(+calls)}")
+        return calls.total() / len(self.members)
 
     async def _open_positions(self) -> None:
-        """Give each holder collateral of half its position, and let it open with both triggers."""
+        """Give each holder collateral of half its position, and let it open."""
         for anvil in self.anvils.values():
             await anvil.rpc.call("evm_setBlockGasLimit", [hex(BLOCK_GAS)])
         hub, vault = self.wallets[HUB], self.cluster.spec.chain(HUB).vault
@@ -227,15 +229,18 @@ class Stops(Journey):
         """Write credits that expire before the members return, except those of the reopened."""
         requests = []
         for holder in holders:
-            life_s = 4_000 if holder in self.reopened else 600
+            life_s = 7_200 if holder in self.reopened else 600
             word = (abs(holder.dollars) * USD // 2) << 120 | (int(clock.now()) + life_s) << 16
             slot = hex(vyper_slot(PERPS_CREDITS, holder.account))
             requests.append(("anvil_setStorageAt", [to_hex(self.venue), slot, f"0x{word:064x}"]))
         await self.rpc.batch(requests)
 
     def _opening(self, holder: Holder) -> bytes:
+        return triggers.order_call(holder.index, MARKET, holder.size, False, 0)
+
+    def _setting(self, holder: Holder) -> list[bytes]:
         both = Trigger(0, Side.BELOW, holder.stop_e8), Trigger(0, Side.ABOVE, 2 * PRICE_USD * E8)
-        return triggers.order_call(holder.index, MARKET, holder.size, False, 0, both)
+        return [triggers.set_call(holder.index, trigger) for trigger in both]
 
     def _closing(self, holder: Holder, limit_e8: int = 0) -> bytes:
         return triggers.order_call(holder.index, MARKET, abs(holder.size), True, limit_e8)
@@ -396,7 +401,9 @@ class Stops(Journey):
             self._closing(it, 2 * PRICE_USD * E8 if it.size > 0 else E8) for it in holders
         )
         calm_wei, anvil.base_fee = anvil.base_fee, FLOOD_WEI
-        self.first_block, began = await self._head() + 1, clock.now()
+        await trio.sleep(BLOCK_S)
+        self.first_block = await self._head()
+        began = clock.now()
         await self._set_price(self.in_flood.stop_e8)
         stop_s = await self._until(lambda: bool(self._stop_fills(self.in_flood)))
         await trio.sleep(max(0, began + FLOOD_S - clock.now()))

@@ -94,6 +94,8 @@ class StubChain:
 
 
 class StubWatcher(SimpleNamespace):
+    is_priced = True
+
     @property
     def head(self) -> Any:
         return self.chain.ref

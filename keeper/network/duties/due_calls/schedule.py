@@ -24,6 +24,9 @@ MAX_PAUSE_S = 900
 QUIET_FILL_AGES_S = range(28, 46)
 """The seconds after its listing and its order delay in which a fill becomes due on a quiet feed.
 Its first member then simulates it at each poll, because heads can be sampled 8 s apart."""
+TRIGGER_FILL_AGES_S = range(-8, 46)
+"""The same for a trigger's order, which the next round can price and whose owner bears each second.
+Two members simulate it, because one may be down."""
 NEW_CALL_S = 120
 """Urgent calls up to this age get half of a batch, because thousands of older orders can wait in a
 stopped market."""
@@ -177,11 +180,12 @@ class CallSchedule:
                 )
 
     def _is_imminent(self, entry: _ScheduledCall, now: float) -> bool:
-        return (
-            entry.call.function == "fill"
-            and not (entry.is_due or entry.is_left or self._turn(entry.call))
-            and int(now - entry.listed_at) - self._order_delay_s in QUIET_FILL_AGES_S
-        )
+        call = entry.call
+        if call.function != "fill" or entry.is_due or entry.is_left:
+            return False
+        ages_s, members = (TRIGGER_FILL_AGES_S, 2) if call.value_uusd else (QUIET_FILL_AGES_S, 1)
+        age_s = int(now - entry.listed_at) - self._order_delay_s
+        return age_s in ages_s and self._turn(call) < members
 
     def _turn(self, call: DueCall) -> int:
         return turn_of(self._me, self._size, call.first)

@@ -169,6 +169,10 @@ class DueCallSender:
                 await chain.orders.read(now)
             except RemoteFault as fault:
                 log.warning("orders_not_read", chain=chain.spec.id, error=str(fault))
+            if chain.orders.venue.triggers and not chain.watcher.is_priced:
+                # The next observation would make the same read, up to a tick later.
+                with trio.move_on_after(POLL_S):
+                    await chain.watcher.refresh()
             prices = {seen.market: seen.price_e8 for seen in chain.watcher.prices}
             chain.venue.update(prices, self._snapshot)
             outputs, chain.outputs = chain.outputs, {}

@@ -29,3 +29,13 @@ def test_orders_that_wait_in_a_stopped_market_do_not_delay_a_new_one():
     schedule.update(waiting, 0)
     schedule.update([*waiting, new], 600)
     assert {new, waiting[0]} <= set(schedule.to_simulate("head", 600))
+
+
+@pytest.mark.parametrize(("age_s", "members"), [(10, 0), (30, 2), (72, 2), (80, 0)])
+def test_two_members_simulate_the_fill_of_a_trigger_again_from_the_end_of_its_delay(age_s, members):
+    call = DueCall(1, bytes(20), "fill", (bytes(32), bytes(32)), urgent=True, value_uusd=1)
+    schedules = [CallSchedule(KINDS["fill"], member, 4, 30) for member in range(4)]
+    for schedule in schedules:
+        schedule.update([call], 0)
+        schedule.simulated(call, "head", age_s - 2, succeeds=False, passes=True)
+    assert sum(len(schedule.to_simulate("head", age_s)) for schedule in schedules) == members
