@@ -211,7 +211,8 @@ class _Crash:
         await self._finalize()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(finalize_repeatedly)
-            await liquidation.wait_until_idle(self._cluster, "liquidations and claims", 300)
+            timeout_s = self._options.timeout_s(300)
+            await liquidation.wait_until_idle(self._cluster, "liquidations and claims", timeout_s)
             nursery.cancel_scope.cancel()
         await self._follow()
 
