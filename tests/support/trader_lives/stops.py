@@ -61,7 +61,7 @@ class Stops:
         self._checker = checker
         self._trade = trade
         self.random = random.Random(f"stops {seed}")
-        self.are_supported = world.spec.contracts.has_triggers
+        self.are_supported = world.spec.contracts_on(VENUES[0]).has_triggers
 
     def distant(self, side: str) -> dict[str, str]:
         """Return the fields with which some openings set triggers that no life's price reaches."""
