@@ -15,7 +15,7 @@ preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, steps.py, execution.py   intents: their records, types and runs
-planning.py, plan_builder.py, *_plans.py   their plans
+planning.py, plan_builder.py, NAME_plans.py   their plans
 order_refunds.py   the refund of a cross-chain order without keepers
 feed_prices.py, feed_rounds.py, feed_checks.py   prices, and closes while feeds disagree
 closing.py, unwinding.py   closes of a hedge that keepers could take for one side alone
