@@ -74,7 +74,7 @@ class CallSchedule:
 
         def rank(entry: _ScheduledCall) -> tuple[bool, float]:
             turn_s = self._turn(entry.call) * self._turns.turn_length
-            return entry.is_left, entry.simulate_at + turn_s
+            return entry.is_left or bool(entry.held_by), entry.simulate_at + turn_s
 
         def rank_of_new(entry: _ScheduledCall) -> tuple[bool, int, tuple[bool, float]]:
             return entry.is_due, -entry.call.value_uusd, rank(entry)
@@ -85,7 +85,8 @@ class CallSchedule:
             if now >= entry.simulate_at
             and (entry.block != head or self._is_imminent(entry, now))
             and call not in self._sending
-            and not entry.held_by
+            # The cap of a queue rises when a later order in it gets its price.
+            and not (entry.held_by and (call.times == 1 or not call.urgent))
         ]
         new = (
             entry

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field, replace
 
 import pytest
+import trio
 from eth_abi.abi import decode, encode
 
 from keeper.chain.evm.multicall import MULTICALL3
@@ -156,6 +157,21 @@ async def test_a_trigger_waits_as_overdue_work_until_its_cap_allows_the_fee(
     )
     venue.base_fee = GWEI
     assert (0, 5) in await venue.run()
+
+
+async def test_a_small_trigger_that_waits_for_a_lower_fee_holds_up_no_large_one(autojump_clock):
+    venue = Venue(base_fee=10 * GWEI, fees_of={account_id(0): [FEE]})
+    venue.close(0, 100_000, TRIGGER_LIMIT, count=2)
+    venue.close(0, 100, TRIGGER_LIMIT + 1)
+
+    async def price_the_second_order():
+        await trio.sleep(9)
+        venue.fees_of[account_id(0)].append(FEE)
+        venue.emit((bytes(32),))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(price_the_second_order)
+        assert await venue.run(11) == [(0, 75.25)] * 2
 
 
 @pytest.mark.parametrize(
