@@ -54,8 +54,8 @@ class Condition:
             leaves the readiness to the component.
         venue_name: the venue as people read it. Unlike `venue`, it may change.
         uusd: the µUSD that are at risk, or 0. The alert is sent again when they have doubled.
-        seen: the sizes of which the keeper sees only a part. Any change of one can double the
-            true risk, so the alert is sent again after it.
+        seen: the sizes of which the keeper sees only a part. The alert is sent again when one
+            has doubled, and with a backoff after any other change.
     """
 
     kind: str

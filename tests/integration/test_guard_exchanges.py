@@ -6,6 +6,7 @@ from decimal import Decimal
 from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
@@ -13,6 +14,8 @@ from keeper.devnet.exchanges.ledger import KEY_FILE
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve, serve_http
+from keeper.guard.margin.store import MarginStore
+from keeper.guard.setup.context import GuardContext
 from tests.support.cached_packages import CCXT, installed
 from tests.support.stand_in_binance import StandInBinance
 from tests.support.stand_in_bybit import StandInBybit
@@ -194,13 +197,22 @@ def test_a_matched_pair_warns_of_a_changed_net_size(desk):
     assert (group["delta_uusd"], "open delta" in group["state"]) == (0, False)
 
 
-def test_a_sale_is_confirmed_with_the_id_of_its_pair(desk):
+def test_a_sale_is_confirmed_for_the_missing_coins_once_the_sides_match(desk, tmp_path):
     desk.binance.wallet["ETH"] = Decimal(10)
     desk.binance.open("ETH", -10)
     guard("binance", "binance/spot")
     (group,) = answer("guard", "pair", "binance/spot:ETH", "binance:ETH")
-    assert "are sold" in run("guard", "confirm", group["id"]).stdout
-    assert answer("guard", "pairs")[0]["id"] == group["id"]
+    assert "No coins are missing" in run("guard", "confirm", group["id"]).stdout
+    desk.binance.wallet["ETH"] = Decimal(6)
+    with GuardContext(tmp_path / "home").open_database() as store:
+        margin = MarginStore(store.database)
+        (stored,) = margin.groups()  # a keeper has seen the coins leave
+        margin.update_groups([structs.replace(stored, coins=Decimal(10), withdrawn_ppm=400_000)])
+    assert "do not match yet" in str(run("guard", "confirm", "binance/spot:ETH").exception)
+    desk.binance.close("ETH", -4)
+    assert "left without a known trade" in answer("guard", "pairs")[0]["state"]
+    assert "sold the 4 ETH" in run("guard", "confirm", group["id"]).stdout
+    assert answer("guard", "pairs")[0]["state"] == "matched"
 
 
 def test_a_group_is_found_by_the_name_that_declared_its_isolated_leg(desk):

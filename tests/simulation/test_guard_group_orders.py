@@ -4,6 +4,7 @@ from decimal import Decimal
 
 import pytest
 import trio
+from msgspec import structs
 
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.hyperliquid.ledger import Listing
@@ -390,9 +391,7 @@ async def test_a_perpetual_that_offsets_withdrawn_coins_does_not_undo_their_with
 
 
 @pytest.mark.parametrize("withdrawn", [20, 40, 50])
-async def test_a_confirmed_sale_causes_no_order_and_ends_the_alert_once_the_sides_match(
-    autojump_clock, env, withdrawn
-):
+async def test_a_sale_is_confirmed_only_while_the_sides_match(autojump_clock, env, withdrawn):
     binance = await coins_on_binance(env)
     async with env.running() as guard:
         await trio.sleep(4)
@@ -403,28 +402,44 @@ async def test_a_confirmed_sale_causes_no_order_and_ends_the_alert_once_the_side
         (status,) = guard.hedging.statuses
         assert status.remedies[2].command == f"keeper guard confirm {status.group.id.hex()}"
         assert "declare" not in str(status.remedies)
-        env.confirm_sale(status.group)
-        await trio.sleep(60)
-        assert (env.size(SHORT), binance.log) == (-30, [])
         if withdrawn > 20:
-            assert "delta" in alerts(guard)
+            with pytest.raises(ValueError, match="do not match"):
+                env.confirm_sale(status)
             env.exchange.trade(SHORT, "ETH", Decimal(withdrawn - 20), Decimal(2_000))
             await trio.sleep(15)
-        assert not alerts(guard)
+        assert "delta" in alerts(guard)
+        env.confirm_sale(*guard.hedging.statuses)
+        await trio.sleep(30)
+        assert (alerts(guard), env.size(SHORT), binance.log) == (set(), withdrawn - 50, [])
 
 
 async def test_a_confirmed_sale_does_not_cover_a_later_withdrawal(autojump_clock, env):
     binance = await coins_on_binance(env)
-    env.confirm_sale(*env.margin.groups())
     async with env.running() as guard:
-        await trio.sleep(10)
-        binance.wallet["ETH"] -= 20
-        await trio.sleep(10)
-        env.exchange.deleverage(SHORT, "ETH", 20)
-        await trio.sleep(15)
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 2
+        env.exchange.deleverage(SHORT, "ETH", 2)
+        await trio.sleep(30)
+    env.confirm_sale(*guard.hedging.statuses)
+    binance.wallet["ETH"] -= 20
+    env.exchange.trade(SHORT, "ETH", Decimal(20), Decimal(2_000))
     async with env.running() as guard:
         await trio.sleep(30)
-        assert "delta" in alerts(guard)
+        assert ("delta" in alerts(guard), guard.hedging.statuses[0].withdrawn) == (True, 20)
+
+
+async def test_unequal_sides_get_no_advice_to_match_after_a_withdrawal(autojump_clock, env):
+    binance = await coins_on_binance(env)
+    binance.wallet["ETH"] = Decimal(100)
+    (group,) = env.margin.groups()
+    legs = leg_at(env, "binance/spot", 100, spot=True), group.legs[1]
+    env.margin.update_groups([structs.replace(group, legs=legs)])
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 10
+        await trio.sleep(15)
+        advice = str(guard.hedging.statuses[0].remedies)
+        assert ("While you hold" in advice, "match" in advice) == (True, False)
 
 
 async def test_coins_that_leave_through_earn_are_not_followed(autojump_clock, env):

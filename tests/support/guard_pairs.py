@@ -21,6 +21,8 @@ from keeper.guard.adapters.exchange import ExchangeVenue
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.formatting import USD
 from keeper.guard.loans.directory import LendingVenues
+from keeper.guard.margin.delta_advice import sold_size
+from keeper.guard.margin.group_status import GroupStatus
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import VenueContext
@@ -121,9 +123,9 @@ class PairEnv:
             name, self.section, self.home, live, self.margin, evm, lambda: OPERATOR, lambda: "", now
         )
 
-    def confirm_sale(self, group: HedgeGroup) -> None:
+    def confirm_sale(self, status: GroupStatus) -> None:
         """Do what `keeper guard confirm` does, and let the guard notice a command's write."""
-        self.margin.confirm_sale(group)
+        self.margin.confirm_sale(status.group, sold_size(status))
         self.store.save_account(self.store.guarded_accounts()[0])
 
     def guard(self, user: str, venue: str = "hyperliquid", limit: int = 100_000) -> GuardedAccount:

@@ -11,13 +11,14 @@ the keeper has run for `NOTICE_S` with it, and no notification about it is outst
 emergency is *hidden* if no new notification follows within that time: a danger of liquidation, or a
 delta that has more than doubled since the last one.
 
-The owner takes one of the notified steps literally, and after a sale of coins also the step for
-that case. The owner does nothing else for an alert, and may ignore it until the next incident.
+The owner takes one of the notified steps literally, and after a sale that the guard could not see
+also the step for that case. The owner does nothing else, and may ignore an alert for a while.
 """
 
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
@@ -151,7 +152,7 @@ class Life:
             self._cold += size
         elif place == "coins" and is_trade:
             binance.trade_coins("ETH", size)
-            self._has_sold |= size < 0
+            self._has_sold |= size < 0 and self._guard is None  # the guard may not see its fill
         else:
             balances = binance.coins if place == "margin" else binance.wallet
             balances["LDETH" if place == "earn" else "ETH"] += size
@@ -216,9 +217,10 @@ class Life:
         if steps[words] in (self._restore, self._match):
             self._return_holdings()
         steps[words]()
-        if self._has_sold and SOLD in advice:
+        await self._wait(GRACE_S)
+        if self._has_sold and self._has_alert and SOLD in advice:
             self._confirm_sale(advice.partition(SOLD)[2])
-        await self._wait(SETTLE_S + GRACE_S)
+        await self._wait(SETTLE_S)
         self.verdict.advice_followed += 1
         if self._has_alert or abs(self._delta()) > before + BAND:
             self.verdict.advice_failed.append(str(self._history))
@@ -244,10 +246,12 @@ class Life:
         self._trade_to(size, -size)
 
     def _confirm_sale(self, step: str) -> None:
-        (group,) = self._env.margin.groups()
-        assert f"keeper guard confirm {group.id.hex()}" in step
+        assert self._guard is not None
+        (status,) = self._guard.hedging.statuses
+        assert f"keeper guard confirm {status.group.id.hex()}" in step
         self._history.append("advice: confirm the sale")
-        self._env.confirm_sale(group)
+        with suppress(ValueError):  # the command refuses, so the alert outlasts its advice
+            self._env.confirm_sale(status)
         self._has_sold = False
 
     async def _lose_margin(self) -> None:

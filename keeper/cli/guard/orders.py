@@ -1,6 +1,5 @@
 """`keeper guard confirm`, `revoke`, `export` and `serve`: manage or execute signed orders."""
 
-import re
 from pathlib import Path
 from typing import Annotated
 
@@ -12,7 +11,6 @@ from keeper.cli.common import reload
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.output import Home, console, print_json
-from keeper.cli.guard.groups import named_group
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.cli.guard.owner_wallet import (
     DEFAULT_PORT,
@@ -21,13 +19,13 @@ from keeper.cli.guard.owner_wallet import (
     OwnerWallet,
     Port,
 )
+from keeper.cli.guard.sales import confirm_sale
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
 from keeper.guard.known_loan import KnownLoan
 from keeper.guard.loans.protocols import BUILT_IN
-from keeper.guard.margin.store import MarginStore
 from keeper.guard.orders.condition import condition_text
 from keeper.guard.orders.model import ProtectionOrder
 from keeper.guard.orders.typed_data import digest
@@ -42,23 +40,26 @@ from keeper.settings.editing import change_settings
 from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
 
-_PAIR_ID = re.compile(r"[0-9a-fA-F]{16}")
+PAIR_ID_LENGTH = 18
+"""A text of at most this length is taken for a pair's id, and not for an address."""
 
 
 @asynchronous
 async def confirm(
-    address: Annotated[str, typer.Argument(help="The owner's address, or a pair's id.")],
+    address: Annotated[str, typer.Argument(help="The owner's address, or a pair's id or leg.")],
     venue: OneVenue = "",
     home: Home = Path(),
 ) -> None:
     """Confirm that a signed stop loss is for today's loan. It needs no signature.
 
     If the price is at or below the stop, a running keeper then closes the loan at once.
-    With a pair's id, confirm that you have sold the coins that have left it. No order follows.
+    With a pair whose sides match, confirm that you have sold the coins that have left it.
     """
     guard = GuardContext(home, whole_session_of)
-    if _PAIR_ID.fullmatch(address):
-        _confirm_sale(guard, address)
+    if ":" in address or len(address) <= PAIR_ID_LENGTH:
+        if venue:
+            raise ConfigError("a pair has no single venue", where="--venue", remedy="leave it out")
+        await confirm_sale(guard, address)
         return
     accounts = guard.accounts(address, venue)
     with guard.open_database() as store:
@@ -87,14 +88,6 @@ async def confirm(
     console().print(printable(": ".join(loan_row(position))), markup=False)
     for order in own:
         console().print(printable(f"Confirmed: {condition_text(order, position)}."), markup=False)
-
-
-def _confirm_sale(guard: GuardContext, pair_id: str) -> None:
-    with guard.open_database() as store:
-        group = named_group(store, pair_id)
-        MarginStore(store.database).confirm_sale(group)
-    text = f"Confirmed: the coins that have left {group.name} are sold."
-    console().print(f"{text} Its alert ends when the sides match.", markup=False)
 
 
 @asynchronous

@@ -136,6 +136,11 @@ class Causes:
         return bool(self.withdrawn) or self.reason == WITHDRAWN
 
     @property
+    def drift(self) -> Decimal:
+        """The size by which prices and interest can move the holdings outside the group."""
+        return self._inexact * DRIFT
+
+    @property
     def knows_fills(self) -> bool:
         """Whether the spot legs' fills are known, without which `withdrawn` is 0."""
         return self._coins is not None

@@ -5,7 +5,7 @@ each reduction change the owner's net size, and no step leads to one. No step ad
 ends the reductions of an open position.
 
 The guard cannot see whether the owner still holds withdrawn coins. While some are missing, it
-therefore reports each change of the net size that it sees, and not only one that doubles the risk.
+therefore also reports the net size that it sees, which is the true one if those coins are sold.
 """
 
 from dataclasses import replace
@@ -37,11 +37,33 @@ def with_advice(status: GroupStatus, causes: Causes, previous: GroupStatus) -> G
         )
     seen = None
     if causes.lacks_coins and causes.price:
-        seen = SeenSize(micro(visible), int(causes.band / causes.price))
-    remedies = _remedies(causes, withdrawn)
+        seen = SeenSize(micro(visible), int(causes.band / causes.price) + micro(causes.drift))
+    long, short = causes.sides
+    gap = long.scale - long.held - short.scale + short.held
     return replace(
-        status, text=text, at_risk=at_risk, withdrawn=withdrawn, seen=seen, remedies=remedies
+        status,
+        text=text,
+        at_risk=at_risk,
+        withdrawn=withdrawn,
+        seen=seen,
+        legs_match=abs(long.value(gap, causes.price)) <= causes.band,
+        remedies=_remedies(causes, withdrawn),
     )
+
+
+def sold_size(status: GroupStatus) -> Decimal:
+    """Return the size whose sale an owner confirms now, which is 0 if no coins are missing.
+
+    Raises:
+        ValueError: an order could follow from a confirmation, or the size is unknown.
+    """
+    if status.seen is None:
+        return ZERO
+    if not status.legs_match:
+        raise ValueError("its sides do not match yet")
+    if not status.withdrawn:
+        raise ValueError("the size of the missing coins is not known yet")
+    return status.withdrawn
 
 
 def _remedies(causes: Causes, withdrawn: Decimal) -> tuple[Remedy, ...]:
@@ -67,7 +89,9 @@ def _remedies(causes: Causes, withdrawn: Decimal) -> tuple[Remedy, ...]:
     if causes.lacks_coins:
         coins = size_text(withdrawn, asset).lstrip("+") if withdrawn else "coins"
         keep = f"While you hold the {coins} elsewhere, keep the pair, which still guards the short."
-        sold = "Only if you have sold those coins, match the sides and confirm the sale:"
+        if causes.is_unequal:
+            return match, Remedy(keep)
+        sold = "Only if you have sold those coins, match the sides and then confirm the sale:"
         return match, Remedy(keep), Remedy(sold, f"keeper guard confirm {group.id.hex()}")
     net = sum((state.size for state in causes.legs), ZERO)
     if micro(abs(net) * causes.price) <= causes.band and all(leg.value for leg in causes.legs):

@@ -37,6 +37,7 @@ class GroupStatus:
             the band. Moved holdings and withdrawn coins still count as the owner's.
         withdrawn: the size of those coins.
         seen: the difference without them, if coins may have been withdrawn.
+        legs_match: while that is so, the legs alone have their declared ratio.
         matched_delta: the delta between the sides if they match, and `text` only reports that a
             reduction has changed the declared net size.
     """
@@ -57,6 +58,7 @@ class GroupStatus:
     at_risk: int = 0
     withdrawn: Decimal = ZERO
     seen: SeenSize | None = None
+    legs_match: bool = False
     matched_delta: int | None = None
 
     def until(self, now_s: int) -> "GroupStatus":

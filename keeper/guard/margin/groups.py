@@ -103,7 +103,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         last_price: its asset's rough price, which values an open delta once no leg is left.
         coins: the highest `NetSize.coins` since the long side was last whole; None if unknown.
         withdrawn_ppm: the scale of withdrawn coins whose short a fill closed, until they return.
-        confirmed_sales: the number of the owner's confirmations of a sale that the record includes.
+        confirmed_sold: the size of the withdrawn coins whose sale `coins` includes.
         reduced_ppm, trimmed_s, trimmed_ppm: unused; earlier releases stored them.
     """
 
@@ -131,7 +131,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
     reduced_ppm: int = 0
     coins: Decimal | None = None
     withdrawn_ppm: int = 0
-    confirmed_sales: int = 0
+    confirmed_sold: Decimal = ZERO
 
     @property
     def name(self) -> str:
@@ -217,14 +217,12 @@ class HedgeGroup(msgspec.Struct, frozen=True):
                 )
         return ""
 
-    def after_sales(self, confirmed: int) -> "HedgeGroup":
-        """Return the group without its withdrawn coins, if the owner has newly confirmed a sale.
-
-        No order follows from that, because an unknown number of coins counts as a withdrawal.
-        """
-        if confirmed <= self.confirmed_sales:
+    def after_sales(self, sold: Decimal) -> "HedgeGroup":
+        """Return the group without withdrawn coins of a total size that its owner has sold."""
+        if sold <= self.confirmed_sold:
             return self
-        return structs.replace(self, coins=None, withdrawn_ppm=0, confirmed_sales=confirmed)
+        coins = None if self.coins is None else self.coins - (sold - self.confirmed_sold)
+        return structs.replace(self, coins=coins, confirmed_sold=sold)
 
     def without_surplus(self) -> "HedgeGroup":
         """Return the group after the size beyond its declared target delta is gone."""

@@ -68,7 +68,7 @@ class HedgeMonitor:
     def reload(self) -> None:
         """Load the groups and sales that commands have added, and forget the deleted groups."""
         self._groups = {
-            group.id: self._groups.get(group.id, group).after_sales(group.confirmed_sales)
+            group.id: self._groups.get(group.id, group).after_sales(group.confirmed_sold)
             for group in self.store.groups()
         }
         self.slices, self._cost_limits = self.store.slices(), self.store.cost_limits()

@@ -6,6 +6,7 @@ An agent wallet's master is the address that approves it, and its key is derived
 import math
 from collections.abc import Iterable
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -26,7 +27,7 @@ _COST_LIMITS = """CREATE TABLE guard_cost_limit (
     id BLOB PRIMARY KEY, amount INTEGER NOT NULL, since INTEGER NOT NULL)"""
 _CARRY = """CREATE TABLE guard_carry (
     id BLOB NOT NULL, at INTEGER NOT NULL, yearly INTEGER NOT NULL, PRIMARY KEY (id, at))"""
-_SALES = "CREATE TABLE guard_sale (id BLOB PRIMARY KEY, confirmations INTEGER NOT NULL)"
+_SALES = "CREATE TABLE guard_sale (id BLOB PRIMARY KEY, sold TEXT NOT NULL)"
 CARRY_KEPT_S = 30 * 86_400
 _ANSWERS = "CREATE TABLE guard_answer (key TEXT PRIMARY KEY, at REAL NOT NULL, body BLOB NOT NULL)"
 
@@ -47,13 +48,13 @@ class MarginStore:
         """Return all groups."""
         rows = self._store.read("SELECT body FROM guard_pair ORDER BY rowid")
         groups = (msgspec.msgpack.decode(body, type=HedgeGroup) for (body,) in rows)
-        sales = dict(self._store.read("SELECT id, confirmations FROM guard_sale"))
-        return [group.after_sales(sales.get(group.id, 0)) for group in groups]
+        sales = dict(self._store.read("SELECT id, sold FROM guard_sale"))
+        return [group.after_sales(Decimal(sales.get(group.id, 0))) for group in groups]
 
-    def confirm_sale(self, group: HedgeGroup) -> None:
-        """Record the owner's statement that a group's withdrawn coins are sold."""
+    def confirm_sale(self, group: HedgeGroup, size: Decimal) -> None:
+        """Record the owner's statement that some more of a group's withdrawn coins are sold."""
         with self._store.durable() as rows:
-            row = group.id, group.confirmed_sales + 1
+            row = group.id, str(group.confirmed_sold + size)
             rows.execute("INSERT OR REPLACE INTO guard_sale VALUES (?, ?)", row)
 
     def replace_groups(self, added: Iterable[HedgeGroup], deleted: Iterable[HedgeGroup]) -> None:

@@ -96,7 +96,7 @@ class _TrackedAlert:
         elif now - self.last_with_dollars >= alert.definition.max_resolve_delay_s:
             self.lowest_uusd = 0
         has_doubled = alert.uusd >= max(2 * self.lowest_uusd, 1)
-        has_doubled |= not _are_same_sizes(self.announced_sizes, alert.seen)
+        has_doubled |= _has_doubled_size(self.announced_sizes, alert.seen)
         self.doubled_since = min(self.doubled_since, now) if has_doubled else math.inf
         self.alert = alert
         self.last_seen = now
@@ -116,9 +116,10 @@ class _TrackedAlert:
         self.doubled_since = math.inf
 
     def has_new_advice(self, now: float) -> bool:
-        """Return whether the remedies of the last message have been outdated for long enough."""
+        """Return whether the announced remedies or sizes have been outdated for long enough."""
         remedies = self.alert.remedies
-        if not remedies or _is_same_advice(self.advised, remedies):
+        is_same = not remedies or _is_same_advice(self.advised, remedies)
+        if is_same and _are_same_sizes(self.announced_sizes, self.alert.seen):
             self.outdated_since = math.inf
             return False
         if now - self.last_outdated > STEADY_S:
@@ -128,6 +129,14 @@ class _TrackedAlert:
         has_doubled = self.alert.uusd and new and new >= 2 * old
         pause_s = DOUBLED_S if has_doubled else NEW_ADVICE.pause_s(self.messages)
         return now - self.outdated_since >= pause_s
+
+
+def _has_doubled_size(sent: Sequence[SeenSize], current: Sequence[SeenSize]) -> bool:
+    """Return whether a seen size has doubled, or the sizes are not those that were sent."""
+    return len(sent) != len(current) or any(
+        abs(new.size) >= 2 * max(abs(old.size), new.tolerance)
+        for old, new in zip(sent, current, strict=True)
+    )
 
 
 def _are_same_sizes(sent: Sequence[SeenSize], current: Sequence[SeenSize]) -> bool:

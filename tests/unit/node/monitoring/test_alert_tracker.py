@@ -228,10 +228,18 @@ def partly_seen(size: int, kind: str = "delta") -> Alert:
     return Alert(kind, "0x12", "coins have left", uusd=100, seen=(SeenSize(size, tolerance=2),))
 
 
-def test_a_size_that_is_seen_in_part_is_sent_again_after_each_lasting_change() -> None:
-    sizes = [-40] * 15 + [-38] * 15 + [-37] * 15 + [-10] * 5 + [-37] * 15 + [-50] * 15
-    changes = announcements(AlertTracker(), range(80), lambda now: [partly_seen(sizes[now])])
-    assert [change.alert for change in changes] == [partly_seen(size) for size in (-40, -37, -50)]
+def test_a_seen_size_is_sent_again_at_once_if_it_has_doubled_and_otherwise_with_a_backoff() -> None:
+    def found(now: int) -> list[Alert]:
+        return [partly_seen(-1_000 - 3 * (now // 15) if now < 600 else -3_000)]
+
+    watch = AlertTracker()
+    assert len(announcements(watch, range(600), found)) == 6
+    assert announcements(watch, range(600, 612), found) == [AlertRaised(partly_seen(-3_000))]
+
+
+def test_a_seen_size_within_its_tolerance_is_not_sent_again() -> None:
+    changes = announcements(AlertTracker(), range(600), lambda now: [partly_seen(now // 20 % 3)])
+    assert len(changes) == 1
 
 
 @pytest.mark.parametrize(("size", "messages"), [(-40, 0), (-30, 1)])
