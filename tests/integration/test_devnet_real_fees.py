@@ -9,6 +9,7 @@ from keeper.chain.reads import read
 from keeper.common.chain_facts import BASE
 from keeper.common.errors import Failure
 from keeper.devnet.flaky_rpc.lagging_node import LaggingNode
+from keeper.devnet.flaky_rpc.pruning_node import PruningNode
 from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
 
 pytestmark = pytest.mark.anvil
@@ -47,6 +48,19 @@ async def test_a_chain_keeps_the_newest_128_states(anvil_binary, block_time_s): 
         kept, pruned = await anvil.rpc.batch(reads)
     assert kept == "0x0"
     assert (pruned.refusal, pruned.failure) == (EndpointRefusal.PRUNED, Failure.REFUSED)
+
+
+async def test_a_lagging_endpoint_keeps_the_128_states_below_its_own_head(anvil_binary):  # noqa: F811
+    async with chain_of(anvil_binary, no_mining=True, history=200) as anvil:
+        await anvil.mine(159)
+        lagging = LaggingNode(anvil.rpc)
+        lagging.lag_blocks = 10
+        old = await anvil.rpc.call("eth_getBlockByNumber", [hex(22), False])
+        blocks = "latest", hex(23), hex(22), {"blockHash": old["hash"]}
+        reads = [("eth_getBalance", ["0x" + "01" * 20, block]) for block in blocks]
+        answers = await PruningNode(lagging).batch(reads)
+    assert answers[:2] == ["0x0", "0x0"]
+    assert [answer.refusal for answer in answers[2:]] == [EndpointRefusal.PRUNED] * 2
 
 
 async def test_a_chain_makes_blocks_until_a_cancelled_devnet_has_stopped(anvil_binary):  # noqa: F811

@@ -5,11 +5,9 @@ from typing import Any
 
 from keeper.chain.evm.decoding import result_or_raise
 from keeper.chain.rpc import Request, Rpc
+from keeper.devnet.flaky_rpc.pruning_node import STATE_PARAMETER
 
-_BLOCK_PARAMETER = {
-    "eth_getBlockByNumber": 0, "eth_call": 1, "eth_estimateGas": 1, "eth_feeHistory": 1,
-    "eth_getBalance": 1, "eth_getCode": 1, "eth_getTransactionCount": 1, "eth_getStorageAt": 2,
-}  # fmt: skip
+_BLOCK_PARAMETER = STATE_PARAMETER | {"eth_getBlockByNumber": 0, "eth_feeHistory": 1}
 """The position of each method's block parameter."""
 
 

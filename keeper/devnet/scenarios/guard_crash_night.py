@@ -29,6 +29,7 @@ from keeper.devnet.cluster import KeeperProcess, scaled_timeout
 from keeper.devnet.flaky_rpc.lagging_node import LaggingNode
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
+from keeper.devnet.flaky_rpc.pruning_node import PruningNode
 from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import Announce, ScenarioInputs, unwind_helper
 from keeper.devnet.scenarios.guard_events import GuardEvents, logs_of
@@ -66,7 +67,7 @@ SETTLE_S = 30.0
 """The longest wait after the last price, for a rescue that is on its way."""
 _CHECK_S = 0.5
 _HISTORY_BLOCKS = 400
-"""Covers `LAG_S` at five blocks a second."""
+"""Covers `LAG_S` at four blocks a second, and the 128 states that each endpoint then serves."""
 
 
 @dataclass
@@ -140,9 +141,10 @@ async def run(
             spec = AnvilSpec(chain, like=FACTS[chain], history=_HISTORY_BLOCKS)
             anvil = await stack.enter_async_context(run_anvil(binary, spec, reaper))
             stage = await deploy_stage(anvil, domain, cache / "npm", script.debt)
-            lagging, provider = LaggingNode(anvil.rpc), Provider(load(profile), anvil.rpc)
+            lagging = LaggingNode(anvil.rpc)
+            provider = Provider(load(profile), PruningNode(anvil.rpc))
             # The lagging endpoint answers faster, so the keeper prefers it.
-            fast = Provider(replace(load(profile), latency_s=0.0), lagging)
+            fast = Provider(replace(load(profile), latency_s=0.0), PruningNode(lagging))
             urls = [await stack.enter_async_context(serve(one)) for one in (fast, provider)]
             sites.append(_Site(stage, lagging, provider, urls))
         stages, port = [site.stage for site in sites], free_port()
