@@ -53,12 +53,16 @@ class GethChain(Anvil):
     async def mine(self, blocks: int = 1) -> None:
         """Make blocks from the pool's transactions, each as soon as the clock allows it."""
         for _ in range(blocks):
-            async with self._lock:
-                parent = await self._block("latest")
-                earliest = int(parent["timestamp"], 16) + 1
-                await trio.sleep(min(max(0, earliest - CLOCK.unix()), 1))
-                timestamp = max(earliest, CLOCK.unix_s()) + geth.take_advance(self._folder)
-                await self._commit(int(parent["number"], 16) + 1, timestamp)
+            await self.mine_only(None)
+
+    async def mine_only(self, transactions: Sequence[str] | None) -> None:
+        """Make one block with exactly these raw transactions; None takes those of the pool."""
+        async with self._lock:
+            parent = await self._block("latest")
+            earliest = int(parent["timestamp"], 16) + 1
+            await trio.sleep(min(max(0, earliest - CLOCK.unix()), 1))
+            timestamp = max(earliest, CLOCK.unix_s()) + geth.take_advance(self._folder)
+            await self._commit(int(parent["number"], 16) + 1, timestamp, transactions)
 
     async def mine_past(self, times: Sequence[int]) -> None:
         """Make a new chain's first blocks, one at each of some past times."""
@@ -111,7 +115,9 @@ class GethChain(Anvil):
     async def _block(self, tag: str) -> dict[str, Any]:
         return dict(await self._drive("eth_getBlockByNumber", tag, False))
 
-    async def _commit(self, number: int, timestamp: int) -> None:
+    async def _commit(
+        self, number: int, timestamp: int, transactions: Sequence[str] | None = None
+    ) -> None:
         attributes = {
             "timestamp": hex(timestamp),
             "prevRandao": "0x" + secrets.token_hex(32),
@@ -119,7 +125,7 @@ class GethChain(Anvil):
             "withdrawals": [],
             "parentBeaconBlockRoot": "0x" + "00" * 32,
         }
-        head = await self._drive("testing_commitBlockV1", attributes, None, None)
+        head = await self._drive("testing_commitBlockV1", attributes, transactions, None)
         await self._choose(head, number - 2 * self.spec.slots_in_an_epoch)
 
     async def _choose(self, head: str, final: int) -> None:
