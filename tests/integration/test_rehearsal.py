@@ -22,7 +22,7 @@ from keeper.devnet import control, geth
 from keeper.devnet.chains import free_port
 from keeper.network.deploy import network_plan
 from tests.support.bitcoin_vault import require_litecoind
-from tests.support.geth import FINALITY_S, ON_GETH, require_geth
+from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
 from tests.support.shared_data import ROOT
 
 pytestmark = pytest.mark.anvil
@@ -145,4 +145,4 @@ def test_the_guide_founds_pays_and_releases_a_bond(net):
     assert re.search(r"collateral . USDC +. 3\.7", output), "a quarter of the members' fee share"
     assert re.search(r"this keeper's bond is unbonding until \d{4}-", output)
     assert re.search(r" bond +0 *\n", output.partition("keeper network bond withdraw")[2])
-    assert not geth.node_report(net).get("unexpected_rpc_errors")
+    check_tutorial_errors(net)

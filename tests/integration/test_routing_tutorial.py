@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.devnet import geth
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.scenarios import rebate_policy
 from keeper.settings import config
 from keeper.web.client import get_json
-from tests.support.geth import FINALITY_S, ON_GETH, require_geth
+from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
 from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
@@ -89,7 +88,7 @@ async def test_the_readers_policies_win_auctions(tmp_path, client):
             rf"{row['order'][2:14]}\W+delivered\W+{me[:10]}", await reader.types(auctions)
         )
         await reader.types(down)
-    assert not geth.node_report(tmp_path / "net").get("unexpected_rpc_errors")
+    check_tutorial_errors(tmp_path / "net")
 
 
 async def test_the_tutorials_checks_pass(tmp_path):
