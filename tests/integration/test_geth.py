@@ -34,7 +34,8 @@ def test_the_main_job_runs_on_geth_at_three_minutes_to_finality(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "scenario", ["flows --tick=4s --keepers=1", "founding --tick=4s", "trader --keepers=1"]
+    "scenario",
+    ["flows --tick=4s --keepers=1", "founding --tick=4s", "trader --keepers=1 --traders=12"],
 )
 def test_a_scenario_runs_on_geth_without_the_final_state(tmp_path, scenario):
     options = ["--scenario", *scenario.split(), *ON_GETH]

@@ -8,6 +8,7 @@ from tests.support.faults import clock
 
 clock.install()
 
+import itertools
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -63,13 +64,13 @@ async def burns(chain: GethChain, key: bytes, count: int) -> list[str]:
 
 @asynccontextmanager
 async def holding_fee(chain: GethChain, fee: int) -> AsyncIterator[None]:
-    """Mine inside the context: blocks that raise a lower base fee, and else ordinary ones."""
+    """Mine inside the context. Three of four blocks are full while the base fee is lower."""
 
     async def mine() -> None:
-        while True:
+        for block in itertools.count():
             await trio.sleep(1)
             with trio.CancelScope(shield=True):
-                if await base_fee(chain) < fee:
+                if block % 4 and await base_fee(chain) < fee:
                     await chain.mine_only(await burns(chain, FAUCET_KEYS[0], 4))
                 else:
                     await chain.mine()
@@ -92,6 +93,8 @@ async def play(cluster: Cluster, chain: GethChain) -> None:
         await cluster.wait("a sealed view", all_sealed, 60)
         actions = TraderActions(cluster, make_traders(cluster, 1, 1, feeds.prices[MARKET]))
         await take_positions(cluster, actions, actions, Options(traders=1), print)
+        while await base_fee(chain) < CALM_FEE:  # noqa: ASYNC110  # the chain is polled
+            await trio.sleep(1)
         await actions.close(actions.traders)
     (final,) = await chain.rpc.batch([("eth_getBalance", ["0x" + "00" * 20, "finalized"])])
     assert isinstance(final, RpcError), "the final block has no state"
