@@ -229,6 +229,7 @@ class OriginRelayer:
                 heads[chain] = await self._chains[chain].head()
             except RemoteFault as fault:
                 log.warning("bridge", chain=chain, fault=str(fault))
+                self.problems[chain] = str(fault)
         return heads
 
 

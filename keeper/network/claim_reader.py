@@ -114,16 +114,21 @@ class _Reader:
     async def _at_head(
         self, chain: ChainId, read: Callable[[EvmChain, BlockRef], Awaitable[T]]
     ) -> T:
-        """Read at the chain's noted head, or at a new one if that state is pruned by now."""
+        """Read at the chain's noted head, or at a new one if that is pruned or replaced by now."""
 
         async def attempt(client: EvmChain) -> T:
+            noted = self._heads[chain].ref
             try:
-                return await read(client, self._heads[chain].ref)
+                return await read(client, noted)
             except RemoteFault as fault:
-                if not was_refused(fault, EndpointRefusal.PRUNED):
+                is_missing = fault.reason is Reason.MISSING_BLOCK
+                if not (is_missing or was_refused(fault, EndpointRefusal.PRUNED)):
                     raise
-            self._heads[chain] = await client.head()
-            return await read(client, self._heads[chain].ref)
+                head = await client.head()
+                if head.ref.number < noted.number:  # a lagging node lacks the block too
+                    raise
+            self._heads[chain] = head
+            return await read(client, head.ref)
 
         return await self._session.read(chain, attempt)
 

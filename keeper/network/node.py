@@ -55,6 +55,7 @@ from keeper.node.base import BaseNode
 from keeper.node.dashboard.overview import Overview
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.node.monitoring.overdue import OverdueWork
+from keeper.node.monitoring.overdue_causes import StoredCauses
 from keeper.node.startup import wait_for_endpoints
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -262,8 +263,9 @@ class Node(BaseNode):
             ),
             self._backlog,
             OverdueWork(
-                lambda: pending_work(self.epochs.work),
+                lambda: pending_work(self.epochs.work, self.owners.searches, self.parts.standby),
                 lambda chain: bool(self._network_status.last_error(chain)),
+                causes=StoredCauses(self.store),
             ),
             CoverReport(lambda: self.epochs.snapshots, self.metrics),
             self._standby_report,

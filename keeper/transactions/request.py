@@ -186,6 +186,11 @@ class TaskOutcome:
         """Return whether this keeper's transaction caused the effect."""
         return self.status is Status.SUCCEEDED
 
+    @property
+    def failure(self) -> str:
+        """Why the task did not succeed, or an empty string."""
+        return "" if self.succeeded else self.detail or self.status.value
+
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
 from keeper.network.runners import orders
@@ -103,7 +104,13 @@ async def test_a_keeper_ends_its_own_order_that_pays_no_member(anvil_binary, mon
         with fail_after(30):
             placed = await keeper.executor.submit(request, wait_for_finality=False)
             outcome = await orders.wait_for_order(
-                keeper.executor, DELEVERAGE_PROFILE, fork.chain, perps, keeper.account, placed
+                keeper.executor,
+                DELEVERAGE_PROFILE,
+                fork.chain,
+                perps,
+                keeper.account,
+                placed,
+                FailedAttempts("order"),
             )
         nursery.cancel_scope.cancel()
     assert outcome.cancelled == "perps: beyond the price limit"

@@ -36,6 +36,7 @@ import trio
 from keeper.chain.index.watcher import Watcher
 from keeper.common.due_queue import DueQueue
 from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -130,6 +131,7 @@ class AwardRunner:
         self._unsealed: list[bytes] = []
         """The tasks that were due without a proof. They wait for the next seal or final view."""
         self._wake = trio.Event()
+        self.executions = FailedAttempts("execution of an award")
         self._ended = metrics.counter(
             "keeper_awards_executed_total",
             "Awards this keeper tried to execute; rank 0 is the auction's winner.",
@@ -214,7 +216,10 @@ class AwardRunner:
                 outcome = await self._submit(award, rank, is_late=True)
         except RemoteFault as fault:
             log.warning("award_failed", rank=rank, error=str(fault))
+            self.executions.finish(chain, str(fault))
             outcome = None
+        else:
+            self.executions.finish(chain)
         finally:
             self._chains[chain].unmined -= 1
             self._wake.set()

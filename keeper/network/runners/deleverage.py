@@ -15,6 +15,7 @@ import trio
 
 from keeper.chain.port import Chain
 from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
@@ -92,6 +93,7 @@ class DeleverageRunner(PolicyLoop):
         """By task, the (chain, block) that a cut must reach first. Block 0: it is still running."""
         self._tries: dict[bytes, int] = {}
         self.reduced = 0
+        self.reductions = FailedAttempts("reduction of an own position")
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Receive a final view. The built-in policy needs it only while it has an account."""
@@ -126,6 +128,7 @@ class DeleverageRunner(PolicyLoop):
                 self._tries[act.task] = self._tries.get(act.task, 0) + 1
                 break
             self.reduced += 1
+            self.reductions.finish(reduction.leg.chain)
             last = reduction.leg.chain, outcome.block
         if last is None:
             del self._busy[act.task]
@@ -179,16 +182,20 @@ class DeleverageRunner(PolicyLoop):
             outcome = await self._executor.wait(key, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("own_act_waits", error=str(fault))
+            self.reductions.finish(leg.chain, str(fault))
             return None
         log.info("own_act", status=outcome.status.value, detail=outcome.detail, why=act.why)
+        if not outcome.succeeded and self._executor.mode is Mode.LIVE:
+            self.reductions.finish(leg.chain, outcome.failure)
         if fills_immediately or not outcome.succeeded:
             return outcome
         account = next(key for key, index in self._accounts.items() if index == reduction.index)
         result = await wait_for_order(
-            self._executor, DELEVERAGE_PROFILE, chain, leg.venue, account, outcome
+            self._executor, DELEVERAGE_PROFILE, chain, leg.venue, account, outcome, self.reductions
         )
         if result.cancelled:  # counts as a failed attempt, so that the next one gets a new key
             log.warning("own_act_cancelled", chain=leg.chain, error=result.cancelled)
+            self.reductions.finish(leg.chain, f"the venue has cancelled it: {result.cancelled}")
             return None
         return replace(outcome, block=result.block)
 

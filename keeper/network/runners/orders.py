@@ -7,6 +7,7 @@ import trio
 
 from keeper.chain.port import BlockRef, Chain, Header
 from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.text import printable
 from keeper.common.units import BlockNumber
@@ -39,11 +40,13 @@ async def wait_for_order(
     venue: bytes,
     account: bytes,
     placed: TaskOutcome,
+    attempts: FailedAttempts,
 ) -> OrderOutcome:
     """Wait until an account has no pending order, and return the outcome of the one in `placed`.
 
     Members may leave an order that pays less than the full fee, such as the close of a position
     that was liquidated meanwhile. The keeper therefore fills an overdue order itself.
+    `attempts` receives the failures of the reads, which are repeated for ever.
     """
     query, last_error = encode_call("Perps", "waiting", account), ""
     overdue = trio.current_time() + OWN_FILL_S
@@ -67,6 +70,7 @@ async def wait_for_order(
                     overdue = trio.current_time() + OWN_FILL_S
                     await fill(head)
         except (LocalError, RemoteFault) as fault:
+            attempts.finish(chain.id, str(fault))
             if str(fault) != last_error:
                 last_error = str(fault)
                 log.warning("order_outcome_unknown", chain=chain.id, error=last_error)

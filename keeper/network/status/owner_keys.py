@@ -17,6 +17,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Chain, Log
 from keeper.common.aligned_sleep import ALIGNMENT_S, aligned_sleep
 from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.rows import Rows
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
@@ -59,6 +60,7 @@ class OwnerKeyStore:
         self._network, self._store = network, store
         self._chains, self._watchers = chains, watchers
         self._compactions: list[bytes] = []
+        self.searches = FailedAttempts("search for the account owners' keys")
         store.table(
             "account_owner",
             1,
@@ -81,12 +83,15 @@ class OwnerKeyStore:
                 if newest is None:
                     continue
                 ref = BlockRef(spec.id, BlockNumber(newest.number), newest.hash)
+                failure = ""
                 for vault in vaults(spec, newest.table):
                     await self._copy(vault.vault, spec.start_block, newest.number, newest.table)
                     try:
                         await self._scan(vault.vault, spec.start_block, ref)
                     except RemoteFault as error:
-                        log.debug("owners_not_read", chain=spec.id, why=str(error))
+                        failure = str(error)
+                        log.debug("owners_not_read", chain=spec.id, why=failure)
+                self.searches.finish(spec.id, failure)
             self._forget_removed()
             # A new account ends the pause, because `/margins` soon lists it and needs its key.
             for _ in range(round(POLL_S / ALIGNMENT_S)):

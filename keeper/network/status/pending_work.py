@@ -1,6 +1,6 @@
 """List the pending work of a network node: its components' work, and the traders' requests."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from keeper.common.pending_work import PendingWork, Worker
 from keeper.contracts.records.vault import listed_requests, vaults
@@ -12,17 +12,23 @@ from keeper.snapshot.clearing import backoff
 from keeper.snapshot.derive import Snapshot
 
 
-def pending_work(work: MemberWork | FollowerWork | None) -> Iterator[PendingWork] | None:
-    """Return the pending work of an epoch, or None before its first view."""
+def pending_work(
+    work: MemberWork | FollowerWork | None, *of_node: Worker
+) -> Iterator[PendingWork] | None:
+    """Return the work of an epoch and of the node's own workers; None before the first view."""
     if work is None or work.snapshots.newest is None:
         return None
-    return _of_epoch(work, work.snapshots.newest)
+    return _listed(work, work.snapshots.newest, of_node)
 
 
-def _of_epoch(work: MemberWork | FollowerWork, snapshot: Snapshot) -> Iterator[PendingWork]:
-    workers: list[Worker | None] = [work.decision_relayer, work.routing]
+def _listed(
+    work: MemberWork | FollowerWork, snapshot: Snapshot, of_node: Sequence[Worker]
+) -> Iterator[PendingWork]:
+    workers: list[Worker | None] = [*of_node, work.decision_relayer, work.routing]
+    workers += [work.auction, work.award_runner.executions]
     if isinstance(work, MemberWork):
         workers += [work.due_calls, work.payer, work.bridge_relayers, work.risk.conservation]
+        workers += [work.hedger, work.deleverage.reductions if work.deleverage else None]
         yield from lapsed_withdrawals(work.snapshots.setting.network, snapshot)
     for worker in workers:
         if worker is not None:

@@ -18,6 +18,7 @@ from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.node.monitoring.node_checks import chain_error_text
+from keeper.node.monitoring.overdue_causes import StoredCauses
 
 KIND = "overdue_work"
 POLL_S = 5.0
@@ -52,6 +53,7 @@ class OverdueWork:
         pending: lists all pending work, or returns None while that is unknown.
         has_failed: whether a chain cannot be read at all. That has an alert of its own.
         clock: measures the ages.
+        causes: keeps the causes across a restart.
     """
 
     def __init__(
@@ -59,10 +61,12 @@ class OverdueWork:
         pending: Callable[[], Iterable[PendingWork] | None],
         has_failed: Callable[[ChainId], bool] = lambda _: False,
         clock: Clock = CLOCK,
+        causes: StoredCauses | None = None,
     ) -> None:
         self._pending = pending
         self._has_failed = has_failed
         self._clock = clock
+        self._causes = causes
         self._polls = Schedule(clock=clock)
         self._entries: dict[tuple[str, ChainId, Hashable], _AgedWork] = {}
         self._started_at: Instant | None = None
@@ -88,7 +92,9 @@ class OverdueWork:
         current = {}
         for work in listed:
             key = work.name, work.chain, work.id
-            entry = self._entries.get(key) or _AgedWork(work, now, now, "", is_starting)
+            if (entry := self._entries.get(key)) is None:
+                stored = self._causes.get(work) if self._causes and is_starting else ""
+                entry = _AgedWork(work, now, now, stored, is_starting)
             entry.work = work
             entry.listed_at = now
             entry.cause = work.cause or entry.cause
@@ -97,6 +103,13 @@ class OverdueWork:
             key: entry for key, entry in self._entries.items() if now - entry.listed_at < FORGET_S
         }
         self._entries = recent | current
+        if self._causes and not is_starting:  # until then, some work may not be listed yet
+            self._causes.replace(
+                (entry.work, entry.cause)
+                for entry in self._entries.values()
+                if entry.cause
+                and (entry.is_inherited or now - entry.since >= entry.work.expected_s)
+            )
         return list(current.values())
 
     def _judge(self, entries: Sequence[_AgedWork]) -> Iterator[Condition]:

@@ -3,6 +3,7 @@
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -10,6 +11,8 @@ from keeper.bridges.port import Crossing
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.abi import word
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import GIVEN_TOPIC
@@ -125,3 +128,23 @@ async def test_a_transfer_is_listed_until_it_ends(tmp_path, read, state, left_ms
     with closing(Store(tmp_path / "keeper.db")) as store:
         ShipmentStore(store).put(shipment)
     assert await read() == ([(ClaimKind.TRANSFER, B, 9 * USD)] * is_listed, {})
+
+
+@pytest.mark.parametrize(("new_number", "failed"), [(9, []), (8, [A])])
+async def test_a_replaced_head_is_read_anew_but_not_at_an_older_block(
+    chains, read, new_number, failed
+):
+    contracts = chains[A]
+    removed = SimpleNamespace(ref=SimpleNamespace(number=9, hash=b"removed"), timestamp=9)
+    new = SimpleNamespace(ref=SimpleNamespace(number=new_number, hash=b"new"), timestamp=9)
+    answer = contracts.calls
+
+    async def calls(reads, block):
+        if block is removed.ref:
+            raise RemoteFault("endpoints", Reason.MISSING_BLOCK, "no such block")
+        return await answer(reads, block)
+
+    contracts.head = AsyncMock(side_effect=[removed, new])
+    contracts.calls = calls
+    _, errors = await read()
+    assert list(errors) == failed

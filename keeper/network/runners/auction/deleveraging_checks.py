@@ -10,12 +10,11 @@ While a chain cannot be read, its awards stay unconfirmed.
 """
 
 from collections.abc import Mapping
-from contextlib import suppress
 
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size
 from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
@@ -44,6 +43,7 @@ class DeleveragingChecks:
         """The closed size of each awaited task whose execution was seen."""
         self._next_block: dict[ChainId, int] = {}
         self._wake = trio.Event()
+        self.reads = FailedAttempts("check of a deleveraging")
 
     def on_state(self, state: AwardState) -> None:
         """Look for the executions of a final view's awards that deleverage a pool."""
@@ -87,7 +87,7 @@ class DeleveragingChecks:
 
     async def _read(self, chain: ChainId, first: int) -> None:
         watcher, contract = self._watchers[chain], self._network.chain(chain).contract("Awards")
-        with trio.move_on_after(MAX_READ_S), suppress(RemoteFault):
+        with self.reads.attempt(chain), trio.fail_after(MAX_READ_S):
             while contract and (head := watcher.head) is not None and first <= head.number:
                 last, logs = await watcher.chain.span([contract], first, head, [EXECUTED_TOPIC])
                 for log in logs:

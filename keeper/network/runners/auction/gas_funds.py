@@ -5,12 +5,11 @@ for a reading. An unknown balance restricts nothing, so that a failed read stops
 """
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 
 import trio
 
 from keeper.chain.port import Chain
-from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.units import ChainId, ppm_ceil
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.transactions.executor import Executor
@@ -32,6 +31,7 @@ class BidderGas:
         self._chains, self._executor = chains, executor
         self._balances: dict[tuple[int, SenderRole], int] = {}
         self._wanted = trio.Event()
+        self.reads = FailedAttempts("read of the gas for bids")
 
     def refresh_soon(self) -> None:
         """Have the balances read again, unless they are recent."""
@@ -47,7 +47,7 @@ class BidderGas:
     async def _follow(self, chain: ChainId) -> None:
         accounts = {(chain, r): at for r in _ROLES if (at := self._executor.address(chain, r))}
         while accounts:
-            with suppress(RemoteFault):
+            with self.reads.attempt(chain):
                 balances = await self._chains[chain].balances(list(accounts.values()))
                 self._balances.update(zip(accounts, balances, strict=True))
             await trio.sleep(READ_S)

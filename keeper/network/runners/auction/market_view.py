@@ -10,8 +10,7 @@ refer to subjects, so the policy receives subjects as its task ids.
 `api.Wide` is a 128-bit integer, and `api.Term` holds a market's liquidation bonus.
 """
 
-from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 
 import trio
@@ -19,10 +18,11 @@ import trio
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Chain
 from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
 from keeper.common.observed import Observed
+from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
@@ -105,6 +105,13 @@ class ExecutionCosts:
         }
         self.bonuses: dict[Place, int] = {}
         self._uses, self._refreshes = Schedule(), Schedule()
+        self._fee_reads = FailedAttempts("read of the fees for bids")
+        self._bonus_reads = FailedAttempts("read of the liquidation bonuses")
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the reads that fail. No policy bids on a chain without their results."""
+        yield from self._fee_reads.pending()
+        yield from self._bonus_reads.pending()
 
     async def run(self) -> None:
         """Keep the fees fresh while they are in use, until cancelled."""
@@ -124,9 +131,12 @@ class ExecutionCosts:
         has_bonuses = False
         while True:
             if not has_bonuses or not self._uses.is_due(MAX_FEE_AGE_S):
-                await self._prices_wei[chain.id].refresh()
+                price = self._prices_wei[chain.id]
+                await price.refresh()
+                if not self._network.chain(chain.id).ledger:  # Bitcoin has no gas price
+                    self._fee_reads.finish(chain.id, price.schedule.failure)
             if not has_bonuses:
-                with suppress(RemoteFault):
+                with self._bonus_reads.attempt(chain.id):
                     self.bonuses |= await read_bonuses(self._network, chain, self._markets)
                     has_bonuses = True
             await aligned_sleep(FEE_POLL_S)

@@ -15,7 +15,7 @@ a dollar.
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 import msgspec
@@ -25,6 +25,7 @@ import trio
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.formatting import count
 from keeper.common.json_object import Json
+from keeper.common.pending_work import PendingWork
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.network.bond_use import bonds_at, with_bonds
@@ -148,6 +149,12 @@ class AuctionRunner:
         )
         self.bonded = trio.Event()
         """Set once a final view finds this keeper bonded."""
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the failing work on which bids and deliveries depend."""
+        for worker in (self.costs, self._gas_funds.reads, self._checks.reads, self.filler):
+            if worker is not None:
+                yield from worker.pending()
 
     def status(self) -> Json[AuctionStatus]:
         """Return the auction's part of the status page."""

@@ -16,6 +16,7 @@ from keeper.chain.port import BlockRef
 from keeper.common.abi import word
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.hashing import keccak
+from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import encode_call
@@ -91,6 +92,11 @@ class EarlyFills:
         errors = {str(chain): error for chain, error in self._errors.items()}
         exposure = self._limit - self.room
         return EarlyFillStatus(limit_uusd=self._limit, exposure_uusd=exposure, errors=errors)
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the chains whose newest orders cannot be read."""
+        for chain, error in self._errors.items():
+            yield pending_read("read of the orders that are not final", chain, error)
 
     async def update(self, snapshot: Snapshot) -> dict[bytes, Deliverable]:
         """Settle the fills that are final, and return the orders that the limit has room for."""

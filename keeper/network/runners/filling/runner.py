@@ -20,7 +20,7 @@ A `Deliverable` is an open order: `open` is its `Open` event, and `order` its de
 
 import math
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from itertools import islice
@@ -33,8 +33,10 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.index.watcher import Watcher
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
@@ -145,6 +147,9 @@ class Filler(PolicyLoop):
         """The block and the balances of each chain's latest reading."""
         self._busy: set[Place] = set()
         self._queue_changed = trio.Event()
+        self._rounds = FailedAttempts("read of the funds for orders")
+        self._checks = FailedAttempts("check of an order's delivery")
+        self._deliveries = FailedAttempts("delivery of an order")
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
         """Returns the bridge routes that the routing policy may use."""
@@ -169,6 +174,12 @@ class Filler(PolicyLoop):
             unfillable={"0x" + order.hex(): reason for order, reason in self._refused.items()},
             early=self._early.status().json() if self._early else None,
         ).json()
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the requests that fail, and so keep this keeper from filling orders."""
+        for worker in (self._rounds, self._checks, self._deliveries, self._early):
+            if worker is not None:
+                yield from worker.pending()
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the order auctions from a finalized snapshot, and schedule a round."""
@@ -201,6 +212,9 @@ class Filler(PolicyLoop):
             await self._decide(snapshot, nursery)
         except RemoteFault as fault:
             log.warning("funds_not_read", error=str(fault))
+            self._rounds.finish(self._network.hub, str(fault))
+        else:
+            self._rounds.finish(self._network.hub)
 
     async def _decide(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         self._read_orders(snapshot)
@@ -373,13 +387,14 @@ class Filler(PolicyLoop):
         deliverable = self._open_orders[bid.subject]
         if not self._is_funded(deliverable):
             return
+        chain = deliverable.open.destination
         try:
-            reason = await transfer_refusal(
-                self._watchers[deliverable.open.destination].chain, self._account, deliverable
-            )
+            reason = await transfer_refusal(self._watchers[chain].chain, self._account, deliverable)
         except RemoteFault as fault:
             log.warning("order_not_checked", order=bid.subject.hex(), error=str(fault))
+            self._checks.finish(chain, str(fault))
             return
+        self._checks.finish(chain)
         if reason:
             self._refused[bid.subject] = reason
             log.warning("order_unfillable", order=bid.subject.hex(), why=reason)
@@ -483,12 +498,14 @@ class Filler(PolicyLoop):
         except RemoteFault as fault:
             log.warning("order_not_delivered", order=order.hex(), error=str(fault))
             self._attempts.labels("fault").inc()
+            self._deliveries.finish(chain, str(fault))
             if early:  # the executor raises only before it has stored the fill
                 early.release(order, offer_again=True)
             return  # the next view may try again
         finally:
             del self._delivering[order]
             self._wake_deliveries()
+        self._deliveries.finish(chain)
         if outcome.succeeded:
             self._delivered.add(order)
             table, row = self._executor.reservations, _reservation(deliverable)

@@ -11,7 +11,7 @@ trade.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -20,8 +20,10 @@ import trio
 
 from keeper.chain.port import Chain
 from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.json_object import Json
+from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.plan import Step, StepKind
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId, symbol_text
@@ -111,6 +113,15 @@ class Hedger(PolicyLoop):
         self._last_view: api.MarketView | None = None
         self._decisions: tuple[api.Decision, ...] = ()
         self._trades: deque[HedgeTrade] = deque(maxlen=MAX_RECENT_TRADES)
+        self._renewals = FailedAttempts("renewal of the credit for hedging")
+        self._attempts = FailedAttempts("hedge")
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the reads, the requests for credit and the trades that fail."""
+        for chain, error in self._reader.errors.items():
+            yield pending_read("read of the venue for hedging", chain, error)
+        yield from self._renewals.pending()
+        yield from self._attempts.pending()
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Receive a finalized view, and drop the pending orders whose trades it includes."""
@@ -165,12 +176,15 @@ class Hedger(PolicyLoop):
             key = keccak(b"credit" + account + chain.to_bytes(8, "big") + bytes(head.ref.hash))
             deadline = head.timestamp + HEDGE_PROFILE.lifetime_s
             call = ContractCall(chain, perps, data)
-            await self._executor.submit(
+            outcome = await self._executor.submit(
                 HEDGE_PROFILE.request(key, call, deadline, "renew the credit for hedging"),
                 wait_for_finality=False,
             )
         except (LocalError, RemoteFault) as fault:
             log.warning("hedge_credit_waits", chain=chain, error=str(fault))
+            self._renewals.finish(chain, str(fault))
+        else:
+            self._renewals.finish(chain, outcome.failure)
 
     def _validate(self, view: api.MarketView, step: PlanStep) -> HedgeStep | str:
         """Return the order for a step, or an error text."""
@@ -231,22 +245,27 @@ class Hedger(PolicyLoop):
             outcome = await self._executor.submit(request, wait_for_finality=False)
         except (LocalError, RemoteFault) as fault:
             trade.state = str(fault)
+            self._attempts.finish(chain_id, str(fault))
             self._orders.drop(order)
             return
         trade.state = outcome.status.value
         log.info("hedge", status=outcome.status.value, detail=outcome.detail, why=act.why)
         if not outcome.succeeded:
+            if self._executor.mode is Mode.LIVE:
+                self._attempts.finish(chain_id, outcome.failure)
             self._orders.mark_rejected(order)
             return
         result = await wait_for_order(
-            self._executor, HEDGE_PROFILE, chain, step.venue, account, outcome
+            self._executor, HEDGE_PROFILE, chain, step.venue, account, outcome, self._attempts
         )
         if result.cancelled:
             trade.state = f"cancelled: {result.cancelled}"
             log.warning("hedge_cancelled", chain=chain_id, error=result.cancelled)
+            self._attempts.finish(chain_id, f"the venue has cancelled it: {result.cancelled}")
             self._orders.mark_rejected(order)
             return
         self._orders.mark_filled(order, result.block)
+        self._attempts.finish(chain_id)
         trade.state = "filled"
 
     def status(self) -> Json[HedgingStatus]:

@@ -37,6 +37,7 @@ from keeper.chain.port import Call, Chain
 from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
@@ -138,6 +139,7 @@ class RoutingRunner(PolicyLoop):
         self._last_poll: PollResult | None = None
         self._lane_problems: dict[ChainId, str] = {}
         """Why the latest round could not read a chain's lanes, or found one of them unusable."""
+        self._sends = FailedAttempts("start of a bridge transfer")
         self._refused_tasks: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
@@ -306,13 +308,14 @@ class RoutingRunner(PolicyLoop):
         return approve_shipment(state, act.task, steps, act.ttl_ms, act.why)
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the late transfers, and each chain whose lanes or funds cannot be read."""
+        """Yield the late or unsent transfers, and the chains whose lanes cannot be read."""
         poll = self._last_poll
         step = Remedy("Check the endpoints and the lanes:", "keeper route lanes")
         for chain in sorted({chain for chain, _ in self._tokens}):
             fault = "it has not run yet" if poll is None else poll.faults.get(chain)
             if problem := fault or self._lane_problems.get(chain):
                 yield pending_read("check of the routing lanes", chain, str(problem), step)
+        yield from self._sends.pending()
         yield from self.tracker.pending(poll.observations if poll else {})
 
     def status(self) -> Json[RoutingStatus]:
@@ -346,8 +349,9 @@ class RoutingRunner(PolicyLoop):
     async def _send(self, approved: ApprovedShipment) -> None:
         """Send the transactions in order. The tracker follows the outcome of the last one."""
         shipment = approved.shipment
+        origin = shipment.crossing.origin
         try:
-            head = await self._chains[shipment.crossing.origin].head()
+            head = await self._chains[origin].head()
             deadline = head.timestamp + SHIPMENT_PROFILE.lifetime_s
             for index, send in enumerate(approved.sends):
                 last = index == len(approved.sends) - 1
@@ -365,8 +369,11 @@ class RoutingRunner(PolicyLoop):
                         "shipment_not_sent", shipment=shipment.id.hex(),
                         status=outcome.status.value, detail=outcome.detail,
                     )  # fmt: skip
+                    self._sends.finish(origin, outcome.failure)
                     return
+            self._sends.finish(origin)
         except RemoteFault as fault:
+            self._sends.finish(origin, str(fault))
             log.warning("shipment_not_sent", shipment=shipment.id.hex(), error=str(fault))
         finally:
             self.tracker.mark_submitted(shipment)

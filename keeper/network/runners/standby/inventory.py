@@ -11,6 +11,7 @@ from keeper.common.abi import calldata
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.chain_facts import crash_refusal
 from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.formatting import chain_name
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import symbol_text
@@ -63,6 +64,7 @@ class Inventory:
         self.balances.watch(chain.id, list(self._allowances.values()))
         self._refusals: dict[bytes, str] = {}
         self._checks = defaultdict[bytes, Schedule](lambda: Schedule(UNTIL_USABLE))
+        self.preparations = FailedAttempts("check of the standby inventory")
 
     @property
     def funds(self) -> ChainFunds:
@@ -137,7 +139,7 @@ class Inventory:
             self._refusals.pop(token, None)
             return
         is_usable = False
-        with suppress(RemoteFault):  # the chain's next reading reports it
+        with self.preparations.attempt(self._chain.id):
             if self._allowance(token) < held:
                 self._refusals[token] = await self._approve(token)
                 await self.read()

@@ -12,7 +12,9 @@ import trio
 
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
-from keeper.common.errors import RemoteFault, StoreBlockedError
+from keeper.common.errors import StoreBlockedError
+from keeper.common.failed_attempts import FailedAttempts
+from keeper.common.pending_work import READ_S
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call, standby
@@ -61,6 +63,7 @@ class StandbyPayouts:
         self._orders = served_orders(store)
         self.refused: dict[bytes, str] = {}
         """The orders whose payout is still unpaid, with the cause."""
+        self.checks = FailedAttempts("check of the standby payouts", CHECK_S + READ_S)
 
     def expect(self, orders: Mapping[bytes, int]) -> None:
         """Remember some orders, each with its funding chain."""
@@ -89,7 +92,7 @@ class StandbyPayouts:
                 continue
             quick_checks, due_at = max(quick_checks - 1, 0), trio.current_time() + CHECK_S
             for chain in self._contracts:
-                with suppress(RemoteFault, StoreBlockedError):
+                with suppress(StoreBlockedError), self.checks.attempt(chain):
                     await self._check(chain)
 
     def _claims_of_shares(self) -> dict[bytes, tuple[int, int]]:

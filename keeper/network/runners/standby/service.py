@@ -9,6 +9,7 @@ import trio
 
 from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.pending_work import PendingWork
 from keeper.common.round_robin import turn_of
 from keeper.common.store import Store
 from keeper.common.units import ChainId, ceil_div
@@ -159,6 +160,12 @@ class StandbyService:
                 if duties := sum(len(self.duties(at)) for at in self.chains):
                     remedy = "start the keeper again, because a missed request costs a penalty"
                     log.warning("stopped_on_duty", duties=duties, remedy=remedy)
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the periodic checks that fail."""
+        for chain in self.chains.values():
+            yield from chain.inventory.preparations.pending()
+        yield from self.payouts.checks.pending()
 
     def select(self) -> None:
         """Hand each chain its orders, if the locks or the duties have changed."""

@@ -102,3 +102,17 @@ async def test_the_policy_sees_all_own_accounts_above_the_near_threshold(monkeyp
     costs = Mock(gas=lambda _: (), bonuses={})
     await complete_round(deleverage.deleverage_runner(node, config, env.setting, costs), env.view())
     assert [seen.account for seen in policy.views[0].accounts] == sorted(accounts[:8])
+
+
+@pytest.mark.parametrize(
+    ("mode", "status", "causes"),
+    [
+        (Mode.LIVE, Status.REFUSED, ["refused"]),
+        (Mode.LIVE, Status.SUCCEEDED, []),
+        (Mode.SHADOW, Status.RECORDED, []),
+    ],
+)
+async def test_a_failed_reduction_is_pending_work(monkeypatch, mode, status, causes):
+    rig = Rig(monkeypatch, status, mode)
+    await rig.act(0)
+    assert [work.cause for work in rig.runner.reductions.pending()] == causes

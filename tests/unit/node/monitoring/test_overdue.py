@@ -1,19 +1,25 @@
 """Overdue work raises one alert for each cause, and never makes a keeper unready."""
 
 from keeper.common.condition import State
+from keeper.common.errors import RemoteFault
+from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.pending_work import PendingWork
+from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.node.monitoring.overdue import MAX_CAUSES, OverdueWork
+from keeper.node.monitoring.overdue_causes import StoredCauses
 from tests.support.manual_clock import ManualClock
 
 REFUSED = PendingWork("withdrawal", 1, "a", 300, "breaker: too much outflow", b"\xaa" * 32)
 
 
 class Node:
-    def __init__(self, *work, announced=()):
+    def __init__(self, *work, announced=(), store=None):
         self.work, self.failed, self.clock = list(work), set(), ManualClock()
-        self.overdue = OverdueWork(lambda: self.work, self.failed.__contains__, self.clock)
+        causes = store and StoredCauses(store)
+        self.overdue = OverdueWork(lambda: self.work, self.failed.__contains__, self.clock, causes)
         self.tracker, self.messages = AlertTracker(announced), []
 
     def after(self, seconds):
@@ -70,6 +76,37 @@ def test_an_alert_outlasts_a_restart_an_epochs_end_and_a_failed_chain():
     node.failed.clear()
     assert "at least 25 min" in node.after(5)[0].cause
     assert node.messages == []
+
+
+def test_the_last_cause_outlasts_restarts_but_not_its_work():
+    store, without_cause = Store(":memory:"), REFUSED._replace(cause="")
+    Node(REFUSED, store=store).after(310)
+    Node(without_cause, store=store).after(100)
+    assert "too much outflow" in Node(without_cause, store=store).after(310)[0].cause
+    Node(store=store).after(100)
+    assert "knows no cause" in Node(without_cause, store=store).after(310)[0].cause
+
+
+def test_an_attempt_is_overdue_only_while_it_keeps_failing():
+    node = Node()
+    attempts = FailedAttempts("hedge", clock=node.clock)
+    node.overdue = OverdueWork(attempts.pending, clock=node.clock)
+
+    def fail_for(seconds):
+        for _ in range(seconds // 30):
+            with attempts.attempt(1):
+                raise RemoteFault("node", Reason.REFUSED, "no such method")
+            alerts = node.after(30)
+        return alerts
+
+    fail_for(30)
+    assert node.after(600) == node.messages == []
+    (alert,) = fail_for(150)
+    assert "the hedge has been pending for 2 min" in alert.cause
+    assert "no such method" in alert.cause
+    with attempts.attempt(1):
+        pass
+    assert node.after(5) == []
 
 
 def test_work_that_has_ended_leaves_no_age_to_later_work():

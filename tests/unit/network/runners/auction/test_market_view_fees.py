@@ -7,14 +7,18 @@ import trio
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Fees
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.network.runners.auction import market_view
 from keeper.network.runners.auction.market_view import ExecutionCosts
+
+NETWORK = SimpleNamespace(chain=lambda chain: SimpleNamespace(ledger="litecoin" * (chain == 2)))
 
 
 async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatch):
     read = AsyncMock(return_value=Fees(5, 1))
     monkeypatch.setattr(market_view, "read_bonuses", AsyncMock(return_value={}))
-    costs = ExecutionCosts(None, {1: SimpleNamespace(id=1, fees=read)}, {}, (), GasEstimates())
+    costs = ExecutionCosts(NETWORK, {1: SimpleNamespace(id=1, fees=read)}, {}, (), GasEstimates())
     monkeypatch.setattr(costs, "native_price", lambda *_: 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(costs.run)
@@ -27,3 +31,15 @@ async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatc
             await trio.sleep(1)
         assert read.call_count <= 13
         nursery.cancel_scope.cancel()
+
+
+async def test_unread_fees_are_pending_work_unless_the_chain_has_none(autojump_clock, monkeypatch):
+    read = AsyncMock(side_effect=RemoteFault("node", Reason.REFUSED, "no such method"))
+    monkeypatch.setattr(market_view, "read_bonuses", AsyncMock(return_value={}))
+    chains = {chain: SimpleNamespace(id=chain, fees=read) for chain in (1, 2)}
+    costs = ExecutionCosts(NETWORK, chains, {}, (), GasEstimates())
+    with trio.move_on_after(20):
+        await costs.run()
+    (work,) = costs.pending()
+    assert work.chain == 1
+    assert "no such method" in work.cause
