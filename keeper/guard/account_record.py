@@ -7,10 +7,11 @@ import trio
 
 from keeper.common.clock import NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault
-from keeper.guard.history import RouteHealth, Usage
+from keeper.common.schedule import Schedule
+from keeper.guard.history import MAX_LATE_S, RouteHealth, Usage
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
 from keeper.guard.port import AccountReading, RescueProgress, VenueReading
-from keeper.guard.protection import STALE_S, assess, unknown
+from keeper.guard.protection import STALE_S, AccountProtection, ProtectionState, assess, unknown
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.status import AccountStatus
 
@@ -19,10 +20,14 @@ READ_TIMEOUT_S = 30.0
 
 @dataclass(slots=True)
 class VenueFeed:
-    """A venue's last reading, and the error that has prevented a newer one or an action on it."""
+    """A venue's last reading, and the error that has prevented a newer one or an action on it.
+
+    A new reading ends `failure`, so `actions` records how long acting on the readings has failed.
+    """
 
     reading: VenueReading | None = None
     failure: Exception | None = None
+    actions: Schedule = field(default_factory=Schedule)
 
     def problem(self, key: bytes) -> str:
         """Return why an account has no current reading, or an empty string."""
@@ -100,6 +105,15 @@ class AccountRecord:
             age_s=age_s, now_s=clock.unix_s(), live=live, error=problem, gas=gas,
         )  # fmt: skip
         error = protection.reason if age_s > STALE_S else ""
+        if self.decision.actions and not error and self.feed.actions.failing_s > MAX_LATE_S:
+            protection = _unable_to_act(protection, self.feed.actions.failure)
         return AccountStatus(
             self.account, protection, self.planned, self.decision, error, fault, gas, orders
         )
+
+
+def _unable_to_act(protection: AccountProtection, cause: str) -> AccountProtection:
+    """Return the protection of an account whose planned action the guard cannot start."""
+    state = ProtectionState.OVERDUE if protection.endangered else ProtectionState.DEGRADED
+    reason = f"the guard cannot start its next action ({cause}); {protection.reason}"
+    return replace(protection, state=state, reason=reason)

@@ -115,8 +115,13 @@ class VenueLoop:
                 for rescue in rescues:
                     self._execute(rescue, nursery)
                 reading = await self._read(rescues)
-                await self._record(reading)
-                await self._act(reading, nursery)
+                try:
+                    await self._record(reading)
+                    await self._act(reading, nursery)
+                except Exception as error:
+                    self.feed.actions.fail(str(error) or type(error).__name__)
+                    raise
+                self.feed.actions.succeed()
                 statuses = self._statuses()
                 await self._end_finished_rescues(statuses)
                 self._metrics.update(statuses)

@@ -42,6 +42,8 @@ from keeper.transactions.web3signer import NotSigned
 T = TypeVar("T")
 WAIT_S = 90.0
 """The time to wait for receipts: seven blocks of the slowest chain."""
+_REPORT_S = 30.0
+"""The least wait for a receipt before a failed check is reported, and between two reports."""
 POLL_S, _MAX_POLL_S = 1.0, 10.0
 """The time between polls for receipts is the wait so far, within these bounds."""
 REPORT_S = 3600
@@ -430,9 +432,10 @@ class SessionSender:
     async def _wait_for_receipts(self, calls: Sequence[NotedCall]) -> dict[str, Receipt]:
         began, limit_s = trio.current_time(), WAIT_S + self.extra_wait_s
         check_at, unmined = began + _CHECK_S, list(calls)
+        failure, report_at = "", began + _REPORT_S
         with trio.move_on_after(limit_s):
             while True:
-                with suppress(RemoteFault):  # a new block reaches the endpoints at different times
+                try:
                     receipts = await self._receipts(calls)
                     unmined = [noted for noted in calls if noted.name not in receipts]
                     if not unmined:
@@ -440,14 +443,23 @@ class SessionSender:
                     if trio.current_time() >= check_at:
                         check_at = trio.current_time() + _CHECK_S
                         await self._check(unmined)
+                except RemoteFault as fault:  # a new block reaches the endpoints at different times
+                    failure = f"; the last check has failed: {fault}"
+                    if trio.current_time() >= report_at:
+                        report_at = trio.current_time() + _REPORT_S
+                        self.report(f"warning: the transaction is sent{failure}")
+                else:
+                    failure = ""
                 await trio.sleep(min(max(POLL_S, trio.current_time() - began), _MAX_POLL_S))
-        raise self._timeout_error(unmined, limit_s)
+        raise self._timeout_error(unmined, limit_s, failure)
 
-    def _timeout_error(self, calls: Sequence[NotedCall], limit_s: float) -> LocalError:
+    def _timeout_error(
+        self, calls: Sequence[NotedCall], limit_s: float, failure: str
+    ) -> LocalError:
         if dear := next((noted for noted in calls if noted.fee_over_cap), None):
             return self._fee_error(dear)
         return LocalError(
-            f"sent, and not mined in {limit_s:g} s",
+            f"sent, and not mined in {limit_s:g} s{failure}",
             where=", ".join(noted.label for noted in calls),
             remedy="repeat the command to go on waiting: nothing is sent twice",
         )

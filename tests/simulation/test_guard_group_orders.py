@@ -1,16 +1,20 @@
 """The orders of a group: their cause, the net delta, their price, and the danger to a leg."""
 
 from decimal import Decimal
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from msgspec import structs
 
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.hyperliquid.ledger import Listing
 from keeper.guard.formatting import USD
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
+from keeper.venues.exchanges.trading import ExchangeTrading
 from tests.support.cached_packages import CCXT, installed
 from tests.support.guard_pairs import LONG, SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
@@ -701,6 +705,22 @@ async def test_a_risk_that_the_venue_reports_is_in_the_state(autojump_clock, env
         await trio.sleep(4)
         assert "it has grown" in reasons(guard)
         assert text in reasons(guard)
+
+
+async def test_a_risk_that_cannot_be_read_is_in_the_state(autojump_clock, env, monkeypatch):
+    await long_on_binance(env)
+    fault = RemoteFault("binance", Reason.REFUSED, "no such method")
+    with monkeypatch.context() as refusing:
+        refusing.setattr(ExchangeTrading, "closure_risk", AsyncMock(side_effect=fault))
+        async with env.running() as guard:
+            await trio.sleep(70)
+            assert "cannot be checked" not in reasons(guard)
+            await trio.sleep(70)
+            assert "cannot be checked for a delisting" in reasons(guard)
+            assert "no such method" in reasons(guard)
+            refusing.undo()
+            await trio.sleep(70)
+            assert "cannot be checked" not in reasons(guard)
 
 
 async def test_bybits_whole_price_band_is_used(autojump_clock, env):

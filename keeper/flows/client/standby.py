@@ -282,13 +282,16 @@ class Standby:
             RefusedError: a reorg has undone the transaction of this client's `lock`.
         """
         connection, known = self._connection, list[standby.StandbyTerms]()
+        unread = ""
 
         def poll() -> LockedOrder | None:
+            nonlocal unread
             if not known:
                 known.append(self._match(order, *self._locks(only_open=False)))
             (found,) = self._with_duties(known)
             if not any(found.balance.owner):
                 connection.raise_if_reorganised(found.terms.funding_chain, self._sent.get(found.id))
+            unread = found.detail if found.state == "unknown" else ""
             return None if found.state in ("no_duty", "unknown") else found
 
         return connection.wait(
@@ -297,6 +300,7 @@ class Standby:
             "the funds are locked and NOBODY IS ON DUTY; check `keeper guard standby show` later,"
             " or cancel and offer a higher --premium",
             first_pause_s=_FINALITY_POLL_S,
+            cause=lambda: unread,
             expected_s=slowest_decision_s(connection),
         )
 

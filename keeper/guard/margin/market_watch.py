@@ -5,9 +5,8 @@ needs now. An answer that comes later is used by the next reading. A request tha
 fact unknown: orders then keep their limit price, and are not sized by the book.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 from functools import partial
@@ -33,6 +32,8 @@ WAIT_S, BOOK_S, RISKS_S = 0.5, 7, 60
 """A book is used for `BOOK_S` after its answer. The risks are read every `RISKS_S`."""
 RISKS_KEPT_S = 600
 """A command shows the risks that the running keeper has stored within this time."""
+SHOWN_FAILURES = 3
+"""The owner is told that the risks are unknown after so many failed reads in a row."""
 HIGH_RANK = Decimal("0.8")
 DELISTING_S = 14 * 86_400
 """How long before the settlement of a market its owner is warned."""
@@ -63,6 +64,7 @@ class MarketWatch:
         self._books: dict[Leg, tuple[float, MarketBook]] = {}
         self._risks: dict[Leg, dict[str, str]] = {}
         self._risk_reads: defaultdict[Leg, Schedule] = defaultdict(Schedule)
+        self._risk_failures = Counter[Leg]()
 
     async def run(self) -> None:
         """Let the requests run in tasks of their own, until cancelled."""
@@ -107,7 +109,8 @@ class MarketWatch:
     async def _read_risks(self, leg: Leg, reader: TradingReader, holding: MarginHolding) -> None:
         risks = self._risks[leg]
         before = dict(risks)
-        with suppress(RemoteFault):
+        failures = []
+        try:
             orders = await reader.open_orders(holding)
             closing = (one.size for one in orders if one.reduce_only or holding.kind == "spot")
             size = abs(sum((size for size in closing if size * holding.size < 0), ZERO))
@@ -116,7 +119,9 @@ class MarketWatch:
                 " may refuse the guard's order; cancel them"
             ) * bool(size)
             risks["blocked"] = risks["orders"] * (size * 2 > abs(holding.size))
-        with suppress(RemoteFault):
+        except RemoteFault as fault:
+            failures.append(f"cannot be checked for open orders: {fault}")
+        try:
             risk, texts = await reader.closure_risk(holding), []
             if risk.delisting_s and risk.delisting_s < self._clock() + DELISTING_S:
                 texts.append(f"is settled by its venue at {utc_time(risk.delisting_s)}")
@@ -125,6 +130,10 @@ class MarketWatch:
                     "is among the first for auto-deleveraging; more margin lowers its rank"
                 )
             risks["closure"] = ", and ".join(texts)
+        except RemoteFault as fault:
+            failures.append(f"cannot be checked for a delisting or auto-deleveraging: {fault}")
+        self._risk_failures[leg] = self._risk_failures[leg] + 1 if failures else 0
+        risks["unread"] = failures[0] if self._risk_failures[leg] >= SHOWN_FAILURES else ""
         if any((*risks.values(), *before.values())):
             self._store.cache_response(_risks_key(leg), self._clock(), risks)
 
@@ -203,7 +212,10 @@ class MarketWatch:
         reductions = tuple(
             _with_orders(source, risks.get(source.id, {})) for source in reading.reductions
         )
-        notices = {source_id: risk.get("closure", "") for source_id, risk in risks.items()}
+        notices = {
+            source_id: risk.get("closure") or risk.get("unread", "")
+            for source_id, risk in risks.items()
+        }
         return replace(
             reading, reductions=reductions, books=books, forced=self._fills[key].forced,
             notices=notices, traded=self._fills[key].traded,

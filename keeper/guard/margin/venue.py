@@ -159,6 +159,8 @@ class MarginVenue(ABC):
         """The events that `read` has not returned yet. A venue reports each only once."""
         self._never_sent: set[bytes] = set()
         self._responses: dict[bytes, tuple[ActionResponse, Instant]] = {}
+        self._send_failures: dict[bytes, str] = {}
+        """By rescue, why its last request got no usable response."""
         self._orders: dict[bytes, _Reduction] = {}
         self._earlier_sizes = deque[tuple[bytes, str, str, Decimal]](maxlen=MAX_EARLIER_SIZES)
         """The account, source, market and size before recent orders. A cache can repeat any."""
@@ -258,6 +260,8 @@ class MarginVenue(ABC):
         progress = {outcome.rescue.id: outcome for outcome in outcomes}
         for closed in self._responses.keys() - progress.keys():
             del self._responses[closed]
+        for closed in self._send_failures.keys() - progress.keys():
+            del self._send_failures[closed]
         # If the reading fails, the rescues stay open, and the next look-up can change an outcome.
         for rescue_id, order in list(self._orders.items()):
             if rescue_id not in progress:
@@ -350,9 +354,13 @@ class MarginVenue(ABC):
                 return self.refused(rescue, response.refusal)
             response = replace(response, at=self.clock() - CLOCK.age_s(answered_at))
         try:
-            return await self.look_up(rescue, response)
+            progress = await self.look_up(rescue, response)
         except RemoteFault as fault:
             return RescueProgress(rescue, Phase.SENDING, detail=str(fault))
+        failure = self._send_failures.get(rescue.id)
+        if failure and response is None and progress.phase in (Phase.SENDING, Phase.FAILED):
+            return replace(progress, detail=f"{progress.detail}; its request failed: {failure}")
+        return progress
 
     def observe(
         self,
@@ -432,7 +440,12 @@ class MarginVenue(ABC):
             self._orders[rescue.id] = _Reduction(rescue.id, rescue.account, rescue.source, before)
         expired = 0 < rescue.deadline < self.clock()
         if self.context.live and (first or (self.rejects_duplicates and not expired)):
-            response = ActionResponse(await self.send(action), certain=first, at=self.clock())
+            try:
+                refusal = await self.send(action)
+            except RemoteFault as fault:
+                self._send_failures[rescue.id] = str(fault)
+                raise
+            response = ActionResponse(refusal, certain=first, at=self.clock())
             self._responses[rescue.id] = response, CLOCK.now()
 
 

@@ -187,10 +187,12 @@ class BridgeOrders(SignedOrders[RouteOrder]):
             recorded.discard((rescue.order, rescue.number))
             detail = "a reorg has undone the other keeper's transfer"
             return RescueProgress(rescue, Phase.FAILED, detail=detail, superseded=True)
+        failure = self._departures.failure(rescue)
         if (departure := rescue.departure or self._departures.find(rescue, last)) is None:
-            detail = "the logs do not show its transaction"
+            detail = failure or "the logs do not show its transaction"
             return RescueProgress(rescue, Phase.FAILED, detail=detail)
-        return replace(entry, rescue=rescue.changed(departure=departure))
+        found = rescue.changed(departure=departure)
+        return replace(entry, rescue=found, detail=failure or entry.detail)
 
     def _add_foreign(self, progress: dict[bytes, RescueProgress], reading: LendingReading) -> None:
         # Another loan's attempt with the same number may have failed, and cleared `recorded`.

@@ -90,6 +90,7 @@ class ExchangeMarket:
         halted: its state, if it takes no orders.
         delisting_s: when it is settled, in unix seconds; 0 if no date is announced.
         band_used: the part of the band that an order uses.
+        unread: why its rules could not be read.
     """
 
     id: str
@@ -106,6 +107,7 @@ class ExchangeMarket:
     halted: str = ""
     delisting_s: int = 0
     band_used: Decimal = BAND_USED
+    unread: str = ""
 
     @property
     def symbol(self) -> str:
@@ -126,7 +128,8 @@ class ExchangeMarket:
     def obstacle(self) -> str:
         """Why it takes no order, or an empty string."""
         if not self.lot or not self.tick:
-            return f"the exchange does not list the order rules of {self.id}"
+            cause = f" ({self.unread})" if self.unread else ""
+            return f"the exchange does not list the order rules of {self.id}{cause}"
         return self.halted and printable(f"the market {self.id} is in the state {self.halted}")
 
     def within(self, band: Decimal) -> "ExchangeMarket":
@@ -487,11 +490,11 @@ class Exchange(ABC):
 
     async def market(self, fallback: ExchangeMarket) -> ExchangeMarket:
         """Return a position's market. Without its rules, the position still counts."""
-        self._fact(name := f"market {fallback.id}", partial(self._read_market, fallback))
+        rules = self._fact(name := f"market {fallback.id}", partial(self._read_market, fallback))
         market: ExchangeMarket = await self._renewed(name, MARKETS_S) or fallback
         if market.obstacle:
             self.doubt(name)
-        market = market if market.lot else fallback
+        market = market if market.lot else replace(fallback, unread=rules.schedule.failure)
         self.markets[market.symbol] = market
         return market
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from keeper.chain.port import Chain
 from keeper.common.clock import Instant
+from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import BlockNumber, ceil_div
@@ -33,6 +34,8 @@ class _Departure:
     attempts: Schedule
     sent_s: int = 0
     transaction: bytes = b""
+    failure: str = ""
+    """Why the last search could not read the chain."""
 
 
 class Departures:
@@ -54,6 +57,11 @@ class Departures:
         is_late = self._clock.age_s(search.noticed) > SEARCH_S
         return search.transaction or (None if is_late else b"")
 
+    def failure(self, rescue: Rescue) -> str:
+        """Return why the last search for a transfer has failed, or an empty string."""
+        search = self._searches.get(rescue.id)
+        return search.failure if search else ""
+
     def forget(self, rescue: Rescue) -> None:
         """End the search for a transfer."""
         self._searches.pop(rescue.id, None)
@@ -68,7 +76,12 @@ class Departures:
             if one.sent_s and not one.transaction and one.attempts.is_due():
                 one.attempts.fail("the logs have not shown it")  # also if the search raises
                 chain = self._chains[one.rescue.chain]
-                one.transaction = await find_departure(chain, one.rescue, one.sent_s)
+                try:
+                    one.transaction = await find_departure(chain, one.rescue, one.sent_s)
+                except RemoteFault as fault:
+                    one.failure = f"the search for its transaction fails: {fault}"
+                    raise
+                one.failure = ""
 
 
 def foreign_transfer(bridged: RouteOrder, account: bytes, now_s: int) -> Rescue | None:
