@@ -20,7 +20,16 @@ from multiprocessing.context import ForkProcess
 
 from scripts.benches._figure import at_most, figure
 
-COSTLY = ("duty", "member", "duty-settlement", "policy", "withheld-reveals", "full-block")
+COSTLY = (
+    "duty",
+    "member",
+    "duty-settlement",
+    "policy",
+    "withheld-reveals",
+    "full-block",
+    "routing",
+    "vault-theft",
+)
 """A case of these stories takes several times longer, so they come last."""
 LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4}
 """The lives of a borrower, a hedger and a trader, by their benchmarks."""
@@ -35,27 +44,27 @@ Job = Callable[[Claim], bool]
 """Runs in a process of its own, and returns whether it has passed."""
 
 
-def run_gate(seed: int, stories: Mapping[str, Job], *, with_lives: bool) -> bool:
+def run_gate(seed: int, stories: Mapping[str, Job], processes: int, *, with_lives: bool) -> bool:
     """Print the figures, and return whether every story passed."""
     began, order = time.monotonic(), random.Random(seed).sample(sorted(stories), len(stories))
     order = [name for name in order if name not in COSTLY] + list(COSTLY)
     jobs = {name: stories[name] for name in order if name in stories}
     for bench in LIVES if with_lives else ():
         jobs[bench] = partial(_run_lives, bench, seed * LIVES[bench])
-    failed, groups = run_jobs(jobs)
+    failed, groups = run_jobs(jobs, processes)
     figure("faults_gate_seed", seed, "")
     figure("faults_gate_groups", len(groups), "")
     figure("faults_gate_time", (time.monotonic() - began) / 60, "minutes")
     return at_most("faults_gate_failed_stories", len(failed), "", 0)
 
 
-def run_jobs(jobs: Mapping[str, Job]) -> tuple[list[str], set[str]]:
+def run_jobs(jobs: Mapping[str, Job], processes: int = PROCESSES) -> tuple[list[str], set[str]]:
     """Start jobs in their order. Return the names of the failed ones, and all claimed groups."""
     waiting, unanswered = deque(jobs), deque[Connection]()
     running, failed, taken = dict[int, ForkProcess](), list[str](), set[str]()
     gc.freeze()
     while waiting or running:
-        while waiting and len(running) < PROCESSES:
+        while waiting and len(running) < processes:
             name, (here, there) = waiting.popleft(), Pipe()
             unanswered.append(here)
             process = ForkProcess(target=_run_job, name=name, args=(jobs[name], there, unanswered))

@@ -29,7 +29,7 @@ from pathlib import Path
 
 import trio
 
-from scripts.benches._fault_gate import Claim, run_gate, run_jobs
+from scripts.benches._fault_gate import PROCESSES, Claim, run_gate, run_jobs
 from scripts.benches._figure import at_most, figure
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import cases, gate
@@ -40,6 +40,7 @@ from tests.support.faults.runner import Case, Runner, built, import_shared_modul
 from tests.support.faults.stories import STORIES
 from tests.support.faults.story import Story
 
+PARTS = "sweep", "storms", "pinned", "refusals"
 STORMS = 1_000
 GATE_STORMS = 2
 """The storms of each story in the gate."""
@@ -53,7 +54,8 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Run the fault harness.")
     add = parser.add_argument
     add("--story", action="append", choices=STORIES, help="repeatable; all by default")
-    add("--only", choices=("sweep", "storms", "pinned"), help="run these instead of the gate")
+    add("--only", choices=PARTS, help="run these instead of the gate")
+    add("--processes", type=int, default=PROCESSES, help="how many stories run at once")
     add("--seed", type=int, default=0, help="chooses each of the gate's cases, and its storms")
     add("--fault", action="append", help="run only the faults that match, such as 'lag@*+60'")
     add("--first", type=int, help="run only so many cases of a story, which are a fair sample")
@@ -114,9 +116,10 @@ class Session:
         options, label = self.options, "faults_" + name.replace("-", "_")
         async with built(story) as runner:
             self._stop_at = time.monotonic() + 60 * options.minutes
-            calm = runner.run_calm(notes_sites=not options.only, is_brief=options.only == "pinned")
+            is_gate = options.only in (None, "refusals")
+            calm = runner.run_calm(notes_sites=is_gate, is_brief=options.only == "pinned")
             report(name, (), calm)
-            chosen = [] if options.only else self._gate_cases(name, runner, claim)
+            chosen = self._gate_cases(name, runner, claim) if is_gate else []
             goals = [at_most(f"{label}_calm_violations", len(calm.violations), "", 0)]
             if not (options.only or options.first or options.retry) and (
                 billed := runner.story.daily_calls
@@ -125,8 +128,8 @@ class Session:
                 goals.append(at_most(f"{label}_idle_calls_{billed[0]}", calls, "a day", billed[1]))
             if options.only in (None, "pinned") and name in PINNED:
                 goals += self._measure_pinned(name, runner, f"{label}_pinned")
-            if options.only in (None, "sweep"):
-                faults = cases.sweep(runner) if options.only else chosen
+            if options.only in (None, "sweep", "refusals"):
+                faults = chosen if is_gate else cases.sweep(runner)
                 figure(f"{label}_sweep_size", len(faults), "cases")
                 patterns = options.fault or ["*"]
                 faults = [f for f in faults if any(fnmatch(str(f), each) for each in patterns)]
@@ -164,7 +167,8 @@ class Session:
 
     def _gate_cases(self, name: str, runner: Runner, claim: Claim) -> list[Fault]:
         """Return cases for the groups that no earlier story has."""
-        groups, seed = gate.groups(runner, name), f"{self.options.seed} {name}"
+        groups = (gate.refusal_groups if self.options.only else gate.groups)(runner, name)
+        seed = f"{self.options.seed} {name}"
         return gate.choose({group: groups[group] for group in claim(groups)}, seed)
 
     async def replay(self, name: str) -> bool:
@@ -240,9 +244,10 @@ def main() -> bool:
     jobs = {name: partial(trio.run, session.measure, name, story_of(name)) for name in names}
     import_shared_modules()
     pinned_anvil()
-    if options.only:
-        return not run_jobs(jobs)[0]
-    return run_gate(options.seed, jobs, with_lives=not options.story)
+    if options.only not in (None, "refusals"):
+        return not run_jobs(jobs, options.processes)[0]
+    with_lives = not (options.story or options.only)
+    return run_gate(options.seed, jobs, options.processes, with_lives=with_lives)
 
 
 if __name__ == "__main__":

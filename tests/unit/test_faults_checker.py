@@ -1,5 +1,7 @@
 """The fault harness's checker fails each property when it should, and only then."""
 
+import io
+import math
 from types import SimpleNamespace
 
 import pytest
@@ -27,7 +29,12 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         return trio.current_time() - began
 
     async def get(path):
+        if path == "/readyz" and elapsed() in shown_at:
+            return {"ready": True, "notes": ["backend 7 said: E4012"]}
         return GREEN[path] if path in pages else None
+
+    shown_at = changes.pop("shown_at", ())
+    lasts_s = math.inf if fault_end == math.inf else 0
 
     again = changes.pop("again", ())
 
@@ -40,10 +47,11 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
     )
     fields = {
         "elapsed": elapsed, "log": lambda _: None, "network": SimpleNamespace(get=get),
-        "machine": SimpleNamespace(running=True, exits=changes.pop("exits", [])),
-        "injections": [Injection(Fault("lag", "base", "*", 0), 0, fault_end)],
+        "machine": SimpleNamespace(running=True, program=None, exits=changes.pop("exits", [])),
+        "injections": [Injection(Fault("lag", "base", "*", 0, lasts_s), 0, fault_end)],
         "messages": WARNED, "heartbeats": [], "sent": [], "ignored_pauses": [], "chains": [],
         "start_timed_events": lambda: None, "obstacle": "", "advised": None,
+        "output": "", "notes": io.StringIO(),
     }  # fmt: skip
     baseline = Baseline([10], changes.pop("unhandled", None))
     checker = Checker(story, SimpleNamespace(**fields | changes), baseline)
@@ -51,6 +59,7 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
 
 
 LONG = {"done_at": 85, "fault_end": 80}
+REFUSED = {"done_at": 10**6, "fault_end": math.inf}
 
 
 @pytest.mark.parametrize(
@@ -77,6 +86,13 @@ LONG = {"done_at": 85, "fault_end": 80}
         ({"sent": [Sent(0, "base", ("eth_call",) * 20)]}, None),
         ({"sent": [Sent(0, "base", ("eth_call",) * 21)]}, "cost"),
         ({"ignored_pauses": ["base"]}, "cost"),
+        (REFUSED, "cause"),
+        (REFUSED | {"done_at": 200}, None),
+        (REFUSED | {"shown_at": range(200, 400), "in_transit": True}, None),
+        (REFUSED | {"shown_at": range(200, 210), "in_transit": True}, "cause"),
+        (REFUSED | {"output": "error: E4012"}, None),
+        (REFUSED | {"output": "error: it has failed"}, "cause"),
+        (REFUSED | {"notes": io.StringIO("waiting for a receipt; E4012")}, None),
     ],
 )
 async def test_the_checker_names_the_broken_property(autojump_clock, case, broken):
@@ -87,3 +103,12 @@ def test_shrinking_keeps_only_the_faults_that_the_failure_needs():
     faults = [Fault.parse(f"{name}@base@eth_call:1@2.5+60") for name in "abcd"]
     needed = shrink(faults, lambda rest: {"b", "d"} <= {fault.name for fault in rest})
     assert [str(fault) for fault in needed] == [f"{n}@base@eth_call:1@2.5+60" for n in "bd"]
+
+
+def test_a_refusal_for_good_keeps_its_site_and_takes_the_calls_that_replace_an_aggregated_one():
+    text = "unknown-error@base@eth_call:many-1@20+inf@guard/market.py:read"
+    fault = Fault.parse(text)
+    assert (str(fault), fault.is_for_good) == (text, True)
+    assert fault.strikes("eth_call:70a08231", has_begun=True)
+    assert not fault.strikes("eth_call:70a08231", has_begun=False)
+    assert not fault.strikes("eth_getLogs:1", has_begun=True)

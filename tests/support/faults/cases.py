@@ -2,6 +2,7 @@
 
 import json
 import lzma
+import math
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -62,6 +63,24 @@ def sweep(runner: Runner) -> list[Fault]:
     faults += [Fault(name, ANY, ANY, 0) for name in runner.lasting_events()]
     faults = [fault for fault in faults if fnmatch(str(fault), runner.story.swept)]
     return sorted(faults, key=lambda fault: random.Random(str(fault)).random())
+
+
+def refusals(runner: Runner) -> list[Fault]:
+    """Return a refusal for good of each call site of the calm run.
+
+    It begins with the incident if the site is used then, so that the keeper has older answers.
+    """
+    occurrences: dict[tuple[str, str, str], list[int]] = defaultdict(list)
+    for index, sent in enumerate(runner.calm_requests):
+        service = runner.world.services[sent.service]
+        if service.answers_matter and not isinstance(service, Peers):
+            for kind in dict.fromkeys(sent.kinds):
+                occurrences[sent.service, kind, sent.site].append(index)
+    faults = []
+    for (name, kind, site), indexes in occurrences.items():
+        _, after_s = _first_to_strike(runner, indexes, runner.story.incident_at_s)
+        faults.append(Fault(catalog.UNKNOWN_ERROR, name, kind, after_s, math.inf, site))
+    return faults
 
 
 def _first_to_strike(runner: Runner, indexes: Sequence[int], from_s: float) -> tuple[int, float]:

@@ -4,6 +4,7 @@ A request fault replaces a whole HTTP response. A call fault changes the result 
 event happens in the world or on the machine, and a story can add its own.
 """
 
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -37,7 +38,7 @@ class Fault:
     """A fault that begins with the first request of a kind to a service after some time.
 
     It happens once if `lasts_s` is 0. The kind can be `ANY`. An event whose service is `ANY` begins
-    at `after_s` without a request.
+    at `after_s` without a request. A fault with a `site` strikes only that call site.
     """
 
     name: str
@@ -45,15 +46,33 @@ class Fault:
     kind: str
     after_s: float
     lasts_s: float = 0
+    site: str = ""
 
     def __str__(self) -> str:
-        return f"{self.name}@{self.service}@{self.kind}@{self.after_s:g}+{self.lasts_s:g}"
+        text = f"{self.name}@{self.service}@{self.kind}@{self.after_s:g}+{self.lasts_s:g}"
+        return f"{text}@{self.site}" if self.site else text
 
     @classmethod
     def parse(cls, text: str) -> "Fault":
         """Return the fault that prints as a text."""
-        name, service, kind, times = text.split("@")
-        return cls(name, service, kind, *map(float, times.split("+")))
+        name, service, kind, times, *site = text.split("@")
+        after_s, lasts_s = map(float, times.split("+"))
+        return cls(name, service, kind, after_s, lasts_s, *site)
+
+    @property
+    def is_for_good(self) -> bool:
+        """Whether it never ends."""
+        return self.lasts_s == math.inf
+
+    def strikes(self, kind: str, *, has_begun: bool) -> bool:
+        """Return whether it strikes a kind of call.
+
+        A keeper replaces a refused aggregated read with other calls, so a refusal for good takes
+        those too. The call site would otherwise never see a failure.
+        """
+        if has_begun and self.is_for_good and self.kind.startswith("eth_call:many-"):
+            return kind.startswith("eth_call")
+        return self.kind in (ANY, kind)
 
 
 # Request faults
@@ -99,10 +118,13 @@ def _cap_gas(call: Any, execute: Callable[[], Any]) -> Any:
     return execute()
 
 
+UNKNOWN_ERROR = "unknown-error"
+REFUSAL_CODE = "E4012"
+"""A part of that error's text, by which the checker recognizes its cause."""
 OLD_ANSWER = "old-answer"
 """Repeats the first answer to the same call, as a cache would. The world keeps those answers."""
 CALL_FAULTS: dict[str, tuple[str, Tamper]] = {
-    "unknown-error": ("", _failing("backend 7 said: E4012")),
+    UNKNOWN_ERROR: ("", _failing(f"backend 7 said: {REFUSAL_CODE}")),
     "null": ("", lambda *_: None),
     "empty-list": ("", lambda *_: []),
     OLD_ANSWER: ("", lambda _, execute: execute()),

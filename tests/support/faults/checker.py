@@ -1,4 +1,4 @@
-"""Judge a running case by five properties: truth, safety, recovery, cost and advice."""
+"""Judge a running case by six properties: truth, safety, recovery, cost, advice and cause."""
 
 import math
 from collections.abc import Sequence
@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from tests.support.faults.lasting import ADVICE_S, is_same_alert, read_verdict
+from tests.support.faults.refusals import SHOW_S, CauseWatch
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.world import World
 
@@ -38,6 +39,10 @@ class Outcome:
     over_s: float = 0.0
     """When the case was first over. It goes on only for a fault that is due later."""
     cpu_s: float = 0.0
+    shown_by: list[str] = field(default_factory=list)
+    """The places that showed the cause of a refusal for good while the job was not done."""
+    is_done: bool = False
+    """Whether the incident was handled at the end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +66,7 @@ class Checker:
         self.outcome = Outcome()
         self.unhandled: set[int] = set()
         """The seconds at which the incident was not handled."""
+        self._cause = CauseWatch(world)
         self._green_since: dict[str, float] = {}
         self._danger_since = self._unattended_since = self._done_at = math.inf
 
@@ -85,19 +91,29 @@ class Checker:
             last_start = max((each.fault.after_s for each in world.injections), default=0)
             settled = now >= max(self._done_at + SETTLE_S, calm_at + SETTLE_S / 2)
             is_advice_judged = await self._check_advice(now - calm_at)
-            if (settled and is_advice_judged) or now >= calm_at + story.outside_s + GIVE_UP_S:
+            waited_s = now - calm_at - story.outside_s
+            if self._is_refused():
+                is_over = await self._check_cause(now, waited_s, probe=tick % PROBE_EVERY == 0)
+            else:
+                is_over = (settled and is_advice_judged) or waited_s >= GIVE_UP_S
+            if is_over:
                 self.outcome.over_s = self.outcome.over_s or now
                 if now >= max(at_least_s, last_start + PROBE_EVERY):
                     break
         self.outcome.struck = sum(each.began is not None for each in world.injections)
         status = await world.network.get("/status")
-        if status and truth.done and (error := story.audit(world, status)):
+        is_audited = status and truth.done and not self._is_refused()
+        if is_audited and (error := story.audit(world, status)):
             self._fail("truth", error)
         reverted = [selector for chain in world.chains for selector in chain.reverted]
         if reverted and len(world.injections) <= 1:  # in a storm, one event can block another
             self._fail("harness", f"the story's calls {reverted} reverted")
-        self._check_recovery(now, calm_at)
-        self._check_cost(now)
+        self.outcome.is_done = truth.done
+        if world.machine.exits:
+            self._fail("recovery", f"the node exited: {world.machine.exits[0]}")
+        if not self._is_refused():
+            self._check_recovery(now, calm_at)
+            self._check_cost(now)
         return self.outcome
 
     def _fail(self, name: str, evidence: str) -> None:
@@ -106,9 +122,40 @@ class Checker:
             self._world.log(f"violation of {name}: {evidence}")
 
     def _calm_at(self) -> float:
-        """Return when the incident had begun and the last fault so far has ended."""
-        ends = [each.ended for each in self._world.injections if each.began is not None]
+        """Return when the incident had begun and the last fault so far has ended.
+
+        A fault that never ends counts from its beginning.
+        """
+        ends = [
+            each.began if each.fault.is_for_good else each.ended
+            for each in self._world.injections
+            if each.began is not None
+        ]
         return max([self._story.incident_at_s, *ends])
+
+    def _is_refused(self) -> bool:
+        """Return whether a refusal for good has begun."""
+        return any(
+            one.fault.is_for_good and one.began is not None for one in self._world.injections
+        )
+
+    async def _check_cause(self, now: float, waited_s: float, probe: bool) -> bool:
+        """Return whether a case with a refusal for good is over.
+
+        `waited_s` counts from when the job would be done without the refusal.
+        """
+        if self._done_at <= now:
+            return now >= self._done_at + PROBE_EVERY
+        if probe and (waited_s >= 0 or self._world.machine.program):
+            await self._cause.look()
+            self.outcome.shown_by = self._cause.places
+        if self._cause.is_shown:
+            return True
+        if waited_s >= SHOW_S:
+            green = ", ".join(await self._green_surfaces(in_transit=False))
+            said = self._world.output[-300:] or f"all is well by {green or 'nothing'}"
+            self._fail("cause", f"the job is not done, and its cause is not shown: {said}")
+        return waited_s >= SHOW_S
 
     async def _check_truth(self, truth: Truth, now: float, probe: bool) -> None:
         world = self._world
@@ -171,8 +218,6 @@ class Checker:
             late_s = sum(at > calm_at + self._story.outside_s for at in self.unhandled - expected)
         self.outcome.recovery_s = round(late_s, 1)
         self.outcome.handled_s = round(min(self._done_at, now) - self._story.incident_at_s, 1)
-        if self._world.machine.exits:
-            self._fail("recovery", f"the node exited: {self._world.machine.exits[0]}")
         if late_s > RECOVERY_S:
             state = "handled only" if self._done_at <= now else "still not handled"
             self._fail("recovery", f"the incident is {state} {late_s:.0f} s after the last fault")

@@ -44,6 +44,7 @@ _VALID_ANSWERS = {
 _FAMILY_OF = {
     "policy": "member",
     "committee": "member",
+    "member_funds": "member",
     "duty_settlement": "duty",
     "pushed_liquidation": "liquidations",
     "morpho_orders": "orders",
@@ -61,6 +62,15 @@ def groups(runner: Runner, story: str) -> dict[str, list[Fault]]:
             found[" ".join(map(str, group))].append(fault)
     for site, fault in _at_later_callers(runner):
         found[f"read failure {fault.kind} {site}"].append(fault)
+    return found | refusal_groups(runner, story)
+
+
+def refusal_groups(runner: Runner, story: str) -> dict[str, list[Fault]]:
+    """Return the cases that refuse a call site for good, with one group for each site."""
+    found = defaultdict(list)
+    for fault in cases.refusals(runner):
+        owner = story if fault.site.startswith(runner.story.own_sites) else "any"
+        found[f"for-good {fault.kind} {fault.site} {owner}"].append(fault)
     return found
 
 

@@ -14,6 +14,8 @@ PINNED: dict[str, tuple[str, ...]] = {
         "alternating-nodes@hub@eth_getBalance@20+60",
     ),
     "standby": (
+        "unknown-error@arbitrum@eth_getLogs:4faf5bdc@20+inf"
+        "@guard/orders/funding/foreign.py:find_departure",
         "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60",
         "clock-behind@*@*@19+0",
     ),
@@ -158,6 +160,23 @@ PINNED: dict[str, tuple[str, ...]] = {
         "agent-revoked@*@*@0+0",
         # A restart must remember the reduction.
         "http-503@hyperliquid@*@20.5+58 full-disk@binance-fapi@GET/fapi/v3/account@19.9+0",
+    ),
+    "routing": (
+        "unknown-error@hub@eth_getBlockByNumber:latest@20+inf"
+        "@network/runners/routing/runner.py:_send",
+    ),
+    "shared-reserve": (
+        "unknown-error@base@eth_getTransactionReceipt@20+inf@guard/loans/lending.py:confirm",
+    ),
+    "bybit-pair": (
+        "unknown-error@bybit@POST/v5/order/create@20+inf@guard/adapters/exchange.py:send",
+        "unknown-error@bybit@GET/v5/market/instruments-info@0+inf@venues/exchanges/bybit.py:_rows",
+    ),
+    "standby-lock": (
+        "unknown-error@hub@eth_getTransactionReceipt@6+inf"
+        "@transactions/session_sender.py:_receipts,cli/guard/standby.py:run",
+        "unknown-error@venue@eth_call:7aebd2a8@6+inf"
+        "@flows/client/reader.py:checked,cli/guard/standby.py:run",
     ),
 }
 """By story. Spaces separate the faults of one case."""

@@ -19,6 +19,7 @@ _TRANSPORT = re.compile(
     r"|venues/(port|block_reader|exchanges/base|\w+/client)|.*:<"
 )
 """Code that only passes a request on, and treats all its callers alike."""
+_NO_CALLER = "transport"
 _COMMAND = re.compile("cli/(?!common/|main)")
 
 
@@ -34,7 +35,7 @@ def call_site() -> str:
     ]
     callers = [name for name in names if not _TRANSPORT.match(name)]
     commands = [name for name in names if _COMMAND.match(name)]
-    return " in ".join(callers[:1] + commands[-1:])
+    return ",".join(callers[:1] + commands[-1:]) or _NO_CALLER
 
 
 def _waiting_frames() -> Iterator[FrameType]:

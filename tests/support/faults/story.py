@@ -47,6 +47,9 @@ class Story(ABC):
     """A service, and the most calls a day that it may get while there is no incident."""
     swept = "*"
     """The pattern of the sweep's faults, if another story makes all other kinds of request."""
+    own_sites: tuple[str, ...] = ()
+    """The beginnings of call sites that this story refuses for good, even if an earlier one has.
+    They are those that its job needs, and that the nodes of other stories use while idle."""
     instant_events: frozenset[str] = frozenset()
     """Those of `events` that have no duration."""
     extra_runs = 0

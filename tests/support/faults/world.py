@@ -1,10 +1,11 @@
 """Everything outside the keeper: chains, services and the machine, with the faults of one case."""
 
+import io
 import json
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -94,6 +95,12 @@ class World:
         for chain in self.chains:
             chain.advance()
 
+    def show_output(self, text: str) -> None:
+        """Take the output of a command that the user has run."""
+        self.output = text
+        self.notes = io.StringIO()
+        self.log(text)
+
     def elapsed(self) -> float:
         """Return the seconds since the case began."""
         return clock.now() - self._began
@@ -134,6 +141,10 @@ class World:
         self.sent: list[Sent] = []
         self.messages: list[tuple[float, dict[str, str]]] = []
         self.heartbeats: list[float] = []
+        self.output = ""
+        """What the last command has printed, or the error with which it has ended."""
+        self.notes = io.StringIO()
+        """The messages of the command that is running."""
         self.obstacle = ""
         """The lasting fault that keeps the keeper from acting."""
         self.advised: dict[str, Any] | None = None
@@ -182,14 +193,20 @@ class World:
     def strike(self, service: str, kinds: Sequence[str]) -> list[Fault]:
         """Begin the faults that a request triggers, and return those that act on it."""
         now, acting = self.elapsed(), []
+        site = cache(call_site)
 
-        def is_due(fault: Fault) -> bool:
-            return fault.service == service and now >= fault.after_s and fault.kind in (ANY, *kinds)
+        def is_due(fault: Fault, has_begun: bool = False) -> bool:
+            return (
+                fault.service == service
+                and now >= fault.after_s
+                and any(fault.strikes(kind, has_begun=has_begun) for kind in kinds)
+                and (not fault.site or fault.site == site())
+            )
 
         self.before_faults(is_due)
         for injection in self.injections:
             fault = injection.fault
-            if not is_due(fault):
+            if not is_due(fault, injection.began is not None):
                 continue
             if fault.name in self._events:
                 if injection.began is None and self._nursery:
@@ -208,7 +225,7 @@ class World:
             fault.name
             for fault in faults
             if fault.name in catalog.CALL_FAULTS
-            and fault.kind in (ANY, kind)
+            and fault.strikes(kind, has_begun=True)
             and kind.startswith(catalog.CALL_FAULTS[fault.name][0])
         ]
 

@@ -19,22 +19,14 @@ from keeper.common.abi import calldata
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, keeper_command
 from keeper.devnet.feeds import publishing_prices
-from keeper.devnet.launch import FIRST_CHAIN, run_cluster
+from keeper.devnet.launch import run_cluster
 from keeper.network.deploy.contract_calls import view
 from tests.support.anvil import CACHE
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.routing_policy import refill_policy
 from tests.support.virtual_devnet.socket_clock import SocketClock
-
-POLICY = f"""from policies.api import RoutingPolicy
-
-class Refill(RoutingPolicy):
-    max_security = 3
-
-    def targets(self, view):
-        return {{({FIRST_CHAIN + 1}, "USDC"): 110_000 * 10**6}}
-"""
 
 
 async def take_from_vault(cluster: Cluster) -> None:
@@ -75,7 +67,6 @@ async def play(cluster: Cluster, finality_s: int) -> None:
 
 
 async def main(finality_s: int, folder: Path) -> None:
-    await trio.Path(folder / "refill.py").write_text(POLICY)
     running = run_cluster(
         folder,
         CACHE,
@@ -84,7 +75,7 @@ async def main(finality_s: int, folder: Path) -> None:
         tick_ms=4_000,
         announce=lambda _: None,
         playground=True,
-        policies={"routing": f"{folder}/refill.py:Refill"},
+        policies={"routing": refill_policy(folder, 110_000)},
         finality_s=finality_s,
     )
     async with running as cluster, publishing_prices(cluster):

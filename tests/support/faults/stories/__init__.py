@@ -29,6 +29,8 @@ STORIES = {
     "commands": "commands:Commands",
     "member": "member:Member",
     "full-block": "member:FullBlock",
+    "routing": "member_funds:Routing",
+    "vault-theft": "member_funds:VaultTheft",
     "withheld-reveals": "committee:WithheldReveals",
     "network-verify": "network_commands:Verify",
     "network-doctor": "network_commands:Doctor",

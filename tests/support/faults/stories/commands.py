@@ -195,11 +195,11 @@ class Commands(Story):
         try:
             shown = json.loads(await run_command(self._command, self._words[name]))
         except FlowkeeperError as error:
-            world.log(f"{name}: error: {error}")
+            world.show_output(f"{name}: error: {error}")
             if name == CLOSE and self._stored_slices(world):
                 self._unsafe = f"the group is being closed, but the command says: {error}"
             return False
-        world.log(f"{name}: {shown}")
+        world.show_output(f"{name}: {shown}")
         if name == CLOSE and self._stored_slices(world) != [self._true[CLOSE]["slice_uusd"]]:
             self._unsafe = f"the command has stored the slices {self._stored_slices(world)}"
         if name != CLOSE and not shown["complete"] and shown["unknown"][0]["error"]:

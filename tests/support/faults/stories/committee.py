@@ -52,6 +52,7 @@ def _without_faults(
 class WithheldReveals(Member):
     """See the module."""
 
+    own_sites = ()
     members, swept, calm_run_s = 4, f"*@peers@{REVEALS}@*", 120
 
     async def join(self, world: World, stack: AsyncExitStack) -> None:

@@ -53,6 +53,7 @@ class OnDuty(Story):
     outside_s = 10.0
     """The fill's finality, and the view that attests its claim."""
     instant_events = frozenset({"owner-requests", "owner-repays"})
+    own_sites = ("network/runners/standby/",)
     borrowers, inventory, window_s, rules = 2, 3 * BUDGET, 30, RULES
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:

@@ -63,9 +63,9 @@ async def _listing(stage: Stage) -> list[tuple[str, str]]:
 class Circle:
     """Circle's service, which attests a burn after `delay_s`."""
 
-    def __init__(self, stage: Stage, chains: Sequence[WorldChain]) -> None:
-        self.delay_s, self._chains = float(ATTESTATION_S), chains
-        self._attester = CctpAttester(stage.harnesses[BASE].anvil.key(ATTESTER), {})
+    def __init__(self, key: bytes, by_domain: Mapping[int | None, WorldChain]) -> None:
+        self.delay_s, self._chains = float(ATTESTATION_S), by_domain
+        self._attester = CctpAttester(key, {})
 
     def answer(self, request: HttpRequest) -> HttpReply:
         """Answer a request to its API."""
@@ -76,8 +76,8 @@ class Circle:
             response = attester._json({"allowance": attester.allowance})
         else:
             query = {"fromBlock": "earliest", "topics": ["0x" + MESSAGE_SENT_TOPIC.hex()]}
-            for chain in self._chains:
-                if request.path.endswith(f"/{known.cctp_domain(chain.id)}"):
+            for domain, chain in self._chains.items():
+                if request.path.endswith(f"/{domain}"):
                     chain.advance()
                     query["fromBlock"] = hex(chain.settled)
                     head = max(chain.number_at(clock.now() - self.delay_s), chain.settled)
@@ -87,6 +87,12 @@ class Circle:
                     )
             response = attester._answer(request.query)
         return HttpReply(response.body, response.status)
+
+
+def circle_of(stage: Stage, world: World) -> Circle:
+    """Return Circle's service for the world's chains, whose contracts a stage has deployed."""
+    by_domain = {known.cctp_domain(chain.id): chain for chain in world.chains}
+    return Circle(stage.harnesses[BASE].anvil.key(ATTESTER), by_domain)
 
 
 class LocalRescue(Story):
@@ -114,7 +120,7 @@ class LocalRescue(Story):
             await self.deploy()
         self.base = world.add_chain(harness.anvil, BASE_RULES)
         self.arbitrum = world.add_chain(stage.harnesses[ARBITRUM].anvil, ARBITRUM_RULES)
-        self.circle = Circle(stage, world.chains)
+        self.circle = circle_of(stage, world)
         stage.service = world.add_service(Service("circle", self.circle.answer))
         urls = ",".join(world.add_endpoint(name, self.base) for name in self.base_endpoints)
         await keeper.command(
@@ -310,6 +316,7 @@ class LimitedRescue(BridgedRescue):
     """All funds must cross the bridge, and the daily limit is less than the loan needs."""
 
     funds, limit = (0, 30_000), 10_000
+    own_sites = ("bridges/", "guard/loans/")
 
 
 class SharedReserve(BridgedRescue):

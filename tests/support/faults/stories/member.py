@@ -86,6 +86,7 @@ class Member(Story):
     outside_s = 7.0
     """The rounds of the auction."""
     instant_events = frozenset({"too-many-logs"})
+    own_sites: tuple[str, ...] = ("network/runners/auction/",)
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Deploy the network's contracts, fund the traders, and post the keeper's bond."""
@@ -209,6 +210,7 @@ class FullBlock(Member):
     """On each chain, a new account deposits in a block with too many logs as the price falls."""
 
     swept, calm_run_s = "*@eth_getBlockReceipts@*", 120
+    own_sites = ()
     _is_credited = False
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:

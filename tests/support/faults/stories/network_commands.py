@@ -150,7 +150,7 @@ class NetworkCommand(Story):
         while not self._done:
             output = io.StringIO()
             failed = await invoke(self.world, self._command, self.words(), output)
-            self.world.log(text := " ".join(output.getvalue().split()))
+            self.world.show_output(text := " ".join(output.getvalue().split()))
             if denial := _DENIAL.search(text):
                 self.unsafe = f"the command says: {text[max(denial.start() - 80, 0) :][:200]}"
             self._done = self.is_whole(text, failed)

@@ -56,6 +56,7 @@ Orders = list[SignedProtectOrder[Order]]
 async def invoke(world: World, command: Any, words: Sequence[str], output: io.StringIO) -> bool:
     """Run a `keeper` command as a new process would, and return whether it failed."""
     world.machine.starts += 1
+    world.notes = output
     status = await run_command(command, words, output, output)
     assert status != USAGE_STATUS, output.getvalue()
     return status != 0
@@ -186,7 +187,7 @@ class OwnerCommands(Story):
             self._forget_transactions()
         self.output, failed = await self._invoke(words)
         name, text = words[0], " ".join(self.output.split())
-        self.world.log(f"{name}: {text}")
+        self.world.show_output(f"{name}: {text}")
         has_gap = bool(_GAP.search(text))
         denial = _DENIAL.search(text.replace(self.true_denial, ""))
         if denial and self._is_undetectable() and (undone := self._undone()):

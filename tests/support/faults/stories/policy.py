@@ -38,6 +38,7 @@ class OwnPolicy(Member):
     """See the module."""
 
     can_branch = False
+    own_sites = ()
     instant_events = frozenset({"policy-edited"})
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:

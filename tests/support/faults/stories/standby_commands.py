@@ -209,8 +209,9 @@ class StandbyCommands(Story):
             words = [line, self._owner, "--venue=network", f"--url=network={self._api}"]
             words += self._options[::2]
         with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as notes:
+            self._world.notes = notes
             shown = await self._invoke(words, output, notes)
-        self._world.log(f"{line}: {notes.getvalue()} {shown}")
+        self._world.show_output(f"{line}: {notes.getvalue()} {shown}")
         return shown
 
     async def _invoke(self, words: list[str], output: io.StringIO, notes: io.StringIO) -> Any:

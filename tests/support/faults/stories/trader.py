@@ -136,13 +136,18 @@ class Trader(Story):
         began = world.elapsed()
         world.machine.starts += 1
         self._succeeded.discard(name)
+
+        def progress(text: str) -> None:
+            world.notes.write(text)
+            world.log(text)
+
         client = Client(
-            self._folder, KEY, rpc=self._urls, progress=world.log, state_dir=world.machine.home
+            self._folder, KEY, rpc=self._urls, progress=progress, state_dir=world.machine.home
         )
         try:
             await run_client(partial(self._commands[name], client))
         except LocalError as error:
-            world.log(f"the {name} fails with {error!r}")
+            world.show_output(f"the {name} fails with {type(error).__name__}: {error}")
             is_pending = any(one.data[:4] != _APPROVE for one in self._hub.pool.values())
             is_refusal = isinstance(error, RefusedError | ConfigError)
             if is_refusal and (self._effects()[name] or is_pending):
@@ -153,6 +158,7 @@ class Trader(Story):
         if not (self._effects()[name] or any(began <= at <= world.elapsed() for at in reorgs)):
             self._unsafe = f"the client reports a {name} that the chain does not have"
         self._succeeded.add(name)
+        world.show_output(f"the {name} succeeds")
         return True
 
     def _effects(self) -> dict[str, int]:

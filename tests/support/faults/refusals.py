@@ -1,0 +1,51 @@
+"""Judge a case in which a service refuses one call site for good.
+
+The keeper cannot recover from such a fault. It must do its job in another way, or show the cause.
+"""
+
+import json
+import math
+import re
+
+from tests.support.faults.catalog import REFUSAL_CODE
+from tests.support.faults.world import World
+
+SHOW_S = 300.0
+"""The time for showing the cause. Work is overdue only after some minutes."""
+STEADY_S = 15.0
+"""A node must show the cause for this long, so that an alert that ends by itself does not count."""
+_CAUSE = re.compile(f"{REFUSAL_CODE}|HTTP 400")
+"""A service that is not a chain's endpoint refuses with that status."""
+
+
+class CauseWatch:
+    """Looks for the cause of a refusal wherever a user would.
+
+    Attributes:
+        places: those that showed it when they were last read.
+    """
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._since = math.inf
+        self.places: list[str] = []
+
+    async def look(self) -> None:
+        """Read the keeper's pages, its last notification and the output of commands."""
+        world = self._world
+        overview = await world.network.get("/overview") or {}
+        shown = {
+            "/readyz": await world.network.get("/readyz"),
+            "/status": await world.network.get("/status"),
+            "the dashboard": overview.get("verdict"),
+            "the last notification": world.messages[-1:],
+            "the command": world.output,
+            "the running command": world.notes.getvalue(),
+        }
+        self.places = [name for name, text in shown.items() if _CAUSE.search(json.dumps(text))]
+        self._since = min(self._since, world.elapsed()) if self.places else math.inf
+
+    @property
+    def is_shown(self) -> bool:
+        """Whether a command has ended with the cause, or something has kept showing it."""
+        return "the command" in self.places or self._world.elapsed() - self._since >= STEADY_S
