@@ -23,7 +23,7 @@ from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.shared_data import ROOT
 
 STOPS = ("crowd", "frozen", "kept")
-PARTS = ("waits", *STOPS, "crashes", "baseline", "rpc")
+PARTS = ("waits", *STOPS, "crashes", "overdue", "baseline", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
 BASELINE_RULE_SET = 4
 UNCHANGED_S = 40
@@ -119,6 +119,21 @@ def _crash_days(day: str) -> list[Path]:
     return paths
 
 
+def overdue() -> None:
+    """Print the alerts of overdue work that whole members raise in a crash without any fault."""
+    command = [sys.executable, "-m", "scripts.benches._trader_overdue"]
+    seen = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    for alert in seen["alerts"]:
+        progress(alert)
+    at_least("passive traders liquidated", seen["liquidated"], "accounts", 1)
+    at_least("withdrawn in the crash", seen["withdrawn_usd"], "USD", 1)
+    at_least("bridge transfers that arrived", seen["transfers"], "", 1)
+    figure("kinds of pending work", len(seen["shares"]), "")
+    for name, share in sorted(seen["shares"].items()):
+        figure(f"longest {name}", 100 * share, "% of its expected time")
+    at_most("false alerts of overdue work", len(seen["alerts"]), "", 0)
+
+
 def crashes(rule_set: int, phases: int, day: str) -> None:
     """Print what the crash days do to traders. Only the newest rule set has goals."""
     outcomes = []
@@ -171,6 +186,8 @@ def main() -> None:
             crowd(arguments.triggers)
         elif part == "kept":
             kept(arguments.day)
+        elif part == "overdue":
+            overdue()
         elif part == "rpc":
             rpc.member()
         else:

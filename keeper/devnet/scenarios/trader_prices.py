@@ -61,8 +61,13 @@ def crash_steps(path: Path) -> tuple[int, ...]:
             where=str(path),
             remedy=f"the scenario trader needs a fall of {MIN_FALL_PPM * 100 // PPM} %",
         )
-    turns, parts = [candles[start].close], 30 // STEP_S
-    for candle in candles[start + 1 : start + 1 + minutes]:
+    return price_steps(candles[start : start + 1 + minutes])
+
+
+def price_steps(candles: Sequence[Candle]) -> tuple[int, ...]:
+    """Return a price for every `STEP_S` from the first close, through each later low and close."""
+    turns, parts = [candles[0].close], 30 // STEP_S
+    for candle in candles[1:]:
         turns += candle.low, candle.close
     steps = (
         old + (new - old) * part // parts for old, new in pairwise(turns) for part in range(parts)
