@@ -14,7 +14,7 @@ SHOW_S = 300.0
 """The time for showing the cause. Work is overdue only after some minutes."""
 STEADY_S = 15.0
 """A node must show the cause for this long, so that an alert that ends by itself does not count."""
-_CAUSE = re.compile(f"{REFUSAL_CODE}|HTTP 400")
+_CAUSE = re.compile(f"{REFUSAL_CODE}|HTTP (status )?400")
 """A service that is not a chain's endpoint refuses with that status."""
 
 
