@@ -186,7 +186,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
     if loan.position.health_ppm < lowest and not loan.watched.is_own:
         return replace(source, unusable=OrderProblem.INSOLVENT.sentence)
     if rehearsal is None and order.swaps:
-        return replace(source, unusable=NOT_CHECKED)
+        return replace(source, unusable=loan.watched.with_cause(NOT_CHECKED))
     rehearsal = rehearsal or OrderRehearsal()
     gas = rehearsal.gas or balances.gas.with_approval(chain, CallKind.REPAYMENT)
     gas_cost, fee_ppm = balances.gas_cost(chain, gas), min(limits.fee_ppm, limits.fee_cap_ppm)

@@ -292,13 +292,20 @@ class WatchedOrder(Generic[OrderT]):
         if source.unusable or source.warning:
             return source
         if self.rehearsal is None:
-            return replace(source, warning=f"the order for {view.name} {NOT_SIMULATED}")
+            text = self.with_cause(f"the order for {view.name} {NOT_SIMULATED}")
+            return replace(source, warning=text)
         if view.liquidity_loss:
             return replace(source, warning=loss_text(view.name, view.liquidity_loss))
         if self.rehearsals.failing_s < ORDER_FAULTY_S:
             return source
         text = f"no endpoint has answered a simulation of the order for {view.name}"
-        return replace(source, warning=f"{text} for over {duration(ORDER_FAULTY_S)}")
+        text += f" for over {duration(ORDER_FAULTY_S)} ({self.rehearsals.failure})"
+        return replace(source, warning=text)
+
+    def with_cause(self, unchecked: str) -> str:
+        """Return the clause that it has no rehearsal yet, after the cause if one has failed."""
+        failure = self.rehearsals.failure
+        return f"its check fails ({failure}), so {unchecked}" if failure else unchecked
 
     def status(
         self,
