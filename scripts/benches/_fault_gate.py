@@ -27,6 +27,7 @@ COSTLY = (
     "policy",
     "withheld-reveals",
     "full-block",
+    "stop-loss",
     "routing",
     "vault-theft",
 )

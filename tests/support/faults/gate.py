@@ -45,6 +45,7 @@ _FAMILY_OF = {
     "policy": "member",
     "committee": "member",
     "member_funds": "member",
+    "stop_loss": "member",
     "duty_settlement": "duty",
     "pushed_liquidation": "liquidations",
     "morpho_orders": "orders",

@@ -29,6 +29,7 @@ STORIES = {
     "commands": "commands:Commands",
     "member": "member:Member",
     "full-block": "member:FullBlock",
+    "stop-loss": "stop_loss:StopLoss",
     "routing": "member_funds:Routing",
     "vault-theft": "member_funds:VaultTheft",
     "withheld-reveals": "committee:WithheldReveals",

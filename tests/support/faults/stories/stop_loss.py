@@ -24,6 +24,7 @@ class StopLoss(Member):
     """See the module."""
 
     instant_events = frozenset[str]()
+    own_sites = ("network/duties/",)
 
     async def warm_up(self, world: World) -> None:
         """Open the positions, and set their stops."""
