@@ -87,6 +87,9 @@ async def _tokens(oracle: PublicApi) -> dict[str, _Token]:
     listed, tickers = await gather(
         [partial(oracle.get, "/tokens", may_be_cached=True), partial(oracle.get, "/prices/tickers")]
     )
+    for response in (listed, tickers):
+        if response.status != 200:
+            raise response.fault()
     try:
         by_address = {row["address"].lower(): row for row in listed.json()["tokens"]}
         return {
@@ -99,7 +102,7 @@ async def _tokens(oracle: PublicApi) -> dict[str, _Token]:
             if (address := row["tokenAddress"].lower()) in by_address
         }
     except (LookupError, TypeError, ValueError, AttributeError) as error:
-        detail = f"unknown format of prices (HTTP {listed.status} and {tickers.status})"
+        detail = "unknown format of prices"
         raise RemoteFault(listed.origin, Reason.MALFORMED, detail) from error
 
 

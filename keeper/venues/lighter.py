@@ -4,7 +4,6 @@ The formats are those of the sample answers in ccxt 4.5.98.
 """
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
@@ -42,13 +41,17 @@ class LighterReader:
             raise RemoteFault(response.origin, Reason.ENDPOINT_DOWN, detail)
         return answer
 
-    async def _read_rates(self) -> None:
-        """Without a market's rate, its position follows the venue's liquidation price."""
-        with suppress(RemoteFault), parsing(self._venue), trio.move_on_after(RATES_S):
-            self._rates |= {
-                market["market_id"]: decimal_of(market["maintenance_margin_fraction"]) / 10_000
-                for market in (await self._get("orderBookDetails"))["order_book_details"]
-            }
+    async def _read_rates(self) -> str:
+        """Return a caveat if that fails. A position then follows the venue's liquidation price."""
+        try:
+            with parsing(self._venue), trio.fail_after(RATES_S):
+                self._rates |= {
+                    market["market_id"]: decimal_of(market["maintenance_margin_fraction"]) / 10_000
+                    for market in (await self._get("orderBookDetails"))["order_book_details"]
+                }
+        except (RemoteFault, trio.TooSlowError) as fault:
+            return f"the maintenance rates are unknown: {str(fault) or 'no answer in time'}"
+        return ""
 
     async def accounts(self, owner: bytes) -> list[MarginAccount]:
         """Return the cross accounts, even empty ones, and the isolated positions.
@@ -64,8 +67,9 @@ class LighterReader:
             held = [
                 [each for each in row["positions"] if decimal_of(each["position"])] for row in rows
             ]
+            caveat = ""
             if any(each["market_id"] not in self._rates for part in held for each in part):
-                await self._read_rates()
+                caveat = await self._read_rates()
             accounts = []
             for row, positions in zip(rows, held, strict=True):
                 prefix, cross = f"{int(row['index'])}:" if row["account_type"] else "", []
@@ -85,7 +89,7 @@ class LighterReader:
                     raise ValueError("the totals show a position that the list lacks")
                 equity = decimal_of(row["cross_asset_value"])
                 accounts.append(MarginAccount(self._venue, f"{prefix}cross", tuple(cross), equity))
-            return [account.reconciled() for account in accounts]
+            return [account.reconciled().with_caveats(caveat) for account in accounts]
 
     def _holding(self, position: Mapping[str, Any]) -> MarginHolding:
         symbol = printable(position["symbol"])
