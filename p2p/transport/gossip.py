@@ -12,6 +12,9 @@ itself, so they are forwarded only to followers and to keepers without a connect
 py-libp2p's own gossipsub is not used. It drops a peer's messages without notice once 32 are
 waiting, and sends none at all to a connected peer after one failure of a stream.
 
+Gossip has no acknowledgements. A message that is written to a dead connection, or is meant for a
+disconnected peer, is lost uncounted unless it is still recent when the peer gets a new stream.
+
 `Gate`, the connection gater, applies admission and rate limits. It mutes a peer with a bad score,
 whose messages are then not forwarded. A follower, unlike Raft's, is a peer without a bond that only
 reads.
@@ -80,10 +83,10 @@ class _Neighbour:
     """A peer that is connected, or whose streams are still being read."""
 
     def __init__(self) -> None:
-        self.is_connected = False
+        self.connection: object = None
         self.readers = 0
         self.writer: trio.CancelScope | None = None
-        self.has_stream = False
+        self.attempt = trio.CancelScope()
         self.had_stream_at = -math.inf
         self.queue: deque[bytes] = deque()
         self.queued_bytes = 0
@@ -98,8 +101,9 @@ class _Neighbour:
 class Gossip:
     """One node's gossip.
 
-    Invariants: the router knows exactly the neighbours. A neighbour's queue holds no more than its
-    inbox would, and each RPC that it drops is counted. Sequence numbers rise across restarts.
+    Invariants: the router knows exactly the neighbours, and our stream to one is on its newest
+    connection. A neighbour's queue outlasts its streams, holds no more than its inbox would, and
+    counts each RPC that overflows. Sequence numbers rise across restarts.
     """
 
     def __init__(
@@ -116,7 +120,7 @@ class Gossip:
             seed: the Ed25519 identity seed.
             gate: roles, limits and the inbox.
             metrics: this node's metrics.
-            open_stream: opens a stream of one of `PROTOCOLS` to a peer.
+            open_stream: opens a stream of one of `PROTOCOLS` on a peer's newest connection.
             lacks_connection: returns whether a keeper has no connection to an origin.
         """
         self._key = SigningKey(seed)
@@ -149,7 +153,7 @@ class Gossip:
         finally:
             for peer, neighbour in tuple(self._neighbours.items()):
                 neighbour.writer = None
-                self.set_connected(peer, up=False)
+                self.set_connection(peer, None)
 
     async def _beat(self) -> None:
         while True:
@@ -158,21 +162,26 @@ class Gossip:
 
     # neighbours
 
-    def set_connected(self, peer: bytes, up: bool) -> None:
-        """Record whether a peer has a live connection."""
-        self._neighbour(peer).is_connected = up
+    def set_connection(self, peer: bytes, newest: object) -> None:
+        """Record a peer's newest connection, or None if it has none, and move our stream to it."""
+        neighbour = self._neighbour(peer)
+        if newest is not neighbour.connection:
+            neighbour.connection = newest
+            neighbour.attempt.cancel()
         self._forget_if_gone(peer)
 
     def _neighbour(self, peer: bytes) -> _Neighbour:
         if peer not in self._neighbours:
             self._neighbours[peer] = _Neighbour()
-            self._router.add_peer(peer)
+            # Older releases may announce their subscriptions on a connection that has died.
+            is_keeper = self._gate.role(peer) is not Role.FOLLOWER
+            self._router.add_peer(peer, TOPICS if is_keeper else ())
             self._neighbour_added.unpark()
         return self._neighbours[peer]
 
     def _forget_if_gone(self, peer: bytes) -> None:
         neighbour = self._neighbours[peer]
-        if not neighbour.is_connected and not neighbour.readers:
+        if neighbour.connection is None and not neighbour.readers:
             del self._neighbours[peer]
             self._router.remove_peer(peer)
             if neighbour.writer is not None:
@@ -215,11 +224,10 @@ class Gossip:
         self._send(self._router.route(message, None, needs))
 
     def _send(self, sends: Iterable[Send]) -> None:
-        """Queue RPCs. A peer without a stream gets the recent messages once it has one."""
         limits = self._gate.limits
         for peer, rpc in sends:
             neighbour = self._neighbours.get(peer)
-            if neighbour is None or not neighbour.has_stream:
+            if neighbour is None:
                 continue
             queue = neighbour.queue
             while queue and (
@@ -235,35 +243,41 @@ class Gossip:
     async def _keep_stream(
         self, peer: bytes, neighbour: _Neighbour, scope: trio.CancelScope
     ) -> None:
-        """Keep a stream to a peer, and open another after any failure."""
+        """Keep a stream to a peer, and begin again at once when its newest connection changes."""
+        with scope:
+            while True:
+                await trio.lowlevel.checkpoint_if_cancelled()
+                with trio.CancelScope() as neighbour.attempt:
+                    await self._reopen_after_failures(peer, neighbour)
+
+    async def _reopen_after_failures(self, peer: bytes, neighbour: _Neighbour) -> None:
         limits = self._gate.limits
         back_off = limits.back_off_s
         failures = 0
-        with scope:
-            while True:
-                started_at = trio.current_time()
-                cause = "the peer ended the stream"
-                try:
-                    await trio.lowlevel.checkpoint_if_cancelled()
-                    await self._write(peer, neighbour, await self._open_stream(peer))
-                except Exception as error:  # noqa: BLE001  # a peer's reply must not crash the host
-                    cause = f"{error!r:.200}"
-                if neighbour.had_stream_at < started_at + limits.dead_s:
-                    failures += 1
-                else:
-                    failures = 0
-                    back_off = limits.back_off_s
-                if failures == FAILURES_TO_WARN and self._gate.role(peer) is not Role.FOLLOWER:
-                    log.warning("gossip_stream_fails", peer=peer_id_text(peer), error=cause)
-                await trio.sleep(back_off)
-                back_off = min(2 * back_off, limits.back_off_max_s)
+        while True:
+            started_at = trio.current_time()
+            cause = "the peer ended the stream"
+            try:
+                await self._write(peer, neighbour, await self._open_stream(peer))
+            except Exception as error:  # noqa: BLE001  # a peer's reply must not crash the host
+                cause = f"{error!r:.200}"
+            if neighbour.had_stream_at < started_at + limits.dead_s:
+                failures += 1
+            else:
+                failures = 0
+                back_off = limits.back_off_s
+            if failures == FAILURES_TO_WARN and self._gate.role(peer) is not Role.FOLLOWER:
+                log.warning("gossip_stream_fails", peer=peer_id_text(peer), error=cause)
+            await trio.sleep(back_off)
+            back_off = min(2 * back_off, limits.back_off_max_s)
 
     async def _write(self, peer: bytes, neighbour: _Neighbour, stream: INetStream) -> None:
         try:
             await trio.lowlevel.checkpoint_if_cancelled()  # the neighbour may be gone by now
             hello, *recent = self._router.on_stream(peer)
-            neighbour.has_stream = True
-            self._send(recent)
+            waiting = [(peer, neighbour.pop()) for _ in range(len(neighbour.queue))]
+            is_waiting = set(waiting)
+            self._send([send for send in recent if send not in is_waiting] + waiting)
             await stream.write(hello[1])
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_cancel_at_end, stream, nursery.cancel_scope)
@@ -275,10 +289,7 @@ class Gossip:
                         batch += neighbour.pop()
                     await stream.write(bytes(batch))
         finally:
-            neighbour.has_stream = False
             neighbour.had_stream_at = trio.current_time()
-            while neighbour.queue:
-                neighbour.pop()
             await reset(stream)
 
     # receiving

@@ -5,9 +5,9 @@
                       IHAVE (an offer) at the next heartbeat, and in answer to their IWANT
 
 Every subscriber is in a topic's mesh unless it has pruned us, because the number of connections is
-small and bounded. A peer that subscribes, or gets a new stream, is sent the recent messages, so a
-short interruption loses none. An RPC is gossipsub's unit on the wire: messages, subscriptions and
-control entries. Source: libp2p specs, pubsub/gossipsub.
+small and bounded. A peer that subscribes, or gets a new stream, is sent the newest messages of the
+last five seconds. An RPC is gossipsub's unit on the wire: messages, subscriptions and control
+entries. Source: libp2p specs, pubsub/gossipsub.
 """
 
 from collections import OrderedDict, deque
@@ -76,7 +76,8 @@ class _Recent:
 
 @dataclass(slots=True)
 class _Peer:
-    topics: set[str] = field(default_factory=set)
+    topics: set[str]
+    has_announced: bool = False
     pruned_until: dict[str, int] = field(default_factory=dict)
     """The topics whose mesh the peer has left, with the heartbeat at which we graft it again."""
     replayed: set[str] = field(default_factory=set)
@@ -100,9 +101,9 @@ class Router:
         self._recent: OrderedDict[bytes, _Recent] = OrderedDict()  # the origins' rates bound it
         self._heartbeat = 0
 
-    def add_peer(self, peer: bytes) -> None:
-        """Begin to keep a peer's state."""
-        self._peers[peer] = _Peer()
+    def add_peer(self, peer: bytes, assumed_topics: Iterable[str] = ()) -> None:
+        """Begin to keep a peer's state. Its first subscriptions replace the assumed ones."""
+        self._peers[peer] = _Peer(set(assumed_topics))
 
     def remove_peer(self, peer: bytes) -> None:
         """Forget a peer that has disconnected."""
@@ -124,6 +125,9 @@ class Router:
     def on_subscriptions(self, peer: bytes, changes: Iterable[rpc_pb2.RPC.SubOpts]) -> list[Send]:
         """Note a peer's subscriptions, graft it, and send it the recent messages of new topics."""
         state = self._peers[peer]
+        if not state.has_announced:
+            state.has_announced = True
+            state.topics.clear()
         joined = set()
         for change in changes:
             if change.subscribe and change.topicid in TOPICS:

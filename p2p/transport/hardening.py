@@ -263,6 +263,19 @@ def disable_auto_dial(swarm: Swarm) -> None:
     setattr(swarm, "auto_connector", NoDialler())  # noqa: B010  # no public switch exists
 
 
+def prefer_newest_connection(swarm: Swarm) -> None:
+    """Open every stream on a peer's newest connection.
+
+    A peer connects again when its connection has died, which this side may notice only half a
+    minute later. py-libp2p would choose the dead one, because it has more streams.
+    """
+
+    def newest(connections: list[INetConn], _peer: ID) -> INetConn:
+        return connections[-1]
+
+    setattr(swarm, "_select_connection", newest)  # noqa: B010  # no public strategy does this
+
+
 def make_identify_passive(host: BasicHost) -> None:
     """Answer identify requests, but send none and accept no pushes.
 

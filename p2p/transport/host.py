@@ -58,6 +58,7 @@ from p2p.transport.hardening import (
     isolate_exceptions,
     limit_inbound_handshakes,
     make_identify_passive,
+    prefer_newest_connection,
 )
 from p2p.transport.links import RELAYING_PROTOCOL, Link, LinkDown, serve_link
 from p2p.transport.multiaddrs import endpoint, read_address, resolve
@@ -219,6 +220,7 @@ class Libp2pNetwork:
         limit_inbound_handshakes(swarm, half_open, self.gate.count_denied)
         install_muxer(swarm, self._on_fault, self.gate.cost)
         disable_auto_dial(swarm)
+        prefer_newest_connection(swarm)
         make_identify_passive(host)
         for version in PROTOCOLS:
             host.set_stream_handler(
@@ -429,7 +431,7 @@ class Libp2pNetwork:
         )
         up = bool(connections) and not refused
         self.gate.set_connected(peer, up)
-        self._gossip.set_connected(peer, up)
+        self._gossip.set_connection(peer, connections[-1] if up else None)
         if not up:
             self._relaying.state.disconnected(peer)
         if self.gate.role(peer) is not Role.FOLLOWER:

@@ -97,7 +97,7 @@ async def pair(*failures: Exception) -> AsyncIterator[tuple[Node, Node]]:
         sender.failures += failures
         for node in sender, receiver:
             nursery.start_soon(node.gossip.run)
-            node.gossip.set_connected(node.other.me, up=True)
+            node.gossip.set_connection(node.other.me, "first")
         await trio.sleep(0.01)
         yield sender, receiver
         nursery.cancel_scope.cancel()
@@ -148,6 +148,19 @@ async def test_a_stream_that_fails_to_open_is_opened_again(
     async with pair(error) as (sender, receiver):
         frames = sender.publish(3)
         assert await receiver.received() == frames
+
+
+async def test_messages_wait_while_a_connected_peer_has_no_stream(autojump_clock) -> None:
+    async with pair(*[OSError("reset")] * 9) as (sender, receiver):
+        frames = sender.publish(3)
+        assert await receiver.received(10) == []
+        assert await receiver.received(60) == frames
+
+
+async def test_a_keeper_that_has_announced_nothing_is_sent_messages(autojump_clock) -> None:
+    async with pair(*[OSError("reset")] * 99) as (silent, sender):
+        frames = sender.publish(3)
+        assert await silent.received() == frames
 
 
 async def test_a_keeper_whose_streams_keep_failing_is_named_once(autojump_clock) -> None:

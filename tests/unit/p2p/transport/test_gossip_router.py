@@ -103,6 +103,14 @@ def test_a_subscriber_gets_the_recent_messages_once(router: Router) -> None:
     assert (grafts(again), published(again)) == ([Topic.BIDS], [])
 
 
+def test_the_first_subscriptions_replace_the_assumed_ones() -> None:
+    router = Router()
+    router.add_peer(PEER, TOPICS)
+    assert published(forward(router, message()))
+    router.on_subscriptions(PEER, [rpc_pb2.RPC.SubOpts(subscribe=True, topicid=Topic.SEALS)])
+    assert not forward(router, message())
+
+
 def test_unknown_topics_are_not_joined(router: Router) -> None:
     invented = rpc_pb2.RPC.SubOpts(subscribe=True, topicid="invented")
     assert not router.on_subscriptions(PEER, [invented])
