@@ -165,15 +165,74 @@ def test_a_change_waits_for_pending_orders_and_spares_a_later_position(net, said
     assert client.history().entries[0].note == "this ended the stop loss of $3,500.00"
 
 
-def test_a_stop_that_is_too_small_or_in_a_stopped_market_is_shown_with_that_problem(net, said):
-    client, keeper = net
+def test_a_stop_that_is_too_small_for_its_gas_is_shown_with_that_problem(net, said):
+    client, _ = net
     client.order("ETH-USD", "0.004", chain=VENUE, stop=2_400, take=3_100)
     small = f"$2,400.00 for ETH-USD on chain {VENUE} is not watched: keepers fire no trigger"
-    assert small in str(said)
+    costly = f"$3,100.00 for ETH-USD on chain {VENUE} is not executed now: keepers pay at most 0.1"
+    for text in (str(said), str(client.show().warnings)):
+        assert small in text
+        assert costly in text
+
+
+def test_show_tells_how_far_a_stop_has_got(net, said):
+    client, keeper = net
+    client.order("ETH-USD", 1, chain=VENUE, stop=2_950)
+
+    def problem():
+        return client.show().positions[0].triggers[0].problem
+
+    keeper.publish(VENUE, 2_900)
+    assert problem().startswith("was passed by a jump")
+    keeper.publish(VENUE, 2_900)
+    keeper.fire(VENUE)
+    keeper.skip_orders(VENUE)
+    assert problem() == "has fired, and its close waits for its price"
+    keeper.publish(VENUE, 3_000)
+    assert "run `keeper trade account fill`" in problem()
+    with pytest.raises(RefusedError, match="is closing the position, so it would open"):
+        client.order("ETH-USD", 1, chain=VENUE)
+    assert "has fired" in str(client.preview("ETH-USD", 1, chain=VENUE, close=True).trigger_notes)
+    client.fill(chain=VENUE)
+    client.order("ETH-USD", 1, chain=VENUE, stop=2_950)
     keeper.stop_market(VENUE)
-    warnings = str(client.show().warnings)
-    assert small in warnings
-    assert f"$3,100.00 for ETH-USD on chain {VENUE} may close late" in warnings
+    assert problem().startswith("may close late")
+
+
+@pytest.mark.parametrize("is_intent", [False, True])
+def test_an_addition_is_not_sent_if_the_stop_is_filled_during_its_wait_for_credit(
+    net, monkeypatch, is_intent
+):
+    client, keeper = net
+    client.order("ETH-USD", 1, chain=OTHER_VENUE, stop=2_990)
+    keeper.publish(VENUE, 3_010)
+    plan = client.plan_position("ETH-USD", 3)
+    work = keeper.work
+
+    def stop_and_work():
+        monkeypatch.setattr(keeper, "work", work)
+        publish(keeper, 2_990)
+        keeper.fire(OTHER_VENUE)
+        keeper.publish(OTHER_VENUE, 2_990)
+        keeper.skip_orders(OTHER_VENUE)
+        client.fill(chain=OTHER_VENUE)
+        work()
+
+    monkeypatch.setattr(keeper, "work", stop_and_work)
+    if is_intent:
+        assert "the triggers of ETH-USD have ended" in client.execute(plan).detail
+    else:
+        with pytest.raises(RefusedError, match="the triggers of ETH-USD have ended"):
+            client.order("ETH-USD", 2, chain=OTHER_VENUE)
+    assert client.show().positions == ()
+
+
+def test_stops_in_two_markets_are_checked_against_a_joint_fall(net, said):
+    client, _ = net
+    client.order("ETH-USD", "1.5", chain=VENUE, stop=2_400)
+    assert "LIQUIDATION" not in str(said)
+    notes = client.preview("BTC-USD", "1.5", chain=VENUE, stop=2_400).trigger_notes
+    assert "if all your markets move together, LIQUIDATION BEGINS" in str(notes)
 
 
 def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
@@ -182,6 +241,10 @@ def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
         client.order("ETH-USD", 1, chain=VENUE, worst=2_950, stop=2_900)
     note = "perps: beyond the price limit; this ended the stop loss of $2,900.00"
     assert client.history().entries[0].note == note
+    client.order("ETH-USD", 1, chain=VENUE, stop=2_950)
+    with pytest.raises(RefusedError, match=r"already open now has the stop loss of \$2,500"):
+        client.order("ETH-USD", 1, chain=VENUE, worst=2_950, stop=2_500)
+    assert client.history().entries[0].note.endswith("$2,500.00, which it set, stays")
 
 
 def test_an_interrupted_change_is_sent_once_and_works_while_another_chain_is_down(
@@ -247,6 +310,11 @@ def test_one_side_of_a_hedge_is_refused_if_the_other_would_be_liquidated(net):
     assert "closes one side" not in str(both.cautions)
     assert change(client, stop="none", chain=OTHER_VENUE).state == "completed"
     assert "liquidate the other side" in str(client.show().warnings)
+    assert "closes one side" in str(client.show().warnings)
+    client.order("ETH-USD", 4, chain=OTHER_VENUE, close=True)
+    with pytest.raises(RefusedError, match=r"liquidate the other side.*--force"):
+        client.order("ETH-USD", 4, chain=OTHER_VENUE, short=True)
+    assert client.preview("ETH-USD", 4, chain=OTHER_VENUE, short=True, stop=20_000).size
 
 
 def test_a_trigger_and_a_flow_that_opens_refuse_each_other_unless_forced(

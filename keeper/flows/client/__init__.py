@@ -19,9 +19,10 @@ planning.py, plan_builder.py, NAME_plans.py   their plans
 order_refunds.py   the refund of a cross-chain order without keepers
 feed_prices.py, feed_rounds.py, feed_checks.py   prices, and closes while feeds disagree
 closing.py, unwinding.py   closes of a hedge that keepers could take for one side alone
-orders.py, displaced_closes.py   an order without an intent, and the repeat of a cancelled close
+orders.py   an order without an intent
+order_outcomes.py, displaced_closes.py   the end of an order, and the repeat of a cancelled close
 triggers.py, trigger_watchers.py, trigger_history.py   stops at a venue, their watchers and fills
-trigger_review.py, trigger_outlook.py, flow_triggers.py   the checks of those stops
+trigger_review.py, trigger_outlook.py, trigger_limits.py, flow_triggers.py   their checks
 protection.py, price_exits.py   the step that protects an account
 liquidation_watch.py, position_watch.py, watch_gaps.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal or a loan

@@ -16,7 +16,7 @@ from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.feed_prices import read_prices
 from keeper.flows.client.reader import Head
 from keeper.flows.client.rule_set import rule_set_in_force
-from keeper.flows.client.triggers import PositionTrigger, described, read_triggers
+from keeper.flows.client.triggers import PositionTrigger, read_triggers
 from keeper.margin.feeds import FeedComparison
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
@@ -364,8 +364,7 @@ def _add_position(
     profit = size * price // 10 ** (decimals + 2) + quote if price else 0
     newest.fees_ppm[chain.id, market] = fee_ppm
     name = symbol_text(market)
-    stored = read_triggers(connection, chain, connection.account, place)
-    triggers = tuple(described(trigger, chain.id, name, size) for trigger in stored)
+    triggers = tuple(read_triggers(connection, chain, connection.account, name, place, size))
     return PerpPosition(chain.id, name, decimals, size, price, profit, triggers=triggers)
 
 

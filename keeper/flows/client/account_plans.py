@@ -21,7 +21,7 @@ from keeper.flows.client.steps import (
     Units,
     planned_step,
 )
-from keeper.flows.client.trigger_review import danger_texts, review_trades
+from keeper.flows.client.trigger_review import TriggerReview, danger_texts, review_trades
 from keeper.flows.client.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.flows.client.waits import waits_on
 from keeper.settings.network import ChainSpec, Token
@@ -59,14 +59,22 @@ class AccountPlanner(Planner):
 
         An opening sets `triggers`, and `force` is that of their review.
         """
+        review = TriggerReview()
         if self.check or triggers.sets_any:
-            self.add_review(
-                review_trades(self.connection, [(market, change)], triggers, force=force)
-            )
+            review = review_trades(self.connection, [(market, change)], triggers, force=force)
+        self.add_review(review)
         if not close:
             self._check_opening(market, change)
         size = abs(change) if close else change
-        self._add_trade(market, size, slippage_ppm, buys=change > 0, close=close, triggers=triggers)
+        self._add_trade(
+            market,
+            size,
+            slippage_ppm,
+            buys=change > 0,
+            close=close,
+            triggers=triggers,
+            keeps_triggers=review.keeps_triggers,
+        )
         goal = f"{market.describe(size, close)} on {chain_name(market.chain.id)}"
         return self._finish("trade", _with(goal, triggers))
 

@@ -20,9 +20,9 @@ from keeper.contracts.order import decode_order
 from keeper.flows.client import account_steps, perps, pool_steps, protection, settler, vault
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.credit import release_after_close
-from keeper.flows.client.displaced_closes import wait_or_repeat
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, Condition, IntentStore, TraderIntent
+from keeper.flows.client.order_outcomes import follow_order
 from keeper.flows.client.steps import (
     BridgedDepositStep,
     CallProgress,
@@ -268,6 +268,7 @@ class IntentExecution:
                 worst_e8=terms.worst_e8,
                 check=self.check,
                 triggers=triggers,
+                keeps_triggers=bool(terms.keeps_triggers),
             )
         step.progress.request = trade
         self._sent(step)
@@ -279,9 +280,19 @@ class IntentExecution:
         progress = step.progress
         chain = connection.chain(step.record.chain)
         place = partial(self._place, step)
-        progress.request = trade = wait_or_repeat(connection, progress.request or place(), place)
+        trade, warning = follow_order(
+            connection,
+            progress.request or place(),
+            place,
+            TriggerPrices(terms.stop_e8, terms.take_e8),
+            keeps_triggers=bool(terms.keeps_triggers),
+        )
+        progress.request = trade
         price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
         progress.outcome = f"traded on chain {chain.id}{price}"
+        if warning:
+            progress.outcome += f"; {warning}"
+            self.intent.condition = "unprotected"
         later = self._steps[self._steps.index(step) + 1 :]
         if terms.close and not any(other.record.chain == chain.id for other in later):
             release_after_close(connection, chain)

@@ -49,11 +49,12 @@ def refuse_beside_triggers(connection: Connection, legs: Sequence[FlowLeg]) -> N
             continue
         account = connection.spec.account(leg.payer, leg.account)
         markets = list(read_venue(connection, chain, "markets")[0])
-        if leg.market in markets and read_triggers(
-            connection, chain, account, markets.index(leg.market)
-        ):
+        if leg.market not in markets:  # the leg's simulation reports that
+            continue
+        name = symbol_text(leg.market)
+        if read_triggers(connection, chain, account, name, markets.index(leg.market), size=1):
             raise RefusedError(
-                f"nothing was sent, because {symbol_text(leg.market)} on chain {leg.chain} has a"
+                f"nothing was sent, because {name} on chain {leg.chain} has a"
                 f" stop loss or a take profit; {_DANGER}",
                 remedy="remove them with `keeper trade account triggers`, or accept that with"
                 " --force",

@@ -13,6 +13,7 @@ from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.flows.client.account import pending_orders, read_venue
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.triggers import MAX_READ_ORDERS
 from keeper.flows.client.waits import fill_s
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.settings.network import ChainSpec
@@ -20,8 +21,6 @@ from keeper.settings.waits import QUIET_FILL_S
 
 SELF_FILL_S = 90.0
 """After this time the client fills its own order, because keepers may be absent."""
-MAX_READ_ORDERS = 16
-"""An owner can queue eight orders, and flows and triggers add theirs."""
 _CANCELLING = "the venue cancels the order, so the position is unchanged; remove the order"
 
 

@@ -1,6 +1,6 @@
 """Review and send one order without an intent, as `Client.order` does."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from keeper.common.errors import ConfigError, FlowkeeperError
@@ -10,7 +10,7 @@ from keeper.flows.client.account import read_venue
 from keeper.flows.client.closing import close_risk
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import release_after_close
-from keeper.flows.client.displaced_closes import wait_or_repeat
+from keeper.flows.client.order_outcomes import follow_order
 from keeper.flows.client.statement import Statement, read_statement
 from keeper.flows.client.trigger_review import TriggerReview, review_trades
 from keeper.flows.client.triggers import NO_TRIGGERS, TriggerPrices
@@ -50,25 +50,34 @@ class DirectOrder:
     def send(self, worst_e8: int, *, check: bool, wait: bool) -> perps.Trade:
         """Report the warnings, place the order, and with `wait` see it filled."""
         connection = self.connection
+        review = TriggerReview()
         if check or self.triggers.sets_any:
-            for line in self._close_warnings() if self.close else self.review().lines():
-                connection.progress(line)
+            review = self._close_review() if self.close else self.review()
+        for line in review.lines():
+            connection.progress(line)
+        keeps = review.keeps_triggers
         # `renew` also replaces a credit that suffices now but might not at the fill.
         place = partial(
             perps.place_order, connection, self.market, self.size,
             close=self.close, worst_e8=worst_e8, check=check, renew=wait, triggers=self.triggers,
+            keeps_triggers=keeps,
         )  # fmt: skip
         trade = place()
         if wait:
-            trade = wait_or_repeat(connection, trade, place)
+            trade, warning = follow_order(
+                connection, trade, place, self.triggers, keeps_triggers=keeps
+            )
+            if warning:
+                connection.progress(f"warning: {warning}")
             if self.close:
                 release_after_close(connection, self.market.chain)
         return trade
 
-    def _close_warnings(self) -> list[str]:
+    def _close_review(self) -> TriggerReview:
         try:
             statement = read_statement(self.connection, with_requests=False)
             risk = close_risk(statement, [(self.market, self.size)]).text
-            return [*([f"warning: {risk}"] if risk else []), *self.review(statement).lines()]
+            review = self.review(statement)
         except FlowkeeperError as error:  # another chain's outage must not prevent a close
-            return [f"warning: the health after this close is unknown: {error}"]
+            return TriggerReview(cautions=[f"the health after this close is unknown: {error}"])
+        return replace(review, cautions=[*filter(None, [risk]), *review.cautions])

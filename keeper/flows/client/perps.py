@@ -26,6 +26,8 @@ from keeper.flows.client.triggers import (
     TriggerPrices,
     encoded,
     market_index,
+    position_triggers,
+    refuse_ending,
     refuse_reached,
 )
 from keeper.flows.client.waits import fill_s
@@ -233,6 +235,7 @@ def place_order(
     check: bool = True,
     renew: bool = True,
     triggers: TriggerPrices = NO_TRIGGERS,
+    keeps_triggers: bool = False,
 ) -> Trade:
     """Place an order, after requesting credit if the order needs it.
 
@@ -245,6 +248,7 @@ def place_order(
         check: estimate first whether the collateral covers the credit, and compare a close's feed.
         renew: also replace a credit that suffices now but might not at the fill.
         triggers: those that an opening sets for the whole position.
+        keeps_triggers: the opening is sent only while the position's present triggers cover it.
     """
     chain, is_unlimited = market.chain, close and check and not worst_e8
     if is_unlimited and (warning := close_warning(connection, chain, market.name, market.price_e8)):
@@ -266,10 +270,14 @@ def place_order(
         market = read_market(connection, chain, market.name) if attempt else market
         _obtain_credit(connection, market, size, check=check)
     description = market.describe(size, close)
-    if triggers.sets_any:  # the price may have moved during the waits
-        refuse_reached(
-            triggers, chain.id, size, read_market(connection, chain, market.name).price_e8
-        )
+    if triggers.sets_any or keeps_triggers:  # the price may have moved during the waits
+        price_e8 = read_market(connection, chain, market.name).price_e8
+        refuse_reached(triggers, chain.id, size, price_e8)
+        if keeps_triggers:
+            refuse_ending(
+                position_triggers(connection, chain, market.name)[1], market.name, price_e8
+            )
+    if triggers.sets_any:
         description += f", with {triggers}"
     return trade_of(market, connection.send(chain.id, [call], description))
 

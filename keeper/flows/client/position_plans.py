@@ -75,15 +75,24 @@ class PositionPlanner(PlanBuilder):
             (market, closed if size_by_chain[market.chain.id] < 0 else -closed)
             for market, closed in closes
         ]
-        if retained < abs(target):
+        if retained >= abs(target):
+            self.add_review(review_trades(self.connection, trades, statement=inputs))
+        else:
             more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
             if self.check and not self.steps:
                 limit = perps.credit_needed(self.connection, market, more)
                 perps.check_collateral(self.connection, market.chain, limit)
-            self._add_trade(market, more, slippage_ppm, buys=more > 0, close=False)
-            trades.append((market, more))
-        self.add_review(review_trades(self.connection, trades, statement=inputs))
+            review = review_trades(self.connection, [*trades, (market, more)], statement=inputs)
+            self._add_trade(
+                market,
+                more,
+                slippage_ppm,
+                buys=more > 0,
+                close=False,
+                keeps_triggers=review.keeps_triggers,
+            )
+            self.add_review(review)
         return self._finish("hold", f"hold {format_units(target, decimals)} {name}")
 
     def _add_unwinding(
@@ -134,6 +143,7 @@ class PositionPlanner(PlanBuilder):
         close: bool,
         closed: int = 0,
         triggers: TriggerPrices = NO_TRIGGERS,
+        keeps_triggers: bool = False,
     ) -> None:
         """Add an order. Without `slippage_ppm`, it accepts any price.
 
@@ -166,6 +176,7 @@ class PositionPlanner(PlanBuilder):
             worst_e8=worst,
             stop_e8=triggers.stop_e8,
             take_e8=triggers.take_e8,
+            keeps_triggers=keeps_triggers or None,
         )
         self.steps.append(planned_step("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)

@@ -272,7 +272,9 @@ def _exit(
         # The venue cancels another market's stalled order once this close is due.
         ahead = [one for one in queues if one.is_moving or symbol(exits.market) in one.stalled]
         if is_unmined or ahead:
-            problems = [queue.cause for queue in ahead if queue.cause] or [_PENDING]
+            fired = (one for held in positions for one in held.triggers if one.is_fired)
+            problems = [queue.cause for queue in ahead if queue.cause]
+            problems = problems or [f"{one} is closing it" for one in fired] or [_PENDING]
             for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
                     fill_oldest(connection, connection.chain(queue.chain))

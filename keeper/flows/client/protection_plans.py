@@ -72,8 +72,8 @@ class ProtectionPlanner(PlanBuilder):
             text = f"{text}; {exits}"
             goals.append(str(exits))
             self.notes.append("a close is filled at the next price, which can be beyond its limit")
-            venues = [self.connection.chain(held.chain) for held in exits.positions(state)]
-            if any(has_triggers(self.connection, venue) for venue in venues):
+            bare = [held.chain for held in exits.positions(state) if not held.triggers]
+            if any(has_triggers(self.connection, self.connection.chain(at)) for at in bare):
                 self.notes.append(
                     "this computer watches these prices. Keepers can do that while it is off: use"
                     " `keeper trade account triggers`, or Stops on the page"

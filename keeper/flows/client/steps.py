@@ -134,6 +134,7 @@ class TradeTerms(StepTerms, frozen=True, kw_only=True):
     worst_e8: int
     stop_e8: int | None = None
     take_e8: int | None = None
+    keeps_triggers: bool | None = None
 
 
 class TradeProgress(CallProgress, kw_only=True):

@@ -1,7 +1,7 @@
 """Tell from a venue's events which trigger placed an order, and which triggers an entry ended."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.chain.port import Log
 from keeper.contracts.records.events import signed, unsigned
@@ -26,10 +26,12 @@ class TriggerEvents:
     Args:
         ordered: the data of its order's `Ordered`, if that was read.
         ended: the side and the price of each trigger that it ended. An unread price is 0.
+        placed: the same of each trigger that was set with its order.
     """
 
     ordered: bytes = b""
     ended: tuple[tuple[Side, int], ...] = ()
+    placed: tuple[tuple[Side, int], ...] = ()
 
     def placed_by(self) -> TriggerKind | None:
         """Return the kind of the trigger that placed the order, if one did."""
@@ -52,6 +54,9 @@ class TriggerEvents:
             parts = [f"by {trigger_text(own, ended.pop(own, 0))}"]
         elif is_close and reason == NO_PRICE:
             parts.append("this close left the position open")
+        elif reason and not self.ended:
+            kept = (trigger_text(kind_of(side, held), price) for side, price in self.placed)
+            parts += [f"{text}, which it set, stays" for text in kept]
         parts += [f"this ended {trigger_text(kind, price)}" for kind, price in ended.items()]
         if self.ended and not held:
             parts.append("this ended the position's triggers")
@@ -62,23 +67,26 @@ def trigger_events(run: Sequence[Log], lasts: Sequence[Log]) -> Iterator[Trigger
     """Yield the events of each entry in an unbroken range of blocks, given its last log."""
     places = {(log.transaction, log.position) for log in lasts}
     prices = dict[int, int]()
-    orders = dict[int, bytes]()
+    orders = dict[int, TriggerEvents]()
     ended = list[tuple[Side, int]]()
+    placed = list[tuple[Side, int]]()
     transaction = b""
     for log in run:
         if log.transaction != transaction:  # a removal by the owner belongs to no entry
             transaction = log.transaction
             ended.clear()
+            placed.clear()
         if log.topics[0] == ORDERED_TOPIC:
-            orders[unsigned(log.data, 0)] = log.data
+            orders[unsigned(log.data, 0)] = TriggerEvents(log.data, placed=tuple(placed))
         elif log.topics[0] == TRIGGER_SET_TOPIC:
             slot, trigger = logged_trigger(log.topics, log.data)
             if trigger is None:
                 ended.append((Side(slot % 2), prices.pop(slot, 0)))
             else:
                 prices[slot] = trigger.price_e8
+                placed.append((trigger.side, trigger.price_e8))
         elif (log.transaction, log.position) in places:
             is_order = log.topics[0] == FILLED_TOPIC
-            ordered = orders.pop(unsigned(log.data, 0), b"") if is_order else b""
-            yield TriggerEvents(ordered, tuple(ended))
+            order = orders.pop(unsigned(log.data, 0), None) if is_order else None
+            yield replace(order or TriggerEvents(), ended=tuple(ended))
             ended.clear()

@@ -12,7 +12,6 @@ from itertools import groupby
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.contracts.triggers import DUST_UUSD
 from keeper.flows.client.closing import closed_legs, hedge_warning
 from keeper.flows.client.perps import Market
 from keeper.flows.client.statement import Missing, Statement
@@ -104,16 +103,11 @@ class TriggerOutlook:
         new = [described(at, market.chain.id, market.name, size) for at in encoded(prices, 0, size)]
         return replace(self, triggers=(*kept, *new))
 
-    def too_small(self) -> list[PositionTrigger]:
-        """Return the triggers that close too little for keepers to fire them."""
-        markets = self.statement.engine.parameters.market_of
-        return [
-            trigger
-            for trigger in self.triggers
-            for leg, size in _closes(self.statement.legs, [trigger])
-            if leg.market in markets
-            and size * trigger.price_e8 < DUST_UUSD * 10 ** (markets[leg.market].decimals + 2)
-        ]
+    def closed_uusd(self, trigger: PositionTrigger) -> int:
+        """Return the value that a trigger closes at its own price."""
+        decimals = self.statement.engine.parameters.market_of[symbol(trigger.market)].decimals
+        size = sum(closed for _, closed in _closes(self.statement.legs, [trigger]))
+        return int(size * trigger.price_e8 // 10 ** (decimals + 2))
 
     def open_sides(self) -> list[str]:
         """Name each side of a hedge that stays open when a trigger closes the other side."""
@@ -141,14 +135,45 @@ class TriggerOutlook:
             for _, path in groupby(sorted(self.triggers, key=self._order), key=self._direction):
                 with suppress(Unpriced):
                     dangers += self._along(list(path))
+            if not dangers:
+                with suppress(Unpriced):
+                    dangers += filter(None, map(self._in_joint_move, (False, True)))
         return dangers
+
+    def _in_joint_move(self, is_above: bool) -> TriggerDanger | None:
+        """Return the first stop loss that comes too late if all held markets move alike."""
+        marks = self.statement.engine.marks
+        legs: Sequence[Leg] = self.statement.legs
+        held = [leg.market for leg in legs if leg.kind is LegKind.PERP and leg.size]
+        names = {marks.parameters.market_of[name].underlying: name for name in held}.values()
+
+        def moved(ratio_ppm: int) -> Engine:
+            engine = self.statement.engine
+            for name in names:
+                engine = engine_at(engine.marks, name, marks.prices[name] * ratio_ppm // PPM)
+            return engine
+
+        path = [one for one in self.triggers if one.is_above == is_above and len(names) > 1]
+        for trigger in sorted(path, key=self._ratio_ppm, reverse=not is_above):
+            ratio_ppm = self._ratio_ppm(trigger)
+            beyond = moved(_just_beyond(ratio_ppm, trigger))
+            if trigger.kind == "stop" and not beyond.margin(beyond.rows(legs)).healthy:
+                return TriggerDanger(
+                    f"if all your markets move together, LIQUIDATION BEGINS before {trigger}, or"
+                    " within 2 % of it"
+                )
+            legs = closed_legs(moved(ratio_ppm), legs, _closes(legs, [trigger]), self.fees_ppm)
+        return None
+
+    def _ratio_ppm(self, trigger: PositionTrigger) -> int:
+        return trigger.price_e8 * PPM // self.statement.engine.marks.prices[symbol(trigger.market)]
 
     def _direction(self, trigger: PositionTrigger) -> tuple[object, bool]:
         market = self.statement.engine.parameters.market_of[symbol(trigger.market)]
         return market.underlying, trigger.is_above
 
     def _order(self, trigger: PositionTrigger) -> tuple[object, int, object]:
-        ratio = trigger.price_e8 * PPM // self.statement.engine.marks.prices[symbol(trigger.market)]
+        ratio = self._ratio_ppm(trigger)
         return self._direction(trigger), ratio if trigger.is_above else -ratio, _level(trigger)
 
     def _along(self, path: Sequence[PositionTrigger]) -> Iterator[TriggerDanger]:
@@ -184,6 +209,12 @@ def _closes(legs: Sequence[Leg], triggers: Sequence[PositionTrigger]) -> Closes:
     )
 
 
+def _just_beyond(price: int, stop: PositionTrigger) -> int:
+    """Return the farthest liquidation price that is still near a stop loss at a price."""
+    divisor = PPM - NEAR_LIQUIDATION_PPM if stop.is_above else PPM + NEAR_LIQUIDATION_PPM
+    return price * PPM // divisor
+
+
 def _near_liquidation(engine: Engine, legs: Sequence[Leg], stop: PositionTrigger) -> str:
     """Return a warning if liquidation begins before a stop loss, or just after it."""
 
@@ -191,8 +222,7 @@ def _near_liquidation(engine: Engine, legs: Sequence[Leg], stop: PositionTrigger
         return moved.margin(moved.rows(legs)).healthy
 
     name = symbol(stop.market)
-    divisor = PPM - NEAR_LIQUIDATION_PPM if stop.is_above else PPM + NEAR_LIQUIDATION_PPM
-    if is_safe(engine_at(engine.marks, name, engine.marks.prices[name] * PPM // divisor)):
+    if is_safe(engine_at(engine.marks, name, _just_beyond(engine.marks.prices[name], stop))):
         return ""
     price = liquidation_price(engine.marks, name, is_safe) or stop.price_e8
     begins = f"LIQUIDATION BEGINS AT {dollars(price // 100)}"

@@ -3,20 +3,20 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
-from keeper.contracts.triggers import DUST_UUSD
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.flow_triggers import refuse_beside_flow
 from keeper.flows.client.perps import Market
 from keeper.flows.client.statement import Statement, read_statement
-from keeper.flows.client.trigger_outlook import TriggerOutlook
+from keeper.flows.client.trigger_limits import gwei_text, limit_of
+from keeper.flows.client.trigger_outlook import TriggerDanger, TriggerOutlook
 from keeper.flows.client.triggers import (
     LOCAL_STOP,
     NO_TRIGGERS,
     TriggerPrices,
     has_triggers,
+    refuse_ending,
     refuse_reached,
     require_triggers,
 )
@@ -26,17 +26,20 @@ NO_GUARANTEE = (
     "a stop loss or take profit guarantees no price: its close is filled at a later oracle price,"
     " and it misses a brief touch"
 )
-TOO_SMALL = f"is not watched: keepers fire no trigger that closes less than {dollars(DUST_UUSD)}"
 NewTriggers = Sequence[tuple[Market, int, TriggerPrices]]
 """For each position: its market, its signed size or side, and the prices of its triggers."""
 
 
 @dataclass
 class TriggerReview:
-    """The notes for the trader. The `cautions` warn of a loss."""
+    """The notes for the trader. The `cautions` warn of a loss.
+
+    With `keeps_triggers`, the last trade adds to a position whose triggers are meant to cover it.
+    """
 
     notes: list[str] = field(default_factory=list)
     cautions: list[str] = field(default_factory=list)
+    keeps_triggers: bool = False
 
     def lines(self) -> list[str]:
         """Return them for a terminal."""
@@ -76,28 +79,38 @@ def review_triggers(
         outlook = outlook.with_prices(market, size, prices)
     dangers = outlook.dangers()
     review.cautions += [*(danger.text for danger in dangers), *outlook.open_sides()]
-    review.cautions += [f"{trigger} {TOO_SMALL}" for trigger in outlook.too_small()]
+    limits = {one: limit_of(connection, outlook, one) for one in outlook.triggers}
+    review.cautions += [f"{one} {limit.problem}" for one, limit in limits.items() if limit.problem]
     chains = sorted({market.chain.id for market, _, prices in changes if prices.sets_any})
     if not chains:
         return review
     if not force:
         refuse_beside_flow(connection)
-        for danger in dangers:
-            if danger.is_one_sided and danger not in earlier:
-                raise RefusedError(
-                    danger.text,
-                    remedy="set both sides with `keeper trade account triggers --both-sides`,"
-                    " deposit collateral, or accept the risk with --force",
-                )
+        _refuse_one_sided(dangers, earlier)
     if not outlook.is_known:
         review.cautions.append("the margin at the triggers' prices is unknown, and was not checked")
     for chain in chains:
+        own = [limit for one, limit in limits.items() if one.chain == chain]
         if warning := unwatched_text(outlook.statement, chain):
             review.cautions.append(warning)
-        elif all(trigger.chain != chain for trigger in outlook.too_small()):
-            review.notes.append(f"keepers watch it on chain {chain}, also while you are offline")
+        elif not any(limit.problem for limit in own):
+            most = min(filter(None, (limit.max_gas_price_wei for limit in own)), default=0)
+            gas = f", up to a gas price of {gwei_text(most)}" if most else ""
+            review.notes.append(
+                f"keepers watch it on chain {chain}, also while you are offline{gas}"
+            )
     review.notes.append(NO_GUARANTEE)
     return review
+
+
+def _refuse_one_sided(dangers: Sequence[TriggerDanger], earlier: Sequence[TriggerDanger]) -> None:
+    for danger in dangers:
+        if danger.is_one_sided and danger not in earlier:
+            raise RefusedError(
+                danger.text,
+                remedy="give both sides a trigger at that price (`keeper trade account triggers"
+                " --both-sides`), deposit collateral, or accept the risk with --force",
+            )
 
 
 def _check_prices(connection: Connection, market: Market, size: int, prices: TriggerPrices) -> None:
@@ -117,7 +130,8 @@ def review_trades(
     """Return the review of signed changes of positions. The last one sets triggers at `prices`.
 
     Raises:
-        ConfigError, RefusedError: as `review_triggers`. Trades without new triggers raise nothing.
+        ConfigError, RefusedError: as `review_triggers`. An opening is also refused while a
+            trigger closes its position, and without `force` if it leaves a hedge to be liquidated.
     """
     if not trades or not any(has_triggers(connection, chain) for chain in connection.venues):
         for market, change in trades[-1:]:
@@ -138,6 +152,15 @@ def review_trades(
     after = outlook.with_prices(last, last_change, prices)
     for market in dict.fromkeys(market for market, _ in trades):
         _add_changes(review, market, before, after)
+    size = after.size_at(last)
+    if size * last_change > 0:  # an opening
+        if not force:
+            _refuse_one_sided(after.dangers(), before.dangers())
+        if present := outlook.triggers_at(last):
+            kept = [one for one in present if one.is_fired or one in after.triggers]
+            review.keeps_triggers = bool(kept) and not prices.stop_e8
+            if review.keeps_triggers:
+                refuse_ending(kept, last.name, last.price_e8)
     return review
 
 
@@ -151,12 +174,10 @@ def _add_changes(
     size = after.size_at(market)
     has_grown = size * held <= 0 < abs(size) or abs(size) > abs(held)
     for trigger in old:
-        if trigger not in new:
+        if trigger.is_fired:
+            review.cautions.append(f"{trigger} has fired, and its close comes before this order")
+        elif trigger not in new:
             review.notes.append(f"{trigger} ends")
-        elif has_grown and trigger.is_reached(market.price_e8):
-            review.cautions.append(
-                f"the price has reached {trigger}, so this order may open a new position without it"
-            )
         else:
             review.notes.append(f"{trigger} stays, and applies to the position's new size")
     had_stop = any((one.market, one.kind) == (market.name, "stop") for one in before.triggers)

@@ -7,19 +7,22 @@ from dataclasses import replace
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts.triggers import Side, fire_call
-from keeper.flows.client.account import MarginAccountState, PerpPosition
+from keeper.flows.client.account import MarginAccountState, PerpPosition, read_venue
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStore
 from keeper.flows.client.order_queue import stop_warning
+from keeper.flows.client.perps import read_market
 from keeper.flows.client.price_exits import PriceExits
 from keeper.flows.client.statement import Statement
 from keeper.flows.client.steps import MonitorStep, read_step
+from keeper.flows.client.trigger_limits import limit_of
 from keeper.flows.client.trigger_outlook import TriggerOutlook
-from keeper.flows.client.trigger_review import TOO_SMALL, danger_texts, unwatched_text
+from keeper.flows.client.trigger_review import danger_texts, unwatched_text
 from keeper.flows.client.triggers import PositionTrigger, TriggerPrices, market_index, side_of
 from keeper.flows.client.watch_gaps import GAP_S
 
+_CLOSE = "if this lasts, close the position yourself"
 MAX_INTENTS = 16
 """The newest intents that are read. A running protection writes its file every few seconds."""
 
@@ -35,6 +38,7 @@ def with_watchers(
     stored = [trigger for held in positions for trigger in held.triggers]
     warnings = [
         *danger_texts(statement),
+        *TriggerOutlook.of(statement).open_sides(),
         *(f"{trigger} {trigger.problem}" for trigger in stored if trigger.problem),
         *(unwatched_text(statement, chain) for chain in sorted({one.chain for one in stored})),
     ]
@@ -50,28 +54,37 @@ def with_watchers(
 def _watched(
     connection: Connection, statement: Statement, trigger: PositionTrigger
 ) -> PositionTrigger:
-    if trigger in TriggerOutlook.of(statement).too_small():
-        return replace(trigger, problem=TOO_SMALL)
-    if trigger.chain in statement.trigger_chains:
-        trigger = replace(trigger, watcher="keepers")
-    return replace(trigger, problem=_problem(connection, trigger))
+    try:
+        if problem := limit_of(connection, TriggerOutlook.of(statement), trigger).problem:
+            return replace(trigger, problem=problem)
+        problem = _problem(connection, trigger)
+    except FlowkeeperError as error:
+        problem = f"could not be checked: {error}"
+    is_watched = trigger.chain in statement.trigger_chains
+    return replace(trigger, watcher="keepers" if is_watched else "unconfirmed", problem=problem)
 
 
 def _problem(connection: Connection, trigger: PositionTrigger) -> str:
-    """Ask the venue whether it would queue a trigger's close now."""
+    """Ask the venue how far a trigger has got."""
     chain = connection.chain(trigger.chain)
+    account = connection.account
+    if trigger.is_fired:
+        try:
+            read_venue(connection, chain, "fill", account, account)
+        except RefusedError:
+            return "has fired, and its close waits for its price"
+        return "has fired, but is not filled yet; if this lasts, run `keeper trade account fill`"
     try:
         slot = Side(trigger.is_above).slot(market_index(connection, chain, trigger.market))
-        data = fire_call(connection.account, slot)
-        connection.call(chain.id, connection.address(chain, "Perps"), data)
+        connection.call(chain.id, connection.address(chain, "Perps"), fire_call(account, slot))
     except RefusedError as error:
         if not any(text in error.reason for text in ("perps: not due", "perps: no position")):
             return f"cannot fire: {error.what}"
+        if trigger.is_reached(read_market(connection, chain, trigger.market).price_e8):
+            return f"was passed by a jump, and fires only at the feed's next round; {_CLOSE}"
         stopped = stop_warning(connection, chain, trigger.market)
         return stopped and f"may close late: {stopped}"
-    except FlowkeeperError as error:
-        return f"could not be checked: {error}"
-    return "is reached, but its close is not queued yet; if this lasts, close the position yourself"
+    return f"is reached, but its close is not queued yet; {_CLOSE}"
 
 
 def _running_exits(connection: Connection, store: IntentStore) -> Iterator[PriceExits]:

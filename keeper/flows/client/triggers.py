@@ -1,20 +1,23 @@
 """Describe, read and encode a position's stop loss and take profit, which its venue stores."""
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Literal
 
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import rate_text
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.contracts.triggers import Side, Trigger, decode_trigger
+from keeper.contracts.triggers import Side, Trigger, decode_trigger, last_order_number
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.settings.network import ChainSpec
 
 TriggerKind = Literal["stop", "take"]
 TRIGGER_NAMES = {"stop": "stop loss", "take": "take profit"}
+MAX_READ_ORDERS = 16
+"""An owner can queue eight orders, and flows and triggers add theirs."""
 LOCAL_STOP = "`keeper trade intent protect --stop` watches the price from this computer"
 
 
@@ -25,6 +28,7 @@ class PositionTrigger:
     Args:
         is_above: whether it fires at or above its price, and not at or below.
         share_ppm: the part of the position that it closes.
+        is_fired: whether its close is among the account's pending orders.
         watcher: "keepers" if one of them reports that it fires this venue's triggers, or else
             "unconfirmed". It is "this computer" for a limit of a running protection.
         problem: why it may not close the position now, or an empty text.
@@ -36,6 +40,7 @@ class PositionTrigger:
     price_e8: int
     is_above: bool
     share_ppm: int = PPM
+    is_fired: bool = False
     watcher: Literal["keepers", "unconfirmed", "this computer"] = "unconfirmed"
     problem: str = ""
 
@@ -117,15 +122,53 @@ def market_index(connection: Connection, chain: ChainSpec, market: str) -> int:
 
 
 def read_triggers(
-    connection: Connection, chain: ChainSpec, account: bytes, index: int
-) -> list[Trigger]:
-    """Read an account's triggers in the market with an index. An older venue has none."""
-    if not has_triggers(connection, chain):
-        return []
+    connection: Connection, chain: ChainSpec, account: bytes, market: str, index: int, size: int
+) -> list[PositionTrigger]:
+    """Read the triggers of a position in the market with an index. An older venue has none."""
     venue = connection.address(chain, "Perps")
-    slots = [side.slot(index) for side in Side]
-    words = [connection.read(chain.id, venue, "Perps", "triggers", account, at)[0] for at in slots]
-    return list(filter(None, map(decode_trigger, slots, words)))
+    found = []
+    for side in Side if has_triggers(connection, chain) else ():
+        (word,) = connection.read(chain.id, venue, "Perps", "triggers", account, side.slot(index))
+        if trigger := decode_trigger(side.slot(index), word):
+            # A venue does not show its order counter, so any pending order of the market counts.
+            is_fired = last_order_number(word) > 0 and _has_order(
+                connection, chain, account, market
+            )
+            found.append(replace(described(trigger, chain.id, market, size), is_fired=is_fired))
+    return found
+
+
+def _has_order(connection: Connection, chain: ChainSpec, account: bytes, market: str) -> bool:
+    read = partial(connection.read, chain.id, connection.address(chain, "Perps"), "Perps")
+    places = range(min(read("waiting", account)[0], MAX_READ_ORDERS))
+    return any(read("pending_order", account, ahead)[0] == symbol(market) for ahead in places)
+
+
+def position_triggers(
+    connection: Connection, chain: ChainSpec, market: str
+) -> tuple[int, list[PositionTrigger]]:
+    """Read the signed size of the account's position in a listed market, and its triggers."""
+    account = connection.account
+    venue = connection.address(chain, "Perps")
+    ((size, _, _),) = connection.read(chain.id, venue, "Perps", "position", account, symbol(market))
+    index = market_index(connection, chain, market)
+    return size, read_triggers(connection, chain, account, market, index, size)
+
+
+def refuse_ending(triggers: Sequence[PositionTrigger], market: str, price_e8: int) -> None:
+    """Raise `RefusedError` unless a position's triggers will cover an order that adds to it.
+
+    An order that is filled after a trigger's close opens a new position, which has no trigger.
+    """
+    due = [one for one in triggers if one.is_fired or (price_e8 > 0 and one.is_reached(price_e8))]
+    if due or not triggers:
+        cause = (
+            f"{due[0]} is closing the position" if due else f"the triggers of {market} have ended"
+        )
+        raise RefusedError(
+            f"the order was not sent: {cause}, so it would open a position without a stop loss",
+            remedy="see the account's history, and order again with a new --stop",
+        )
 
 
 def described(trigger: Trigger, chain: ChainId, market: str, size: int) -> PositionTrigger:

@@ -29,8 +29,8 @@ TRIGGER_LIMIT = 2**59 - 4
 """The price limit of a trigger's order in Perps.vy. Its lowest bit is the side."""
 FILL_S = 180
 """Two rounds, the order's delay, a third round and some blocks."""
-DUST_USD = 10
-"""Members fire no trigger that closes less."""
+SMALL_USD = 200
+"""Members pay 0.5 % of a close for its gas, which must suffice for more at 2 gwei."""
 Slots = dict[tuple[ChainId, int], int]
 """The price of each trigger in 10**-8 USD, by venue and side. Side 1 fires at or above it."""
 
@@ -136,7 +136,7 @@ class Stops:
         listed = {(row["chain"], int(row["is_above"])): row["price_e8"] for row in rows}
         self._checker.require(listed == self._stored(), "Truth", f"show lists the stops {rows}")
         watcher = "keepers" if self._world.member.process else "unconfirmed"
-        is_true = all(row["watcher"] == watcher for row in rows)
+        is_true = all(row["watcher"] == watcher or _is_left(row["problem"]) for row in rows)
         self._checker.require(is_true, "Truth", f"the watcher is not {watcher!r}: {rows}")
 
     async def _cross(self, direction: int) -> None:
@@ -154,7 +154,7 @@ class Stops:
         if is_down:
             await trio.sleep(3 * BUSY_ROUND_S)
             warnings = (await self._owner.show())["warnings"]
-            is_told = any("is reached" in text for text in warnings)
+            is_told = any("is reached" in text or _is_left(text) for text in warnings)
             self._checker.require(is_told, "Truth", f"a reached stop waits, but {warnings}")
             await world.member.start()
         with trio.move_on_after(FILL_S):
@@ -173,8 +173,8 @@ class Stops:
 
     async def _check_closed(self) -> None:
         for venue in self._reached():
-            is_dust = abs(self._checker.position(venue)) * self._world.price < DUST_USD * 10**8
-            is_told = is_dust and "keepers fire no" in str((await self._owner.show())["warnings"])
+            is_small = abs(self._checker.position(venue)) * self._world.price < SMALL_USD * 10**8
+            is_told = is_small and _is_left(str((await self._owner.show())["warnings"]))
             self._checker.require(is_told, "Safety", f"a reached trigger on {venue} is not filled")
         await self._check_shown()
         await self.check_fills()
@@ -233,6 +233,11 @@ class Stops:
                     kind = "stop" if side == (signed(data, 2) > 0) else "take"
                     yield TriggerFill(venue, log["transactionHash"], kind, side in armed)
                     armed.discard(side)
+
+
+def _is_left(text: str) -> bool:
+    """Return whether a text says that keepers leave a trigger, because it is too small."""
+    return "keepers fire no" in text or "keepers pay at most" in text
 
 
 def _e8(dollars: str) -> int:
