@@ -137,6 +137,8 @@ class Gate:
         self.bonded: frozenset[bytes] = frozenset()
         self.knows_all_keepers = True
         """False while the node recovers its index, so that an unknown peer may be a keeper."""
+        self._awaits_committee = False
+        """Whether no committee is known. Other founders may see their bonds become final first."""
         self.inbox = FairInbox(limits, self._inbox_dropped)
         self._traffic: dict[bytes, PeerTraffic] = {}
         self._alive_at: float | None = None
@@ -180,6 +182,7 @@ class Gate:
         if committee - {self.me} != self.committee:
             self.former_members = self.committee - committee
         self.committee, self.bonded = committee - {self.me}, bonded - {self.me}
+        self._awaits_committee = not committee
         self._limit_bans()
         removed = tuple(sorted(before - self.committee - self.bonded))
         self._forget_labels(removed)
@@ -247,7 +250,7 @@ class Gate:
 
     def not_a_member(self, peer: bytes) -> Verdict:
         """Return the verdict for a non-member that sent a message reserved for keepers."""
-        if peer in self.former_members or not self.knows_all_keepers:
+        if peer in self.former_members or self._awaits_committee or not self.knows_all_keepers:
             return Ignore(Reason.NOT_A_MEMBER)
         return Reject(Reason.NOT_A_MEMBER)
 

@@ -285,3 +285,11 @@ def test_counters_of_followers_are_bounded() -> None:
     for number in range(2000):
         bench.gate.admit_message(peer_id_of(number.to_bytes(32, "big")), 1, 10)
     assert len(bench.gate.peers()) <= 4 * LIMITS.connections + 2
+
+
+def test_a_founder_that_sees_the_first_committee_earlier_is_not_penalised() -> None:
+    gate = Bench().gate
+    gate.set_roles(frozenset(), frozenset({BONDED}))
+    assert gate.not_a_member(BONDED) == gate.not_a_member(FOLLOWER) == Ignore(Reason.NOT_A_MEMBER)
+    gate.set_roles(frozenset({ME}), frozenset({BONDED}))
+    assert gate.not_a_member(BONDED) == Reject(Reason.NOT_A_MEMBER)
