@@ -20,11 +20,8 @@ import trio
 
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.evm.multicall import MULTICALL3
-from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rejections import Rejection, rejection_of
-from keeper.chain.rpc import RpcError
 from keeper.common.errors import LocalError, UnreachableError
-from keeper.common.reasons import Reason
 from keeper.devnet import multicall
 from keeper.devnet.chains import AnvilSpec, free_port, mnemonic_key
 from keeper.devnet.gas_faucet import FAUCET_KEYS
@@ -42,7 +39,14 @@ _FORK_TIMES = "shanghaiTime", "cancunTime", "pragueTime", "osakaTime"
 """The forks that Ethereum has. geth's development genesis also activates unfinished ones."""
 _NO_LISTENER = '[Node.P2P]\nListenAddr = ""\n'
 _VALUE = re.compile(r"\b(?:0x)?[0-9a-fA-F]{8,}\b|0x[0-9a-fA-F]+|\d+")
-_UNKNOWN_REJECTIONS = Rejection.OTHER, Rejection.UNKNOWN_OUTCOME
+_RACES = Rejection.KNOWN, Rejection.NONCE_USED, Rejection.UNDERPRICED
+"""The answers to a transaction that is sent again, or whose fee has become too low."""
+_EXPECTED = re.compile(
+    r"execution reverted|header (for hash )?not found|hash is not currently canonical"
+    r"|transaction indexing is in progress|block range extends beyond current head block"
+    r"|failed to retrieve log value pointer after last block"
+)
+"""A contract's refusal, or a block or an index that is not ready. The last is the log index."""
 
 
 def ensure_geth(cache: Path) -> Path:
@@ -83,8 +87,8 @@ async def initialize(binary: Path, spec: AnvilSpec, folder: Path, genesis_s: int
     Raises:
         LocalError: geth fails.
     """
-    await trio.Path(folder).mkdir(parents=True)
     template = await _run(binary, "--dev", "dumpgenesis")
+    await trio.Path(folder).mkdir(parents=True)
     genesis = trio.Path(folder / "genesis.json")
     await genesis.write_text(json.dumps(_genesis(json.loads(template), spec, genesis_s)))
     await trio.Path(folder / "config.toml").write_text(_NO_LISTENER)
@@ -93,12 +97,22 @@ async def initialize(binary: Path, spec: AnvilSpec, folder: Path, genesis_s: int
 
 async def _run(binary: Path, *arguments: str) -> bytes:
     done = await trio.run_process(
-        [binary, *arguments], capture_stdout=True, capture_stderr=True, check=False
+        [binary, *arguments],
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+        env=_variables(),
     )
     if done.returncode:
         error = done.stderr.decode(errors="replace").strip()[-600:]
-        raise LocalError(f"geth failed: {error}", remedy=f"use geth {GETH_VERSION}")
+        remedy = f"put geth {GETH_VERSION} first on the PATH, or take this one off it"
+        raise LocalError(f"geth failed: {error}", where=str(binary), remedy=remedy)
     return done.stdout
+
+
+def _variables() -> dict[str, str]:
+    """Return the environment without the variables from which geth also reads its flags."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("GETH_")}
 
 
 def _genesis(template: dict[str, Any], spec: AnvilSpec, timestamp: int) -> dict[str, Any]:
@@ -134,15 +148,13 @@ async def start(binary: Path, spec: AnvilSpec, folder: Path, port: int, ipc: Pat
         "--authrpc.addr", "127.0.0.1", "--authrpc.port", str(free_port()), "--ipcpath", str(ipc),
         "--miner.gaslimit", str(GAS_LIMIT), "--verbosity", "2", "--log.format", "json",
     ]  # fmt: skip
-    # geth reads each of its flags from a variable too.
-    variables = {name: value for name, value in os.environ.items() if not name.startswith("GETH_")}
     with (folder / LOG).open("ab") as log:
         return await trio.lowlevel.open_process(
             command,
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            env=variables,
+            env=_variables(),
             start_new_session=True,  # after Ctrl-C, the keepers need blocks to end their auctions
         )
 
@@ -198,9 +210,7 @@ def unexpected_errors(log: Path) -> Counter[str]:
 
 
 def _is_expected(method: str, text: str) -> bool:
-    """Return whether a keeper recognises an error. It must never ask for a pruned state."""
+    """Return whether a healthy network meets an error. Keepers recognise more kinds than these."""
     if method == "eth_sendRawTransaction":
-        return rejection_of(text) not in _UNKNOWN_REJECTIONS
-    error = RpcError("geth", 0, text)
-    is_early = error.refusal in (EndpointRefusal.NO_BLOCK, EndpointRefusal.INDEXING)
-    return is_early or error.reason is Reason.REVERTED
+        return rejection_of(text) in _RACES
+    return _EXPECTED.match(text) is not None

@@ -26,6 +26,7 @@ from keeper.devnet.reaper import RegisterChild, stop_process
 
 _START_S, _STOP_S = 60.0, 30.0
 """geth writes its recent states to disk when it stops."""
+_EXIT_S, _MAX_FAILURES = 0.2, 10
 
 
 class GethChain(Anvil):
@@ -48,12 +49,37 @@ class GethChain(Anvil):
         self._ipc = ipc
         self._register_child = register_child
         self._final = 0
+        self._failures = 0
         self._lock = trio.Lock()
 
     async def mine(self, blocks: int = 1) -> None:
-        """Make blocks from the pool's transactions, each as soon as the clock allows it."""
+        """Make blocks from the pool's transactions, each as soon as the clock allows it.
+
+        Raises:
+            LocalError: geth has exited, or has made no block several times in a row.
+        """
         for _ in range(blocks):
-            await self.mine_only(None)
+            try:
+                await self.mine_only(None)
+            except RemoteFault as fault:
+                await self._count_failure(fault)
+                raise
+            self._failures = 0
+
+    async def _count_failure(self, fault: RemoteFault) -> None:
+        self._failures += 1
+        with trio.move_on_after(_EXIT_S):  # its sockets close before its status is known
+            await self.process.wait()
+        status = self.process.returncode
+        if status is not None or self._failures >= _MAX_FAILURES:
+            cause = (
+                f"makes no blocks: {fault}" if status is None else f"exited with status {status}"
+            )
+            raise LocalError(
+                f"geth for chain {self.chain} {cause}",
+                where=str(self._folder / geth.LOG),
+                remedy="read that log",
+            ) from fault
 
     async def mine_only(self, transactions: Sequence[str] | None) -> None:
         """Make one block with exactly these raw transactions; None takes those of the pool."""

@@ -2,10 +2,17 @@
 
 import subprocess
 import sys
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
+from keeper.common.errors import LocalError
+from keeper.devnet.chains import AnvilSpec
+from keeper.devnet.geth import ensure_geth
+from keeper.devnet.geth_chain import run_geth
 from tests.integration.test_devnet_scenarios import VIRTUAL, check_liquidations, left_behind, up
+from tests.support.anvil import CACHE
 from tests.support.geth import ON_GETH, require_geth
 from tests.support.shared_data import ROOT, shared_path
 
@@ -23,6 +30,17 @@ def test_the_main_job_runs_on_geth(tmp_path):
     check_liquidations(report)
     assert (status, report["client"][:5], report["unexpected_rpc_errors"]) == (0, "Geth/", {})
     assert left_behind(tmp_path / "net") == []
+
+
+async def test_a_geth_that_exits_ends_the_devnet_with_its_status_and_log(tmp_path):
+    async def run_and_kill():
+        running = run_geth(ensure_geth(CACHE), tmp_path, AnvilSpec(31501), AsyncMock())
+        async with running as chain:
+            chain.process.kill()
+            await trio.sleep(30)
+
+    with pytest.raises(LocalError, match=r"chain 31501 exited with status -9.*geth\.log"):
+        await run_and_kill()
 
 
 @pytest.mark.long

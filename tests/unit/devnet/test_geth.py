@@ -1,13 +1,15 @@
 """The devnet says how to get geth, what needs anvil, and which of geth's errors are unexpected."""
 
 import json
+from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import LocalError, UnreachableError
 from keeper.devnet import geth
+from keeper.devnet.chains import AnvilSpec
 
 
 def test_without_geth_and_go_the_error_says_how_to_get_it(tmp_path, monkeypatch):
@@ -16,11 +18,23 @@ def test_without_geth_and_go_the_error_says_how_to_get_it(tmp_path, monkeypatch)
         geth.ensure_geth(tmp_path)
 
 
+async def test_a_geth_that_fails_is_named_and_leaves_no_folder(tmp_path):
+    with pytest.raises(LocalError, match="/bin/false"):
+        await geth.initialize(Path("/bin/false"), AnvilSpec(1), tmp_path / "geth-1", 0)
+    assert not (tmp_path / "geth-1").exists()
+
+
 def test_only_errors_that_no_code_expects_are_counted_by_method_and_text(tmp_path):
     answers = [
         ("eth_call", "execution reverted: perps: no pending order"),
         ("eth_sendRawTransaction", "already known"),
         ("eth_getTransactionReceipt", "transaction indexing is in progress"),
+        (
+            "eth_getLogs",
+            "failed to retrieve log value pointer after last block 4: pebble: not found",
+        ),
+        ("eth_estimateGas", "gas required exceeds allowance (16777216)"),
+        ("eth_sendRawTransaction", "intrinsic gas too low"),
         ("eth_call", f"historical state {'ab' * 32} is not available"),
         ("eth_call", f"historical state {'12' * 32} is not available"),
         ("eth_sendRawTransaction", "txpool is full"),
@@ -36,6 +50,8 @@ def test_only_errors_that_no_code_expects_are_counted_by_method_and_text(tmp_pat
         "unexpected_rpc_errors": {
             "eth_call: historical state … is not available": 2,
             "eth_sendRawTransaction: txpool is full": 1,
+            "eth_sendRawTransaction: intrinsic gas too low": 1,
+            "eth_estimateGas: gas required exceeds allowance (…)": 1,
         },
     }
 
