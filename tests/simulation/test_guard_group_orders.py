@@ -432,6 +432,23 @@ async def test_a_confirmed_sale_does_not_cover_a_later_withdrawal(autojump_clock
         assert ("delta" in alerts(guard), guard.hedging.statuses[0].withdrawn) == (True, 20)
 
 
+@pytest.mark.parametrize("pause_s", [0, 30])
+async def test_closing_the_short_of_withdrawn_coins_does_not_end_their_alert(
+    autojump_clock, env, pause_s
+):
+    binance = await coins_on_binance(env)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.wallet["ETH"] -= 20
+        await trio.sleep(pause_s)
+        env.exchange.trade(SHORT, "ETH", Decimal(20), Decimal(2_000))
+        await trio.sleep(60)
+        assert "+20 ETH ($40,000) is unhedged" in guard.hedging.statuses[0].text
+        env.confirm_sale(*guard.hedging.statuses)
+        await trio.sleep(15)
+        assert (alerts(guard), env.size(SHORT), binance.log) == (set(), -30, [])
+
+
 async def test_unequal_sides_get_no_advice_to_match_after_a_withdrawal(autojump_clock, env):
     binance = await coins_on_binance(env)
     binance.wallet["ETH"] = Decimal(100)
@@ -774,7 +791,8 @@ async def test_orders_inside_the_band_do_not_renew_the_limit(autojump_clock, env
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456, 8589, 8603, 8646, 8685, 8696]
+    "seed",
+    [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456, 8589, 8603, 8646, 8685, 8696, 8936],
 )
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()

@@ -182,6 +182,9 @@ class Causes:
         losses = self._owners_change(long), self._owners_change(short)
         net = losses[0] - losses[1]  # what is closed of both sides leaves no delta
         is_changed = self._exceeds_band(long, net)
+        has_closed_both = not is_changed and self._exceeds_band(short, losses[1])
+        if has_closed_both and self.withdrawn and not self._closing:  # they may be unhedged now
+            self._note_withdrawn(self.withdrawn / long.declared)
         is_open = is_changed or self._exceeds_band(long, long.scale - short.scale)
         if not (is_open or self.group.moved_ppm or self.group.changed_s):
             return
@@ -207,7 +210,7 @@ class Causes:
             self.keeps_record = age_s <= (self.group.grace_s or 0)
 
     def _note_withdrawn(self, scale: Decimal) -> None:
-        """Keep an alert until these coins return, although a fill has closed their short."""
+        """Keep an alert after these coins' short is closed, until they return or count as sold."""
         known = self.group.coins
         if (
             self._fresh

@@ -89,9 +89,7 @@ def _remedies(causes: Causes, withdrawn: Decimal) -> tuple[Remedy, ...]:
     if causes.lacks_coins:
         coins = size_text(withdrawn, asset).lstrip("+") if withdrawn else "coins"
         keep = f"While you hold the {coins} elsewhere, keep the pair, which still guards the short."
-        if causes.is_unequal:
-            return match, Remedy(keep)
-        sold = "Only if you have sold those coins, match the sides and then confirm the sale:"
+        sold = f"Only if you have sold those coins, confirm that once the sides {goal}:"
         return match, Remedy(keep), Remedy(sold, f"keeper guard confirm {group.id.hex()}")
     net = sum((state.size for state in causes.legs), ZERO)
     if micro(abs(net) * causes.price) <= causes.band and all(leg.value for leg in causes.legs):

@@ -102,7 +102,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
             time, and those with these ids.
         last_price: its asset's rough price, which values an open delta once no leg is left.
         coins: the highest `NetSize.coins` since the long side was last whole; None if unknown.
-        withdrawn_ppm: the scale of withdrawn coins whose short a fill closed, until they return.
+        withdrawn_ppm: the scale of withdrawn coins whose short is closed, until they return.
         confirmed_sold: the size of the withdrawn coins whose sale `coins` includes.
         reduced_ppm, trimmed_s, trimmed_ppm: unused; earlier releases stored them.
     """
