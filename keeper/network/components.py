@@ -49,6 +49,7 @@ class NodeComponents:
         random_bytes: the source of nonces.
         restarter: isolates the failures of components other than consensus.
         decided_flows: the flows that members still have to pay out.
+        can_settle: whether the settlement account can sign and pay for a transaction on a chain.
     """
 
     home: Path
@@ -68,6 +69,7 @@ class NodeComponents:
     random_bytes: Callable[[int], bytes] = os.urandom
     restarter: Restarter = field(default_factory=Restarter)
     decided_flows: DecidedFlows = field(default_factory=DecidedFlows)
+    can_settle: Callable[[ChainId], bool] = lambda _: True
 
     def require_cut(self, cut: Sequence[CutBlock]) -> None:
         """Let each watcher read its block of a final view's cut, which a derivation lacks."""

@@ -171,7 +171,7 @@ class TriggerRow(ApiObject):
     """A member's duty to fire the triggers of one venue."""
 
     chain: int  # the venue's chain
-    watching: bool  # whether the member is live, and reads the venue's logs and prices
+    watching: bool  # whether the member is live, has gas, and reads the venue's logs and prices
     triggers: int  # the triggers that are set
     reached: int  # those that the feed has reached, and that are not fired yet
     held: int  # those of them that wait for a lower fee or an agreed price

@@ -23,7 +23,6 @@ import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import islice
 from statistics import mean
 from types import MappingProxyType
 from typing import Any
@@ -392,14 +391,18 @@ class Stops(Journey):
         return seen | {"in_spike": [during, len(allowed)], "held": held, "above_cap": above}
 
     async def _flood(self) -> dict[str, Any]:
-        """Place closes with a limit that no price meets: eight in most queues, one in the rest."""
+        """Place closes with a limit that no price meets, in queues of one, eight and seven.
+
+        A small close that can fill follows each queue of seven.
+        """
         anvil, closes = self.anvils[VENUE], self.triggers
-        idle = iter(self.idle)
-        queues = [8 * [it] for it in islice(idle, closes // 10)]
-        holders = [it for queue in queues for it in queue] + list(islice(idle, closes // 5))
-        await self._as_crowd(
-            self._closing(it, 2 * PRICE_USD * E8 if it.size > 0 else E8) for it in holders
-        )
+        lengths = [8, 7, 1, 1, 1, 1, 1] * (closes // 20)
+        calls = []
+        for length, holder in zip(lengths, self.idle, strict=False):
+            calls += length * [self._closing(holder, 2 * PRICE_USD * E8 if holder.size > 0 else E8)]
+            if length == 7:
+                calls.append(triggers.order_call(holder.index, MARKET, E8 // 200, True, 0))
+        await self._as_crowd(calls)
         calm_wei, anvil.base_fee = anvil.base_fee, FLOOD_WEI
         await trio.sleep(BLOCK_S)
         self.first_block = await self._head()
@@ -409,12 +412,12 @@ class Stops(Journey):
         await trio.sleep(max(0, began + FLOOD_S - clock.now()))
         await self._read_orders()
         spent = Counter[str]()
-        for sender, account, uusd in await self._members_calls():
-            spent[sender] += uusd * (account != self.in_flood.account)
+        for sender, _, uusd in await self._members_calls(without_trades=True):
+            spent[sender] += uusd
         left = [(await self._duty(at))["unpaid_budget_uusd"] for at in range(len(self.members))]
         anvil.base_fee = calm_wei
         return {
-            "flood": len(holders),
+            "flood": sum(lengths[: len(self.idle)]),
             "flood_ended": len(self.filled) - 1,
             "flood_usd": max(spent.values()) / USD,
             "budget_left_usd": max(left) / USD,
@@ -435,10 +438,11 @@ class Stops(Journey):
         await self._read_orders()
         return {"at_wrong_round": [sum(map(bool, map(self._firings, group))), reached]}
 
-    async def _members_calls(self) -> list[tuple[str, bytes, int]]:
+    async def _members_calls(self, *, without_trades: bool = False) -> list[tuple[str, bytes, int]]:
         """Return the sender, account and µUSD of each firing and fill that members sent in a case.
 
-        Reverted transactions count too.
+        Reverted transactions count too. `without_trades` leaves out those that have only fired a
+        trigger or traded.
         """
         senders = {
             to_hex(role_address(keys.operator, SenderRole.SETTLEMENT))
@@ -456,10 +460,18 @@ class Stops(Journey):
                 found = [at + 8 for one in selectors if (at := sent["input"].find(one)) >= 0]
                 if sent["from"] in senders and found:
                     receipt = await self.rpc.call("eth_getTransactionReceipt", [sent["hash"]])
+                    if without_trades and _is_useful(receipt["logs"]):
+                        continue
                     wei = int(receipt["gasUsed"], 16) * int(receipt["effectiveGasPrice"], 16)
                     account = bytes.fromhex(sent["input"][found[0] : found[0] + 64])
                     calls.append((sent["from"], account, wei * self.price_e8 // 10**20))
         return calls
+
+
+def _is_useful(logs: Sequence[Any]) -> bool:
+    """Return whether a transaction has succeeded without cancelling an order."""
+    ends = (log for log in logs if log["topics"][0] == to_hex(perps.FILLED_TOPIC))
+    return bool(logs) and all(signed(bytes.fromhex(log["data"][2:]), 2) for log in ends)
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import DueCallSender
 from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
+from keeper.network.objects import TriggerRow
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.profiles import UNPRICED_WEI
 from keeper.transactions.request import Mode, Status, TaskOutcome, TransactionRequest
@@ -41,6 +42,9 @@ class StubChain:
     sent: list[tuple[float, TransactionRequest]] = field(default_factory=list)
     prices: tuple[SeenPrice, ...] = ()
     base_fee: int = 0
+    has_gas: bool = True
+    duties: list[TriggerRow] = field(default_factory=list)
+    """The state of the member's duty to fire triggers at the end of its last run."""
     budget: UnpaidBudget = field(default_factory=lambda: UnpaidBudget(Store(":memory:")))
     id = ChainId(0)
     mode = Mode.LIVE
@@ -117,10 +121,20 @@ async def run_member(
     watcher: Any = StubWatcher(chain=chain, index=chain, time=chain.time)
     watchers, began = {spec.id: watcher for spec in setting.network.chains}, len(chain.sent)
     setting = replace(setting, members=setting.members[:size])
-    sender = DueCallSender(setting, watchers, chain, me, DecidedFlows(), Metrics(), chain.budget)
+    sender = DueCallSender(
+        setting,
+        watchers,
+        chain,
+        me,
+        DecidedFlows(),
+        Metrics(),
+        chain.budget,
+        can_pay=lambda _: chain.has_gas,
+    )
     if snapshot is not None:
         sender.on_final(snapshot)
     with trio.move_on_after(seconds):
         await sender.run()
     chain.pending = list(sender.pending())
+    chain.duties = sender.triggers()
     return [request for _, request in chain.sent[began:]]

@@ -4,6 +4,7 @@ The records of a final block are the start, and the newer logs change them.
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from keeper.contracts.port import Records
@@ -17,6 +18,7 @@ from keeper.contracts.records.perps import (
     order_queues,
 )
 from keeper.contracts.triggers import Side, Trigger, ordering_side
+from keeper.network.deploy.creation import Arguments
 from keeper.settings.network import ChainSpec
 
 VENUE_TOPICS = ORDERED_TOPIC, FILLED_TOPIC, TRIGGER_SET_TOPIC, POSITION_TOPIC
@@ -42,6 +44,10 @@ class VenueHead:
     ) -> None:
         self._venue = spec.contract("Perps") or b""
         self._final = final
+        self.markets: Sequence[bytes] = ()
+        """In the venue's order. A venue without published arguments has no triggers."""
+        with suppress(ValueError):
+            self.markets = [market.symbol for market in Arguments.of(spec).markets]
         self._sizes: dict[tuple[bytes, bytes], int] = {}
         self.queues = {at: queue for at, queue in order_queues(spec, final).items() if _has(queue)}
         """Account → (finished orders, placed orders), while one is pending."""
@@ -80,10 +86,28 @@ class VenueHead:
             return size
         return signed(self._final.get(self._venue, POSITION_TOPIC, account, market) or b"", 0)
 
-    def queue(self, account: bytes) -> tuple[Order | None, ...]:
-        """Return an account's pending orders, the oldest first. An unknown one is None."""
+    def queue(self, account: bytes) -> list[Order | None]:
+        """Return an account's pending orders, the oldest first. An unknown one is None.
+
+        A trigger closes its share of the position at the fill, so its order has that size here.
+        """
         finished, placed = self.queues.get(account, (0, 0))
-        return tuple(self.orders.get((account, at + 1)) for at in range(finished, placed))
+        orders: list[Order | None] = []
+        for number in range(finished + 1, placed + 1):
+            order = self.orders.get((account, number))
+            if order and (trigger := self.trigger_of(account, order)):
+                ahead = (one for one in orders if one and one.market == order.market)
+                opened = sum(one.size for one in ahead if not one.closes)
+                size = self.size(account, order.market) + opened
+                order = order._replace(size=trigger.closed_size(size))
+            orders.append(order)
+        return orders
+
+    def trigger_of(self, account: bytes, order: Order) -> Trigger | None:
+        """Return the trigger that placed an order, unless it has ended."""
+        if order.side is None or order.market not in self.markets:
+            return None
+        return self.triggers.get((account, order.side.slot(self.markets.index(order.market))))
 
     def pending_orders(self) -> dict[tuple[bytes, int], Order]:
         """Return the known orders that are not finished."""

@@ -218,6 +218,7 @@ class MemberWork:
             earned=lambda key, uusd: parts.recorder.income.book(
                 IncomeEntry(IncomeKind.FILL_FEES, key, uusd)
             ),
+            can_pay=parts.can_settle,
         )
         self.award_runner = AwardRunner(
             parts.network,

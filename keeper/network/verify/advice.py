@@ -20,6 +20,7 @@ from keeper.network.verify.tokens import planned_feeds
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.waits import wait_text
+from keeper.transactions.profiles import TRADE_PROFILE
 
 MOVE_PERCENT = 10
 MIN_FEEDS = 3
@@ -48,6 +49,12 @@ def advice_rows(
     when = "In a new network, " if deployed else "Before you deploy, "
     rows = {}
     for chain in plan.chains:
+        if chain.markets and not chain.fill_fee:
+            rows[f"advice on the fill fee of chain {chain.id}"] = (
+                "with 0, members cannot tell a cancelled order from a filled one, so no budget"
+                f" limits their gas. Each can cost them ${TRADE_PROFILE.cap_usd} in a gas spike."
+                f" {when}set a fill_fee"
+            )
         for market in chain.markets:
             place = f"{symbol_text(market.symbol)} on chain {chain.id}"
             cost = _move_cost(_backed_usd(chain, market))

@@ -53,6 +53,11 @@ _FILL_WAITS = (
     "perps: the price is yet to come",
 )
 _TRIGGER_WAITS = "perps: not due", "perps: no trigger", "perps: no position"
+TRIGGER_DELAYS = {
+    "perps: not due": "the feed has jumped to the trigger, and no second round confirms that",
+    NO_PRICE_YET: "a trigger's order waits for the next round of the feed",
+}
+"""The waits that become overdue for a trigger, whose owner bears the market meanwhile."""
 _PAYOUT_WAITS = (
     "escrow: nothing locked",
     "escrow: not settled",
@@ -114,6 +119,7 @@ class GasCap:
         times: the calls in it.
         is_for_trigger: it fires or fills a trigger.
         is_unpaid: none of its orders pays the fill fee.
+        holds_up: its unpaid orders keep a paid one waiting.
     """
 
     uusd: int
@@ -121,6 +127,7 @@ class GasCap:
     times: int = 1
     is_for_trigger: bool = False
     is_unpaid: bool = False
+    holds_up: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +158,7 @@ class DueCall:
         delay_s: the wait before the first member's turn.
         turn_s: added to each turn, if the other members cannot see at once that it was sent.
         urgent: it is simulated in every block, however long it has reverted.
-        value_uusd: calls of a higher value go first.
+        value_uusd: that of the triggers which it fires or fills. The highest goes first.
         cap: replaces the fee cap of its function's profile.
         is_duty: it is overdue work if it waits.
     """

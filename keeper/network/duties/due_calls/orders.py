@@ -2,11 +2,12 @@
 
 An order executes at an oracle price that was unknown when it was placed. Until it is filled, its
 owner can fill it after a favourable move, or let its credit expire. Members therefore fill an
-account's queue in one transaction, up to its last order that pays.
+account's queue in one transaction.
 
 An *unpaid* order pays less than the full fee, as a cancelled or tiny close does. Anyone can place
-thousands while gas is cheap, so their cap is proportional to their value. A queue with only such
-orders comes last and within a daily budget. Dust is left to its owner.
+thousands while gas is cheap, so their cap is proportional to their value, and they come last and
+within a daily budget. Dust is left to its owner. Only an opening or a trigger's order takes the
+unpaid orders ahead of it along, because it must not wait for that budget.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -25,7 +26,7 @@ CANCEL_GAS = 86_000
 _ORDER_CAP_UUSD = TRADE_PROFILE.cap_usd * PPM
 
 Valuation = Callable[[bytes, int], int]
-"""Returns the µUSD that a size is worth in a market; 0 without a price."""
+"""Returns the µUSD that a size is worth in a market, rounded up; 0 without a price."""
 
 
 def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> Iterator[DueCall]:
@@ -58,24 +59,40 @@ def fill_cap(
 ) -> GasCap:
     """Return how many orders of a queue members fill, and the cap on their gas.
 
-    `fees` are those of the first orders, as far as they have a price. Unpaid orders ahead of a paid
-    one get a cap in proportion to that one, because they would otherwise hold it up.
+    `fees` are those of the first orders, as far as they have a price.
     """
     values = [value(order.market, order.size) if order else 0 for order in orders[: len(fees)]]
-    caps: dict[int, int] = {}
+    caps: dict[int, int] = {}  # of the paid orders, by their position
     has_trigger = False
+    times = 0
     for at, (order, fee) in enumerate(zip(orders, fees, strict=False)):
         # The price can fall between a trigger's firing and its fill.
-        if order and order.side is not None and fee and 2 * values[at] >= DUST_UUSD:
+        is_fired = order and order.side is not None and 2 * values[at] >= DUST_UUSD
+        if is_fired and fee >= min(1, full_fee):
             caps[at] = gas_cap_uusd(values[at])
             has_trigger = True
         elif fee >= full_fee:
             caps[at] = _ORDER_CAP_UUSD
-    if not caps:
-        uusd = sum(gas_cap_uusd(one) for one in values if one >= DUST_UUSD)
-        return GasCap(uusd, CANCEL_GAS * len(fees), len(fees), is_unpaid=True)
-    times = max(caps) + 1
-    ahead = times - len(caps)
-    for_ahead = min(ahead * _ORDER_CAP_UUSD, gas_cap_uusd(max(values[at] for at in caps)))
-    gas = FILL_GAS * len(caps) + CANCEL_GAS * ahead
-    return GasCap(sum(caps.values()) + for_ahead, gas, times, is_for_trigger=has_trigger)
+        else:
+            continue
+        may_wait = order and (order.closes or 0 < values[at] < DUST_UUSD)
+        if at == times or is_fired or not may_wait:
+            times = at + 1
+    if not times:
+        return _unpaid_cap(values, min(caps, default=len(values)))
+    paid = [at for at in caps if at < times]
+    uusd = sum(caps[at] for at in paid)
+    gas = FILL_GAS * len(paid)
+    if ahead := times - len(paid):
+        # The unpaid orders' share of the gas stays within the cap of the largest paid order.
+        largest = max(gas_cap_uusd(values[at]) if values[at] else _ORDER_CAP_UUSD for at in paid)
+        gas += CANCEL_GAS * ahead
+        uusd = min(uusd + largest, largest * gas // (CANCEL_GAS * ahead))
+    return GasCap(uusd, gas, times, is_for_trigger=has_trigger)
+
+
+def _unpaid_cap(values: Sequence[int], count: int) -> GasCap:
+    """Return the cap of a queue's first orders. A paid order that they hold up adds to it."""
+    worth = [one if one >= DUST_UUSD else 0 for one in values[: count + 1]]
+    uusd = sum(map(gas_cap_uusd, worth))
+    return GasCap(uusd, CANCEL_GAS * count, count, is_unpaid=True, holds_up=any(worth[count:]))

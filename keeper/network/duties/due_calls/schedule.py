@@ -14,7 +14,7 @@ from heapq import nsmallest
 
 from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.network.duties.due_calls.call import DueCall, DueFunction
+from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFunction
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
@@ -110,6 +110,8 @@ class CallSchedule:
         entry = self._entries[call]
         if not succeeds and self._kind.is_failure(revert):
             entry.failure = revert or "the call reverts without a reason"
+        elif not succeeds and call.value_uusd:
+            entry.failure = next((why for at, why in TRIGGER_DELAYS.items() if at in revert), "")
         elif not (succeeds and passes and entry.is_due):
             entry.failure = ""
         entry.block, entry.is_due = head, succeeds and passes
@@ -166,16 +168,18 @@ class CallSchedule:
             entry.failure = failure
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the calls that are due, or that revert for another reason than a wait."""
+        """Yield the calls that are due, that fail, or for which a trigger waits."""
         for entry in self._entries.values():
             if entry.call.is_duty and (entry.is_due or entry.failure):
                 call = entry.call
                 turns_s = self._size * (self._turns.turn_length + call.turn_s)
+                price_s = self._order_delay_s + QUIET_FILL_AGES_S.stop if call.value_uusd else 0
+                wait_s = self._kind.every_s + price_s * (call.function == "fill")
                 yield PendingWork(
                     name=f"call {self._kind.contract}.{call.function}",
                     chain=call.chain,
                     id=call,
-                    expected_s=SEND_S + 2 * (call.delay_s + turns_s) + self._kind.every_s,
+                    expected_s=SEND_S + 2 * (call.delay_s + turns_s) + wait_s,
                     cause=entry.held_by or entry.failure,
                     about=call.subject,
                 )

@@ -80,8 +80,14 @@ class DueCallSender:
         metrics: Metrics,
         budget: UnpaidBudget,
         earned: Callable[..., object] = lambda **_: None,
+        can_pay: Callable[[ChainId], bool] = lambda _: True,
     ) -> None:
-        """`earned(key=, uusd=)` records the fees of a mined transaction."""
+        """Take the member's parts.
+
+        `earned(key=, uusd=)` records the fees of a mined transaction. `can_pay` returns whether
+        the sending account can sign and pay for a transaction on a chain.
+        """
+        self._can_pay = can_pay
         self._setting, self._watchers, self._executor = setting, watchers, executor
         self._me, self._flows, self._earned = me, flows, earned
         self._budget = budget
@@ -128,8 +134,9 @@ class DueCallSender:
                 chain=spec.id,
                 watching=self._executor.mode is Mode.LIVE
                 and chain.orders.events(now) is not None
-                and bool(chain.watcher.prices)
-                and not chain.unread,
+                and chain.venue.has_all_prices
+                and not chain.unread
+                and self._can_pay(spec.id),
                 triggers=len(chain.orders.venue.triggers),
                 reached=len(chain.venue.firings),
                 held=chain.schedules["trigger"].held,
@@ -229,7 +236,7 @@ class DueCallSender:
                 fees = queue_fees.get(call, ())
                 cap = chain.venue.on_simulated(call, unsigned(answer.output, 0), fees)
                 passes = cap.is_unpaid == (name == _UNPAID)
-                if cap.is_unpaid and cap.times < call.times:
+                if name != _UNPAID and cap.is_unpaid and 0 < len(fees) < call.times:
                     succeeds, revert = False, NO_PRICE_YET  # an order behind them may pay
             schedule.simulated(call, seen, now, succeeds=succeeds, passes=passes, revert=revert)
             chain.outputs[call] = answer.output

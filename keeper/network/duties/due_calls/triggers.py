@@ -5,7 +5,7 @@ request. Firing is a duty, whatever the fill earns. Its gas is capped in proport
 that it closes, because a flat cap would let dust drain the members in a gas spike.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 
 from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
 from keeper.network.duties.due_calls.call import DueCall, GasCap, first_for
@@ -19,21 +19,20 @@ FIRE_GAS = 106_000
 def firings(
     spec: ChainSpec,
     venue: VenueHead,
-    markets: Sequence[bytes],
     prices: Mapping[bytes, int],
     value: Valuation,
 ) -> Iterator[DueCall]:
     """Yield a call for each reached trigger that is not dust, unless its order is pending.
 
-    `markets` are the venue's in their order, and `prices` those of its own feeds.
+    `prices` are those of the venue's own feeds.
     """
     address = spec.contract("Perps") or b""
-    by_index = {at: prices[market] for at, market in enumerate(markets) if market in prices}
+    by_index = {at: prices[market] for at, market in enumerate(venue.markets) if market in prices}
     for (account, slot), trigger in venue.triggers.items():
         price = by_index.get(trigger.market_index)
         if price is None or not trigger.is_reached(price):
             continue
-        market = markets[trigger.market_index]
+        market = venue.markets[trigger.market_index]
         if any(o and (o.market, o.side) == (market, trigger.side) for o in venue.queue(account)):
             continue
         if (uusd := value(market, trigger.closed_size(venue.size(account, market)))) >= DUST_UUSD:

@@ -8,13 +8,12 @@ from heapq import nlargest
 from keeper.chain.port import Fees
 from keeper.common.chain_facts import GWEI
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM
+from keeper.common.units import PPM, ceil_div
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
 from keeper.network.duties.due_calls.orders import assumed_fees, fill_cap, fills
 from keeper.network.duties.due_calls.triggers import firings
 from keeper.network.duties.head_logs import HeadLogs
-from keeper.network.duties.venue_head import Order
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.competition.feed_checks import closes_at_wrong_price
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -38,20 +37,17 @@ class VenueCalls:
         self._logs = logs
         self._payee = payee
         self._started_at = now
-        self._markets: Sequence[bytes] = ()
         self.order_delay_s = 0
-        with suppress(ValueError):  # a venue without published arguments has no delay or triggers
-            arguments = Arguments.of(spec)
-            self._markets = [market.symbol for market in arguments.markets]
-            self.order_delay_s = arguments.order_delay_s
+        with suppress(ValueError):  # a venue without published arguments has no delay
+            self.order_delay_s = Arguments.of(spec).order_delay_s
         self._snapshot: Snapshot | None = None
         self._parameters = setting.parameters
         self._prices: Mapping[bytes, int] = {}
         self._listed_from: object = None
         self.firings: Sequence[DueCall] = ()
         self.fills: Sequence[DueCall] = ()
-        self._caps: dict[DueCall, tuple[tuple[Order | None, ...], GasCap]] = {}
-        """A fill → the queue that was last simulated, and its cap."""
+        self._caps: dict[DueCall, tuple[int, GasCap]] = {}
+        """A fill → the length of its queue at the last simulation, and its cap."""
 
     def update(self, prices: Mapping[bytes, int], snapshot: Snapshot | None) -> None:
         """List the calls for the newest logs and for these prices of the chain's own feeds."""
@@ -63,35 +59,42 @@ class VenueCalls:
         if (source := (venue, venue.changes, prices, self._logs.fee)) == self._listed_from:
             return
         self._listed_from = source
-        self.firings = list(firings(self._spec, venue, self._markets, prices, self._value))
+        self.firings = list(firings(self._spec, venue, prices, self._value))
         self.fills = []
         if self._logs.fee is not None:
             self.fills = list(fills(self._spec, venue, self._payee, self._value))
         self._caps = {
             call: known
             for call in self.fills
-            if (known := self._caps.get(call)) and known[0] == self._queue(call)
+            if (known := self._caps.get(call)) and known[0] == call.times
         }
 
-    def unpaid(self) -> Iterator[DueCall]:
-        """Yield the largest queues whose orders all have a price and are unpaid, without dust.
+    @property
+    def has_all_prices(self) -> bool:
+        """Whether the venue's markets are known, each with a price of its feed."""
+        markets = self._logs.venue.markets
+        return bool(markets) and all(market in self._prices for market in markets)
 
-        The queue of a trigger that can fire again comes first, and is a duty.
+    def unpaid(self) -> Iterator[DueCall]:
+        """Yield the largest fills of unpaid orders, without dust.
+
+        One that holds up a paid order or a trigger comes first, and is a duty.
         """
         rows = [
-            (self._holds_up_trigger(call, queue), cap.uusd, call)
-            for call, (queue, cap) in self._caps.items()
-            if cap.is_unpaid and cap.uusd and cap.times == len(queue)
+            (cap.holds_up or self._holds_up_trigger(call), cap.uusd, call)
+            for call, (_, cap) in self._caps.items()
+            if cap.is_unpaid and cap.uusd
         ]
         for is_duty, uusd, call in nlargest(MAX_UNPAID, rows, lambda row: row[:2]):
             yield replace(call, urgent=False, value_uusd=uusd, is_duty=is_duty)
 
     def on_simulated(self, call: DueCall, first_fee: int, fees: Sequence[int]) -> GasCap:
         """Store and return the cap of a fill. `fees` are its whole queue's, if they are known."""
-        queue, full_fee = self._queue(call), self._logs.fee or 0
+        queue = self._logs.venue.queue(_account(call))[: call.times]
+        full_fee = self._logs.fee or 0
         fees = fees or assumed_fees(queue, first_fee, full_fee)
         cap = fill_cap(queue, fees, full_fee, self._value)
-        self._caps[call] = queue, cap
+        self._caps[call] = call.times, cap
         return cap
 
     def cap(self, call: DueCall) -> GasCap | None:
@@ -107,29 +110,25 @@ class VenueCalls:
             return "no price is agreed yet" if now - self._started_at < FIRST_VIEW_S else ""
         _, slot = call.arguments
         assert isinstance(slot, int)
-        market = self._markets[slot // 2]
+        market = self._logs.venue.markets[slot // 2]
         size = self._logs.venue.size(_account(call), market)
         leg = Leg(call.chain, call.to, market, LegKind.PERP, size)
         if closes_at_wrong_price(self._snapshot.state.prices, self._parameters.breakers, leg):
             return "the venue's feed is too far from the agreed price"
         return ""
 
-    def _queue(self, call: DueCall) -> tuple[Order | None, ...]:
-        return self._logs.venue.queue(_account(call))[: call.times]
-
-    def _holds_up_trigger(self, call: DueCall, queue: Sequence[Order | None]) -> bool:
-        return any(
-            (_account(call), order.side.slot(self._markets.index(order.market)))
-            in self._logs.venue.triggers
-            for order in queue
-            if order and order.side is not None and order.market in self._markets
+    def _holds_up_trigger(self, call: DueCall) -> bool:
+        """Return whether a queue has the order of a trigger that can fire again once it ends."""
+        venue, account = self._logs.venue, _account(call)
+        return bool(call.value_uusd) and any(
+            venue.trigger_of(account, order) for order in venue.queue(account) if order
         )
 
     def _value(self, market: bytes, size: int) -> int:
         agreed = self._snapshot.state.prices.get(market) if self._snapshot else None
         price_e8 = self._prices.get(market) or (agreed.price_e8 if agreed else 0)
         listed = self._parameters.margin.market_of.get(market)
-        return int(abs(size) * price_e8 // 10 ** (listed.decimals + 2)) if listed else 0
+        return ceil_div(abs(size) * price_e8, 10 ** (listed.decimals + 2)) if listed else 0
 
 
 def _account(call: DueCall) -> bytes:

@@ -16,6 +16,7 @@ from keeper.contracts.records import perps
 from keeper.contracts.triggers import Side, Trigger
 from keeper.margin.feeds import FeedGap
 from keeper.network.deploy.creation import Arguments, Delays, NewMarket
+from keeper.network.duties.due_calls.call import NO_PRICE_YET, TRIGGER_DELAYS
 from keeper.network.duties.due_calls.orders import fill_cap
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD, UnpaidBudget
 from keeper.network.duties.due_calls.venue import FIRST_VIEW_S
@@ -24,7 +25,7 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import genesis
 from keeper.transactions.profiles import UNPRICED_WEI
-from keeper.transactions.request import Status, TaskOutcome
+from keeper.transactions.request import Mode, Status, TaskOutcome
 from tests.support.clearing_model import ClearingEnv
 from tests.support.due_calls import StubChain, run_member
 
@@ -175,15 +176,54 @@ async def test_a_small_trigger_that_waits_for_a_lower_fee_holds_up_no_large_one(
 
 
 @pytest.mark.parametrize(
-    ("revert", "causes"), [("perps: not due", []), ("perps: stale price", ["perps: stale price"])]
+    ("revert", "causes"),
+    [
+        ("perps: no trigger", []),
+        ("perps: stale price", ["perps: stale price"]),
+        ("perps: not due", [TRIGGER_DELAYS["perps: not due"]]),
+    ],
 )
-async def test_a_trigger_that_the_venue_refuses_is_pending_unless_it_is_not_due(
+async def test_a_trigger_that_the_venue_refuses_is_pending_unless_it_has_ended(
     autojump_clock, revert, causes
 ):
     venue = Venue(result=None, revert=revert)
     venue.hold(0, 1_000)
     assert await venue.run() == []
     assert [work.cause for work in venue.pending] == causes
+
+
+async def test_only_the_order_of_a_trigger_becomes_overdue_while_it_has_no_price(autojump_clock):
+    venue = Venue(revert=NO_PRICE_YET)
+    venue.hold(0, 1_000)
+    venue.close(0, 1_000, TRIGGER_LIMIT)
+    venue.close(1, 1_000)
+    assert await venue.run() == []
+    (work,) = venue.pending
+    assert (work.about, work.cause) == (account_id(0), TRIGGER_DELAYS[NO_PRICE_YET])
+
+
+@pytest.mark.parametrize("is_opening_filled", [False, True])
+async def test_the_cap_of_a_fired_trigger_follows_the_size_at_its_fill(
+    autojump_clock, is_opening_filled
+):
+    venue, account = Venue(), account_id(0)
+    venue.hold(0, 120)
+    venue.emit((perps.ORDERED_TOPIC, account), 1, ETH_USD, 19_880 * venue.unit // 1_000, 0, 0)
+    venue.emit((perps.ORDERED_TOPIC, account), 2, ETH_USD, -venue.unit // 10, 1, TRIGGER_LIMIT)
+    if is_opening_filled:
+        venue.hold(0, 20_000)
+        venue.emit((perps.FILLED_TOPIC, account), 1)
+    venue.fees_of[account] = [FEE] * (2 - is_opening_filled)
+    assert sum(cap for _, cap in await venue.run()) == (100 if is_opening_filled else 120)
+
+
+@pytest.mark.parametrize("fault", ["", "no gas", "no price", "shadow"])
+async def test_a_member_says_that_it_watches_only_if_it_could_fire(autojump_clock, fault):
+    venue = Venue(has_gas=fault != "no gas")
+    venue.prices = () if fault == "no price" else venue.prices
+    venue.mode = Mode.SHADOW if fault == "shadow" else Mode.LIVE
+    await venue.run()
+    assert [row.watching for row in venue.duties] == [not fault]
 
 
 async def test_no_trigger_is_fired_at_an_outvoted_feed_or_before_the_first_view(autojump_clock):
@@ -201,18 +241,18 @@ async def test_no_trigger_is_fired_at_an_outvoted_feed_or_before_the_first_view(
     assert await venue.run(FIRST_VIEW_S + 3) == [(0, 5)]
 
 
-@pytest.mark.parametrize("count", [1, 8])
+@pytest.mark.parametrize("fees", [[0], [0] * 8, [0] * 7 + [FEE]])
 async def test_unpaid_orders_stay_within_the_daily_budget_also_after_a_restart(
-    autojump_clock, count
+    autojump_clock, fees
 ):
     venue = Venue(base_fee=GWEI, gas_used=86_000)
     for number in range(200):
-        venue.close(number, 10_000 + number, limit=2 * PRICE_E8, count=count)
-        venue.fees_of[account_id(number)] = [0] * count
+        venue.close(number, 10_000 + number, limit=2 * PRICE_E8, count=len(fees))
+        venue.fees_of[account_id(number)] = fees
     sent = await venue.run(400)
     assert DAILY_UUSD * 0.8 <= len(sent) * 258_000 <= DAILY_UUSD
     assert await venue.run(60) == []
-    assert venue.pending == []
+    assert bool(venue.pending) == any(fees)
 
 
 async def test_the_cancelled_order_of_a_trigger_that_can_fire_again_is_overdue_work(autojump_clock):
@@ -238,6 +278,10 @@ def close(dollars, side=None):
     return Order(ETH_USD, dollars, True, side)
 
 
+def opening(dollars):
+    return Order(ETH_USD, dollars, False, None)
+
+
 @pytest.mark.parametrize(
     ("queue", "fees", "times", "dollars", "is_unpaid"),
     [
@@ -246,17 +290,27 @@ def close(dollars, side=None):
         ([close(9)], [FEE - 1], 1, 0, True),
         ([close(1_000)] * 8, [0] * 8, 8, 40, True),
         ([close(1_000)] * 8, [FEE] + [0] * 7, 1, 20, False),
-        ([close(10**6)] * 7 + [close(200)], [0] * 7 + [FEE], 8, 21, False),
-        ([close(1)] * 7 + [close(10**6)], [0] * 7 + [FEE], 8, 160, False),
-        ([close(1), close(10**6, Side.BELOW)], [0, FEE], 2, 170, False),
+        ([close(1_000)] * 3, [FEE, 0, FEE], 1, 20, False),
+        ([close(1)] * 7 + [close(200)], [0] * 7 + [FEE], 7, 1, True),
+        ([close(1_000)] * 7 + [opening(9)], [0] * 7 + [FEE], 7, 35, True),
+        ([close(10**6)] * 7 + [opening(200)], [0] * 7 + [FEE], 8, 1.27, False),
+        ([close(1), opening(10**6), close(1_000)], [0, FEE, FEE], 3, 190, False),
+        ([close(1), close(10**6, Side.BELOW)], [0, FEE], 2, 300, False),
         ([close(1_000), close(10**6, Side.BELOW)], [FEE], 1, 20, False),
         ([close(8, Side.BELOW)], [FEE - 1], 1, 0.04, False),
         ([close(1, Side.BELOW)], [FEE - 1], 1, 0, True),
     ],
 )
-def test_a_queue_is_filled_up_to_its_last_paid_order(queue, fees, times, dollars, is_unpaid):
+def test_only_an_opening_or_a_trigger_takes_unpaid_orders_along(
+    queue, fees, times, dollars, is_unpaid
+):
     cap = fill_cap(queue, fees, FEE, lambda _, size: size * PPM)
-    assert (cap.times, cap.uusd / PPM, cap.is_unpaid) == (times, dollars, is_unpaid)
+    assert (cap.times, round(cap.uusd / PPM, 2), cap.is_unpaid) == (times, dollars, is_unpaid)
+
+
+def test_a_trigger_keeps_its_cap_at_a_venue_without_a_fill_fee():
+    cap = fill_cap([close(10**6, Side.BELOW)], [0], 0, lambda _, size: size * PPM)
+    assert cap.uusd == 150 * PPM
 
 
 def test_the_budget_counts_the_last_24_hours_of_each_chain():

@@ -50,6 +50,13 @@ def test_the_costs_follow_the_planned_pool(tmp_path):
     assert "That covers the $200,000" in rows[BREAKERS_ROW]
 
 
+def test_a_fill_fee_of_zero_gets_advice(tmp_path):
+    plan, _, parameters = planned(
+        tmp_path, template(1, BASE).replace("# fill_fee = 100_000", "fill_fee = 0")
+    )
+    assert "no budget" in advice_rows(plan, parameters)[f"advice on the fill fee of chain {BASE}"]
+
+
 def test_a_plan_without_markets_gets_no_rows(tmp_path):
     plan, timings, parameters = planned(tmp_path, template(1))
     assert advice_rows(plan, parameters) | bond_rows(plan, timings, parameters) == {}
