@@ -198,6 +198,7 @@ class Node(BaseNode):
             standby,
             self._record,
             restarter=self.restarter,
+            can_settle=self._can_settle,
         )
         # Liquidates on the external venues in the settings, such as Aave.
         self.venues = self._venue_manager(config, evm_chains, keys.address)
@@ -297,6 +298,12 @@ class Node(BaseNode):
         prices = (price for watcher in self.watchers.values() for price in watcher.prices)
         fed = ((price.market, price.price_e8) for price in prices)
         return native_price(chain, self.config.native_token_markets.get(chain), fed)
+
+    def _can_settle(self, chain: ChainId) -> bool:
+        account = self.gas.balances.get(chain, {}).get(SenderRole.SETTLEMENT.value)
+        if account is None or account.address in self.executor.signer_errors():
+            return False
+        return account.affordable > 0
 
     def _on_evidence(self, evidence: Evidence) -> None:
         self.equivocations += 1

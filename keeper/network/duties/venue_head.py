@@ -24,7 +24,7 @@ from keeper.settings.network import ChainSpec
 VENUE_TOPICS = ORDERED_TOPIC, FILLED_TOPIC, TRIGGER_SET_TOPIC, POSITION_TOPIC
 
 
-class Order(NamedTuple):
+class UnfilledOrder(NamedTuple):
     """A pending order. `side` is that of the trigger that placed it, if one did."""
 
     market: bytes
@@ -40,7 +40,7 @@ class VenueHead:
     """
 
     def __init__(
-        self, spec: ChainSpec, final: Records, known: Mapping[tuple[bytes, int], Order]
+        self, spec: ChainSpec, final: Records, known: Mapping[tuple[bytes, int], UnfilledOrder]
     ) -> None:
         self._venue = spec.contract("Perps") or b""
         self._final = final
@@ -86,13 +86,13 @@ class VenueHead:
             return size
         return signed(self._final.get(self._venue, POSITION_TOPIC, account, market) or b"", 0)
 
-    def queue(self, account: bytes) -> list[Order | None]:
+    def queue(self, account: bytes) -> list[UnfilledOrder | None]:
         """Return an account's pending orders, the oldest first. An unknown one is None.
 
         A trigger closes its share of the position at the fill, so its order has that size here.
         """
         finished, placed = self.queues.get(account, (0, 0))
-        orders: list[Order | None] = []
+        orders: list[UnfilledOrder | None] = []
         for number in range(finished + 1, placed + 1):
             order = self.orders.get((account, number))
             if order and (trigger := self.trigger_of(account, order)):
@@ -103,13 +103,13 @@ class VenueHead:
             orders.append(order)
         return orders
 
-    def trigger_of(self, account: bytes, order: Order) -> Trigger | None:
+    def trigger_of(self, account: bytes, order: UnfilledOrder) -> Trigger | None:
         """Return the trigger that placed an order, unless it has ended."""
         if order.side is None or order.market not in self.markets:
             return None
         return self.triggers.get((account, order.side.slot(self.markets.index(order.market))))
 
-    def pending_orders(self) -> dict[tuple[bytes, int], Order]:
+    def pending_orders(self) -> dict[tuple[bytes, int], UnfilledOrder]:
         """Return the known orders that are not finished."""
         return {
             (account, number): order
@@ -118,7 +118,9 @@ class VenueHead:
         }
 
     def _add_order(self, account: bytes, data: bytes) -> None:
-        order = Order(data[32:64], signed(data, 2), bool(unsigned(data, 3)), ordering_side(data))
+        order = UnfilledOrder(
+            data[32:64], signed(data, 2), bool(unsigned(data, 3)), ordering_side(data)
+        )
         self.orders[account, unsigned(data, 0)] = order
 
     def _set_trigger(self, indexed: Sequence[bytes], data: bytes) -> None:

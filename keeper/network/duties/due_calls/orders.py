@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from keeper.common.units import PPM
 from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
 from keeper.network.duties.due_calls.call import DueCall, GasCap, first_for
-from keeper.network.duties.venue_head import Order, VenueHead
+from keeper.network.duties.venue_head import UnfilledOrder, VenueHead
 from keeper.settings.network import ChainSpec
 from keeper.transactions.profiles import TRADE_PROFILE
 
@@ -47,7 +47,9 @@ def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> 
         )
 
 
-def assumed_fees(orders: Sequence[Order | None], first_fee: int, full_fee: int) -> list[int]:
+def assumed_fees(
+    orders: Sequence[UnfilledOrder | None], first_fee: int, full_fee: int
+) -> list[int]:
     """Return the fees of a queue on a chain where only its first fill can be simulated."""
     return [first_fee] + [
         0 if order and order.closes and order.side is None else full_fee for order in orders[1:]
@@ -55,7 +57,7 @@ def assumed_fees(orders: Sequence[Order | None], first_fee: int, full_fee: int) 
 
 
 def fill_cap(
-    orders: Sequence[Order | None], fees: Sequence[int], full_fee: int, value: Valuation
+    orders: Sequence[UnfilledOrder | None], fees: Sequence[int], full_fee: int, value: Valuation
 ) -> GasCap:
     """Return how many orders of a queue members fill, and the cap on their gas.
 

@@ -6,12 +6,16 @@ that it closes, because a flat cap would let dust drain the members in a gas spi
 """
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 
-from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
+from keeper.common.legs import Leg
+from keeper.contracts.triggers import DUST_UUSD, Trigger, gas_cap_uusd
 from keeper.network.duties.due_calls.call import DueCall, GasCap, first_for
 from keeper.network.duties.due_calls.orders import Valuation
 from keeper.network.duties.venue_head import VenueHead
 from keeper.settings.network import ChainSpec
+from keeper.settings.parameters import BreakerParameters
+from keeper.snapshot.competition.feed_checks import Prices, closes_at_wrong_price
 
 FIRE_GAS = 106_000
 
@@ -46,3 +50,19 @@ def firings(
                 value_uusd=uusd,
                 cap=GasCap(gas_cap_uusd(uusd), FIRE_GAS, is_for_trigger=True),
             )
+
+
+def fires_at_wrong_price(
+    agreed: Prices, limits: BreakerParameters, position: Leg, trigger: Trigger
+) -> bool:
+    """Return whether a venue's feed is too far from the agreed price to fire a trigger.
+
+    A feed that favours the owner must be as near as one that harms it, unless the agreed price has
+    reached the trigger too. The rules return such a gain to the pool only after a liquidation.
+    """
+    if closes_at_wrong_price(agreed, limits, position):
+        return True
+    price = agreed.get(position.market)
+    if price is None or trigger.is_reached(price.price_e8):
+        return False
+    return closes_at_wrong_price(agreed, limits, replace(position, size=-position.size))

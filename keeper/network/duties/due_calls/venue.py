@@ -12,10 +12,9 @@ from keeper.common.units import PPM, ceil_div
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
 from keeper.network.duties.due_calls.orders import assumed_fees, fill_cap, fills
-from keeper.network.duties.due_calls.triggers import firings
+from keeper.network.duties.due_calls.triggers import fires_at_wrong_price, firings
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.competition.feed_checks import closes_at_wrong_price
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
 MAX_UNPAID = 64
@@ -110,10 +109,13 @@ class VenueCalls:
             return "no price is agreed yet" if now - self._started_at < FIRST_VIEW_S else ""
         _, slot = call.arguments
         assert isinstance(slot, int)
-        market = self._logs.venue.markets[slot // 2]
-        size = self._logs.venue.size(_account(call), market)
-        leg = Leg(call.chain, call.to, market, LegKind.PERP, size)
-        if closes_at_wrong_price(self._snapshot.state.prices, self._parameters.breakers, leg):
+        venue, account = self._logs.venue, _account(call)
+        trigger = venue.triggers[account, slot]
+        market = venue.markets[trigger.market_index]
+        leg = Leg(call.chain, call.to, market, LegKind.PERP, venue.size(account, market))
+        if fires_at_wrong_price(
+            self._snapshot.state.prices, self._parameters.breakers, leg, trigger
+        ):
             return "the venue's feed is too far from the agreed price"
         return ""
 

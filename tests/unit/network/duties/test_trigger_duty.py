@@ -20,7 +20,7 @@ from keeper.network.duties.due_calls.call import NO_PRICE_YET, TRIGGER_DELAYS
 from keeper.network.duties.due_calls.orders import fill_cap
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD, UnpaidBudget
 from keeper.network.duties.due_calls.venue import FIRST_VIEW_S
-from keeper.network.duties.venue_head import Order
+from keeper.network.duties.venue_head import UnfilledOrder
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import genesis
@@ -36,6 +36,7 @@ E8 = 10**8
 GWEI = 10**9
 PRICE_E8 = 1_000 * E8
 STOP = Trigger(0, Side.BELOW, PRICE_E8)
+TAKE = Trigger(0, Side.ABOVE, PRICE_E8)
 TRIGGER_LIMIT = 2**59 - 4
 
 
@@ -241,6 +242,18 @@ async def test_no_trigger_is_fired_at_an_outvoted_feed_or_before_the_first_view(
     assert await venue.run(FIRST_VIEW_S + 3) == [(0, 5)]
 
 
+@pytest.mark.parametrize(("trigger", "sent"), [(TAKE, []), (STOP, [(0, 5)])])
+async def test_a_feed_that_favours_the_owner_fires_only_what_the_agreed_price_has_reached(
+    autojump_clock, trigger, sent
+):
+    venue, agreed_e8 = Venue(), 800 * E8
+    venue.hold(0, 1_000, trigger)
+    gap = FeedGap(venue.setting.network.hub, PRICE_E8, agreed_e8, PRICE_E8, 0)
+    prices = {ETH_USD: AgreedPrice(ETH_USD, agreed_e8, False, gaps=(gap,))}
+    venue.snapshot = replace(venue.snapshot, state=replace(venue.snapshot.state, prices=prices))
+    assert await venue.run() == sent
+
+
 @pytest.mark.parametrize("fees", [[0], [0] * 8, [0] * 7 + [FEE]])
 async def test_unpaid_orders_stay_within_the_daily_budget_also_after_a_restart(
     autojump_clock, fees
@@ -275,11 +288,11 @@ async def test_unpaid_orders_wait_while_the_member_sends_paid_ones(autojump_cloc
 
 
 def close(dollars, side=None):
-    return Order(ETH_USD, dollars, True, side)
+    return UnfilledOrder(ETH_USD, dollars, True, side)
 
 
 def opening(dollars):
-    return Order(ETH_USD, dollars, False, None)
+    return UnfilledOrder(ETH_USD, dollars, False, None)
 
 
 @pytest.mark.parametrize(
