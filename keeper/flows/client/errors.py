@@ -50,7 +50,7 @@ _CAUSES = {
     ),
     "perps: the position changed": (
         "another trade or a liquidation changed the position before the fill",
-        "check `keeper trade account show`, and order again",
+        "check `keeper trade account show` before you order again",
     ),
     "perps: too many pending orders": ("the account has too many pending orders", _WAIT_FOR_FILL),
     "perps: order pending": ("the account has a pending order", _WAIT_FOR_FILL),
