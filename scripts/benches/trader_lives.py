@@ -36,6 +36,7 @@ def parse() -> argparse.Namespace:
     add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
     add("--retry", action="store_true", help="run the failed lives of that file again")
     add("--actions", type=int, help="cash out after so many of a life's eleven actions")
+    add("--first", default="", help="the action to begin with, such as stops")
     add("--verbose", action="store_true", help="show the events and the client's progress")
     return parser.parse_args()
 
@@ -49,7 +50,7 @@ def live(seed: int, options: argparse.Namespace, parent: Connection) -> None:
         if options.verbose:
             life.owner.progress = lambda line: life.checker.note(f"    {line}")
         await life.fund()
-        await life.run(options.actions)
+        await life.run(options.actions, options.first)
 
     try:
         run_in_world(start.setting, story)

@@ -68,6 +68,10 @@ def main(folder: Path, pictures: bool) -> None:
         open_position(user)
         at_most("trader_page.clicks", user.clicks, "clicks", 5)
         if pictures:
+            price = float(re.sub("[$,]", "", browser.text("#price")))
+            user.fill("stops", stop=round(price * 0.96), take=round(price * 1.08))
+            user.complete("Set the stop loss")
+            user.sees("#chart .stop", "keepers")
             time.sleep(STEP_S)
             user.fill("trade", size="0.5")
             browser.look(1_280, 1_000, dark=True)

@@ -56,11 +56,12 @@ def test_the_guard_follows_lives_of_a_borrower():
 
 
 def test_a_short_life_of_a_trader_ends_in_cash_and_adds_up():
-    """Life 3 pays with dollars and ether."""
-    rows = harness("--seeds=3", "--actions=1", bench="trader_lives")
+    """Life 3 pays with dollars and ether. The member fills its stop while it is offline."""
+    rows = harness("--seeds=3", "--actions=2", "--first=stops", bench="trader_lives")
     figures = {row["name"].removeprefix("trader_lives_"): row["value"] for row in rows}
     assert figures["healths"] >= 2
     assert figures["requests"] >= 5
+    assert figures["trigger_fills"] == 1
 
 
 def test_the_gate_strikes_a_call_site_that_two_stories_share_only_once():

@@ -97,11 +97,15 @@ class Life:
         chosen.insert(self._stops.random.randint(1, len(chosen)), self.stops)
         return chosen
 
-    async def run(self, actions: int | None = None) -> None:
-        """Take all actions or only the first ones, and cash out. Call `fund` before."""
+    async def run(self, actions: int | None = None, first: str = "") -> None:
+        """Take all actions or only the first ones, and cash out. Call `fund` before.
+
+        The action with the name `first` comes before the others.
+        """
+        ordered = sorted(self.actions(), key=lambda action: action.__name__ != first)
         with self.checker.watching_fees():
             async with trio.open_nursery() as self._requests:
-                for action in self.actions()[:actions]:
+                for action in ordered[:actions]:
                     self.checker.note(f"-- {action.__name__}")
                     await action()
                 self.checker.note("-- cash out")
