@@ -159,7 +159,8 @@ class Stops(Journey):
         await launch.stop_keepers(cluster)
         await self._as_crowd(data for holder in self.holders for data in self._setting(holder))
         seen["calls_with"] = await self._idle_calls()
-        seen["watched"] = (await self._duty(0))["triggers"]
+        duty = await self._duty(0)
+        seen["watched"] = duty["triggers"] * duty["watching"]
         self.first_block = await self._head()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._publish_rounds)
