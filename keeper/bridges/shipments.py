@@ -288,6 +288,15 @@ def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
     return backoff_start_ms + int(AFTER_FAILURES.pause_s(failures) * 1000) if failures else 0
 
 
+def dropped_in_a_row(shipments: Iterable[Shipment], crossing: Crossing) -> int:
+    """Return how many of a crossing's last ended shipments never left. They are oldest first."""
+    dropped = 0
+    for shipment in shipments:
+        if shipment.crossing == crossing and not shipment.open:
+            dropped = dropped + 1 if shipment.state is ShipmentState.DROPPED else 0
+    return dropped
+
+
 def exposure(shipments: Iterable[Shipment], verifier: bytes) -> int:
     """Return the µUSD in flight over the bridges that one verifier secures."""
     return sum(

@@ -1,45 +1,44 @@
 """Report work that a component attempts only while it is wanted, and that keeps failing.
 
 Such work has no record of its own from which it could be listed as pending. It is pending from a
-failure until the next success, or until the component no longer repeats it. A single failure
-therefore never becomes overdue.
+failure until the next success, or until the component no longer repeats it. It becomes overdue only
+through repeated failures, because after a single one it may not be wanted any more.
 """
 
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import trio
 
-from keeper.common.clock import CLOCK, Clock, Instant
+from keeper.common.clock import CLOCK, Clock
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import READ_S, PendingWork
+from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 
-REPEAT_S = 60.0
-"""By default, work that is still wanted fails again within this time."""
+REPEAT_S = 900.0
+"""Work that is still wanted must fail again within this time, with its pause and its attempt."""
+MIN_FAILURES = 3
+"""Work is overdue after so many failures in a row, if they span `READ_S`."""
 
 
 class FailedAttempts:
-    """The last failure of one kind of work on each chain.
+    """The failures of one kind of work on each chain. `name` is that of its `PendingWork`."""
 
-    Args:
-        name: the work's name; see `PendingWork`.
-        repeat_s: the longest time between two failures while the work is wanted.
-        clock: measures the ages.
-    """
-
-    def __init__(self, name: str, repeat_s: float = REPEAT_S, clock: Clock = CLOCK) -> None:
+    def __init__(self, name: str, clock: Clock = CLOCK) -> None:
         self._name = name
-        self._repeat_s = repeat_s
         self._clock = clock
-        self._failures: dict[ChainId, tuple[Instant, str]] = {}
+        self._failing: dict[ChainId, Schedule] = {}
 
     def finish(self, chain: ChainId, failure: str = "") -> None:
         """Record the end of an attempt, and why it failed if it did."""
+        attempts = self._failing.pop(chain, None)
         if failure:
-            self._failures[chain] = self._clock.now(), failure
-        else:
-            self._failures.pop(chain, None)
+            if attempts is None or attempts.idle_s >= REPEAT_S:
+                attempts = Schedule(clock=self._clock)
+            attempts.fail(failure)
+            self._failing[chain] = attempts
 
     @contextmanager
     def attempt(self, chain: ChainId) -> Iterator[None]:
@@ -53,6 +52,8 @@ class FailedAttempts:
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the work on each chain on which it has failed recently."""
-        for chain, (failed_at, cause) in self._failures.items():
-            if self._clock.age_s(failed_at) < self._repeat_s:
-                yield PendingWork(self._name, chain, None, self._repeat_s + READ_S, cause)
+        for chain, attempts in self._failing.items():
+            if attempts.idle_s < REPEAT_S:
+                is_lasting = attempts.failures >= MIN_FAILURES and attempts.failing_s >= READ_S
+                expected_s = READ_S if is_lasting else math.inf
+                yield PendingWork(self._name, chain, None, expected_s, attempts.failure)

@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -21,7 +22,7 @@ from typer.testing import CliRunner
 
 from keeper.bridges.port import Stage
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.bridges.shipments import Shipment, ShipmentState
+from keeper.bridges.shipments import AFTER_FAILURES, Shipment, ShipmentState
 from keeper.bridges.statistics import LaneTraffic
 from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Chain, Level
@@ -610,3 +611,24 @@ async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_pat
         env.fault = True
         await node.round(clock)
         assert len(causes()) == 2
+
+
+async def test_transfers_that_cannot_start_stay_pending_through_their_backoff(tmp_path):
+    def unsent():
+        return [work for work in node.router.pending() if work.name.startswith("start")]
+
+    env, clock = short(), Clock()
+    refusal = AsyncMock(side_effect=RemoteFault("endpoint", Reason.RPC_ERROR, "no estimates"))
+    async with node_process(env, tmp_path, clock) as node:
+        node.executor.submit = refusal
+        while not unsent():
+            assert clock.now < 1_300
+            await node.round(clock, 15)
+        for _ in range(40):
+            await node.round(clock, 120)
+            assert "no estimates" in unsent()[0].cause
+    async with node_process(env, tmp_path, clock) as node:
+        assert unsent()
+        clock.now += AFTER_FAILURES.max_s
+        await ended(node, clock)
+        assert not unsent()

@@ -219,7 +219,9 @@ class AwardRunner:
             self.executions.finish(chain, str(fault))
             outcome = None
         else:
-            self.executions.finish(chain)
+            # After any other outcome the award is executed, or its task shows as a backlog.
+            dropped = outcome.failure if outcome and outcome.status is Status.DROPPED else ""
+            self.executions.finish(chain, dropped)
         finally:
             self._chains[chain].unmined -= 1
             self._wake.set()

@@ -119,6 +119,8 @@ class DeleverageRunner(PolicyLoop):
             reduction = self._validate(step, snapshot)
             if isinstance(reduction, str):
                 log.warning("own_act_refused", task=act.task.hex(), error=reduction)
+                if step.chain in self._chains:
+                    self.reductions.finish(ChainId(step.chain), f"the step is invalid: {reduction}")
                 break
             outcome = await self._reduce(act, reduction)
             if self._executor.mode is not Mode.LIVE:

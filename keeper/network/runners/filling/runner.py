@@ -82,6 +82,7 @@ MAX_BIDS = 16
 """Orders that one round bids for; each needs a simulated transfer first."""
 MAX_TRIES = 3
 """Attempts to deliver an order for which this keeper holds the award."""
+_VANISHED = "a reorg removed it"
 _UNSENT = Status.REFUSED, Status.REHEARSED
 
 
@@ -492,7 +493,7 @@ class Filler(PolicyLoop):
                 else:
                     outcome = await self._approve(deliverable, approve, deadline)
                 if early and await early.has_vanished(deliverable.open):
-                    outcome = TaskOutcome(order, Status.REFUSED, detail="a reorg removed it")
+                    outcome = TaskOutcome(order, Status.REFUSED, detail=_VANISHED)
                 if outcome.succeeded:
                     outcome = await self._submit(deliverable, fill, deadline)
         except RemoteFault as fault:
@@ -505,7 +506,9 @@ class Filler(PolicyLoop):
         finally:
             del self._delivering[order]
             self._wake_deliveries()
-        self._deliveries.finish(chain)
+        is_needless = outcome.detail.endswith((FILLED_ALREADY, _VANISHED))
+        is_live = self._executor.mode is Mode.LIVE
+        self._deliveries.finish(chain, outcome.failure if is_live and not is_needless else "")
         if outcome.succeeded:
             self._delivered.add(order)
             table, row = self._executor.reservations, _reservation(deliverable)

@@ -66,7 +66,7 @@ class HedgeReader:
         self._first_account_credit = first_account_credit
         self._funds: dict[ChainId, list[api.Holding]] = {}
         """The wallet's tokens at each chain's last successful read."""
-        self._chains_with_unknown_orders: set[ChainId] = set()
+        self.chains_with_unknown_orders: set[ChainId] = set()
         """Chains with a pending order of unknown size, from the owner or from an earlier run."""
         self.credits: dict[tuple[bytes, ChainId], WantedCredit] = {}
         self.errors: dict[ChainId, str] = {}
@@ -83,7 +83,7 @@ class HedgeReader:
         see an exposure that does not exist and trade against it on another chain.
         """
         venues, errors = list[api.Venue](), dict[ChainId, str]()
-        self._chains_with_unknown_orders.clear()
+        self.chains_with_unknown_orders.clear()
 
         async def read_one(spec: ChainSpec) -> None:
             try:
@@ -105,8 +105,8 @@ class HedgeReader:
 
     def pause_reason(self, venues: Sequence[api.Venue]) -> str:
         """Return why the exposure is unknown or nothing can be traded, or an empty string."""
-        if self._chains_with_unknown_orders:
-            chain = min(self._chains_with_unknown_orders)
+        if self.chains_with_unknown_orders:
+            chain = min(self.chains_with_unknown_orders)
             return (
                 f"an order of unknown size is pending on chain {chain};"
                 " hedging continues once it is filled or cancelled"
@@ -171,7 +171,7 @@ class HedgeReader:
             if not (limit or account in accounts_in_view):
                 continue
             if results["waiting", account] and not self._orders.has_unfilled(account, spec.id):
-                self._chains_with_unknown_orders.add(spec.id)
+                self.chains_with_unknown_orders.add(spec.id)
             for market in markets:
                 terms, skew = results["market", market], results["skew", market]
                 if terms is None or skew is None:

@@ -23,7 +23,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.json_object import Json
-from keeper.common.pending_work import PendingWork, pending_read
+from keeper.common.pending_work import SEND_S, PendingWork, pending_read
 from keeper.common.plan import Step, StepKind
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId, symbol_text
@@ -110,6 +110,8 @@ class Hedger(PolicyLoop):
         self._reader = HedgeReader(network, chains, self._accounts, wallet, credit, self._orders)
         self._credit_requests = defaultdict[tuple[bytes, ChainId], Schedule](Schedule)
         self._paused = ""
+        self._chains_with_unknown_orders: tuple[ChainId, ...] = ()
+        """Those of the last complete reading."""
         self._last_view: api.MarketView | None = None
         self._decisions: tuple[api.Decision, ...] = ()
         self._trades: deque[HedgeTrade] = deque(maxlen=MAX_RECENT_TRADES)
@@ -120,6 +122,8 @@ class Hedger(PolicyLoop):
         """Yield the reads, the requests for credit and the trades that fail."""
         for chain, error in self._reader.errors.items():
             yield pending_read("read of the venue for hedging", chain, error)
+        for chain in self._chains_with_unknown_orders:
+            yield PendingWork("hedge", chain, "paused", 2 * SEND_S, self._paused)
         yield from self._renewals.pending()
         yield from self._attempts.pending()
 
@@ -138,6 +142,7 @@ class Hedger(PolicyLoop):
         if paused and paused != self._paused:
             log.warning("hedging_paused", error=paused)
         self._paused = paused
+        self._chains_with_unknown_orders = tuple(self._reader.chains_with_unknown_orders)
         if paused:
             return
         funds = self._reader.funds
@@ -156,6 +161,9 @@ class Hedger(PolicyLoop):
                 validated = self._validate(view, step)
                 if isinstance(validated, str):
                     log.warning("hedge_refused", task=act.task.hex(), error=validated)
+                    if step.chain in self._chains:
+                        cause = f"the step is invalid: {validated}"
+                        self._attempts.finish(ChainId(step.chain), cause)
                 elif not self._orders.in_cooldown(validated.position):  # after a rejected order
                     order = self._orders.add(validated.position, validated.size)
                     nursery.start_soon(self._trade, view, act, validated.step, order)

@@ -30,18 +30,25 @@ from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import ChainFaults, read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.bridges.shipments import ChainAsset, Shipment, busy_chains, inventories
+from keeper.bridges.shipments import (
+    ChainAsset,
+    Shipment,
+    backoff_until,
+    busy_chains,
+    dropped_in_a_row,
+    inventories,
+)
 from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
 from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
-from keeper.common.failed_attempts import FailedAttempts
+from keeper.common.failed_attempts import MIN_FAILURES, REPEAT_S
 from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
-from keeper.common.pending_work import PendingWork, pending_read
+from keeper.common.pending_work import READ_S, PendingWork, pending_read
 from keeper.common.units import ChainId
 from keeper.network.objects import RoutingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
@@ -139,7 +146,8 @@ class RoutingRunner(PolicyLoop):
         self._last_poll: PollResult | None = None
         self._lane_problems: dict[ChainId, str] = {}
         """Why the latest round could not read a chain's lanes, or found one of them unusable."""
-        self._sends = FailedAttempts("start of a bridge transfer")
+        self._send_failures: dict[Crossing, str] = {}
+        """Why each crossing's last transfer in this process was not sent."""
         self._refused_tasks: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
@@ -315,8 +323,24 @@ class RoutingRunner(PolicyLoop):
             fault = "it has not run yet" if poll is None else poll.faults.get(chain)
             if problem := fault or self._lane_problems.get(chain):
                 yield pending_read("check of the routing lanes", chain, str(problem), step)
-        yield from self._sends.pending()
+        yield from self._unsent_transfers()
         yield from self.tracker.pending(poll.observations if poll else {})
+
+    def _unsent_transfers(self) -> Iterator[PendingWork]:
+        """Yield the crossings whose shipments keep being dropped, until the policy leaves them.
+
+        The stored shipments decide that, because their backoff outlasts a restart.
+        """
+        shipments, now_s = self.tracker.shipments, self._clock()
+        for crossing in dict.fromkeys(crossing for _, crossing in self._lanes):
+            if (
+                dropped_in_a_row(shipments, crossing) >= MIN_FAILURES
+                and now_s < backoff_until(shipments, crossing) / 1000 + REPEAT_S
+            ):
+                cause = self._send_failures.get(crossing, "")
+                yield PendingWork(
+                    "start of a bridge transfer", crossing.origin, crossing, READ_S, cause
+                )
 
     def status(self) -> Json[RoutingStatus]:
         """Return the routing section of the status."""
@@ -349,9 +373,9 @@ class RoutingRunner(PolicyLoop):
     async def _send(self, approved: ApprovedShipment) -> None:
         """Send the transactions in order. The tracker follows the outcome of the last one."""
         shipment = approved.shipment
-        origin = shipment.crossing.origin
+        crossing = shipment.crossing
         try:
-            head = await self._chains[origin].head()
+            head = await self._chains[crossing.origin].head()
             deadline = head.timestamp + SHIPMENT_PROFILE.lifetime_s
             for index, send in enumerate(approved.sends):
                 last = index == len(approved.sends) - 1
@@ -369,11 +393,11 @@ class RoutingRunner(PolicyLoop):
                         "shipment_not_sent", shipment=shipment.id.hex(),
                         status=outcome.status.value, detail=outcome.detail,
                     )  # fmt: skip
-                    self._sends.finish(origin, outcome.failure)
+                    self._send_failures[crossing] = outcome.failure
                     return
-            self._sends.finish(origin)
+            self._send_failures.pop(crossing, None)
         except RemoteFault as fault:
-            self._sends.finish(origin, str(fault))
+            self._send_failures[crossing] = str(fault)
             log.warning("shipment_not_sent", shipment=shipment.id.hex(), error=str(fault))
         finally:
             self.tracker.mark_submitted(shipment)

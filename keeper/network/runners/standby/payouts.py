@@ -12,9 +12,8 @@ import trio
 
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
-from keeper.common.errors import StoreBlockedError
+from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.failed_attempts import FailedAttempts
-from keeper.common.pending_work import READ_S
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call, standby
@@ -63,7 +62,7 @@ class StandbyPayouts:
         self._orders = served_orders(store)
         self.refused: dict[bytes, str] = {}
         """The orders whose payout is still unpaid, with the cause."""
-        self.checks = FailedAttempts("check of the standby payouts", CHECK_S + READ_S)
+        self.checks = FailedAttempts("check of the standby payouts")
 
     def expect(self, orders: Mapping[bytes, int]) -> None:
         """Remember some orders, each with its funding chain."""
@@ -138,11 +137,15 @@ class StandbyPayouts:
         call = ContractCall(chain, self._contracts[chain], standby.pay_data(order, self._payee))
         deadline = self._watchers[chain].time + VAULT_UPKEEP_PROFILE.lifetime_s
         why = f"collect the payout of standby order {order.hex()[:16]}"
-        outcome = await submit_attempt(
-            self._executor,
-            b"standby payout" + order,
-            lambda key: VAULT_UPKEEP_PROFILE.request(key, call, deadline, why),
-        )
+        try:
+            outcome = await submit_attempt(
+                self._executor,
+                b"standby payout" + order,
+                lambda key: VAULT_UPKEEP_PROFILE.request(key, call, deadline, why),
+            )
+        except RemoteFault as fault:
+            self.refused[order] = str(fault)
+            raise
         self.refused[order] = outcome.detail or outcome.status.value
         if outcome.succeeded:
             del self.refused[order]

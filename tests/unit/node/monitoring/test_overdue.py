@@ -92,17 +92,18 @@ def test_an_attempt_is_overdue_only_while_it_keeps_failing():
     attempts = FailedAttempts("hedge", clock=node.clock)
     node.overdue = OverdueWork(attempts.pending, clock=node.clock)
 
-    def fail_for(seconds):
-        for _ in range(seconds // 30):
+    def fail(times, pause_s):
+        for _ in range(times):
             with attempts.attempt(1):
                 raise RemoteFault("node", Reason.REFUSED, "no such method")
-            alerts = node.after(30)
+            alerts = node.after(pause_s)
         return alerts
 
-    fail_for(30)
-    assert node.after(600) == node.messages == []
-    (alert,) = fail_for(150)
-    assert "the hedge has been pending for 2 min" in alert.cause
+    for times, pause_s in ((2, 70), (5, 5)):
+        fail(times, pause_s)
+        assert node.after(1_000) == node.messages == []
+    (alert,) = fail(3, 600)
+    assert "the hedge has been pending for 30 min" in alert.cause
     assert "no such method" in alert.cause
     with attempts.attempt(1):
         pass
