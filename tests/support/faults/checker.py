@@ -151,11 +151,12 @@ class Checker:
             self.outcome.shown_by = self._cause.places
         if self._cause.is_shown:
             return True
-        if waited_s >= SHOW_S:
+        is_late = waited_s >= SHOW_S and self._cause.shown_s < 0
+        if is_late:
             green = ", ".join(await self._green_surfaces(in_transit=False))
             said = self._world.output[-300:] or f"all is well by {green or 'nothing'}"
             self._fail("cause", f"the job is not done, and its cause is not shown: {said}")
-        return waited_s >= SHOW_S
+        return is_late
 
     async def _check_truth(self, truth: Truth, now: float, probe: bool) -> None:
         world = self._world
