@@ -119,7 +119,6 @@ class GasCap:
         times: the calls in it.
         is_for_trigger: it fires or fills a trigger.
         is_unpaid: none of its orders pays the fill fee.
-        holds_up: its unpaid orders keep a paid one waiting.
     """
 
     uusd: int
@@ -127,7 +126,6 @@ class GasCap:
     times: int = 1
     is_for_trigger: bool = False
     is_unpaid: bool = False
-    holds_up: bool = False
 
 
 @dataclass(frozen=True, slots=True)

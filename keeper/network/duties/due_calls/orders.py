@@ -6,8 +6,8 @@ account's queue in one transaction.
 
 An *unpaid* order pays less than the full fee, as a cancelled or tiny close does. Anyone can place
 thousands while gas is cheap, so their cap is proportional to their value, and they come last and
-within a daily budget. Dust is left to its owner. Only an opening or a trigger's order takes the
-unpaid orders ahead of it along, because it must not wait for that budget.
+within a daily budget. Dust is left to its owner. A paid order must not wait for that budget, so it
+takes the unpaid ones ahead of it along, at a cap in proportion to its own value.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -77,11 +77,12 @@ def fill_cap(
             caps[at] = _ORDER_CAP_UUSD
         else:
             continue
-        may_wait = order and (order.closes or 0 < values[at] < DUST_UUSD)
-        if at == times or is_fired or not may_wait:
+        if at == times or is_fired or not 0 < values[at] < DUST_UUSD:
             times = at + 1
     if not times:
-        return _unpaid_cap(values, min(caps, default=len(values)))
+        unpaid = values[: min(caps, default=len(values))]
+        uusd = sum(gas_cap_uusd(one) for one in unpaid if one >= DUST_UUSD)
+        return GasCap(uusd, CANCEL_GAS * len(unpaid), len(unpaid), is_unpaid=True)
     paid = [at for at in caps if at < times]
     uusd = sum(caps[at] for at in paid)
     gas = FILL_GAS * len(paid)
@@ -91,10 +92,3 @@ def fill_cap(
         gas += CANCEL_GAS * ahead
         uusd = min(uusd + largest, largest * gas // (CANCEL_GAS * ahead))
     return GasCap(uusd, gas, times, is_for_trigger=has_trigger)
-
-
-def _unpaid_cap(values: Sequence[int], count: int) -> GasCap:
-    """Return the cap of a queue's first orders. A paid order that they hold up adds to it."""
-    worth = [one if one >= DUST_UUSD else 0 for one in values[: count + 1]]
-    uusd = sum(map(gas_cap_uusd, worth))
-    return GasCap(uusd, CANCEL_GAS * count, count, is_unpaid=True, holds_up=any(worth[count:]))

@@ -77,10 +77,10 @@ class VenueCalls:
     def unpaid(self) -> Iterator[DueCall]:
         """Yield the largest fills of unpaid orders, without dust.
 
-        One that holds up a paid order or a trigger comes first, and is a duty.
+        One that holds up a trigger comes first, and is a duty.
         """
         rows = [
-            (cap.holds_up or self._holds_up_trigger(call), cap.uusd, call)
+            (self._holds_up_trigger(call), cap.uusd, call)
             for call, (_, cap) in self._caps.items()
             if cap.is_unpaid and cap.uusd
         ]

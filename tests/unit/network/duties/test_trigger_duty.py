@@ -254,7 +254,7 @@ async def test_a_feed_that_favours_the_owner_fires_only_what_the_agreed_price_ha
     assert await venue.run() == sent
 
 
-@pytest.mark.parametrize("fees", [[0], [0] * 8, [0] * 7 + [FEE]])
+@pytest.mark.parametrize("fees", [[0], [0] * 8])
 async def test_unpaid_orders_stay_within_the_daily_budget_also_after_a_restart(
     autojump_clock, fees
 ):
@@ -265,7 +265,16 @@ async def test_unpaid_orders_stay_within_the_daily_budget_also_after_a_restart(
     sent = await venue.run(400)
     assert DAILY_UUSD * 0.8 <= len(sent) * 258_000 <= DAILY_UUSD
     assert await venue.run(60) == []
-    assert bool(venue.pending) == any(fees)
+    assert venue.pending == []
+
+
+async def test_without_a_budget_only_a_large_close_takes_cancelled_ones_along(autojump_clock):
+    venue = Venue(base_fee=GWEI)
+    venue.budget.charge(venue.setting.network.hub, venue.budget.hour, DAILY_UUSD)
+    for number, dollars in enumerate((20, 40_000)):
+        venue.close(number, dollars, count=8)
+        venue.fees_of[account_id(number)] = [0] * 7 + [FEE]
+    assert {number for number, _ in await venue.run()} == {1}
 
 
 async def test_the_cancelled_order_of_a_trigger_that_can_fire_again_is_overdue_work(autojump_clock):
@@ -303,8 +312,8 @@ def opening(dollars):
         ([close(9)], [FEE - 1], 1, 0, True),
         ([close(1_000)] * 8, [0] * 8, 8, 40, True),
         ([close(1_000)] * 8, [FEE] + [0] * 7, 1, 20, False),
-        ([close(1_000)] * 3, [FEE, 0, FEE], 1, 20, False),
-        ([close(1)] * 7 + [close(200)], [0] * 7 + [FEE], 7, 1, True),
+        ([close(1_000)] * 3, [FEE, 0, FEE], 3, 24.19, False),
+        ([close(20)] * 8, [0] * 7 + [FEE], 8, 0.13, False),
         ([close(1_000)] * 7 + [opening(9)], [0] * 7 + [FEE], 7, 35, True),
         ([close(10**6)] * 7 + [opening(200)], [0] * 7 + [FEE], 8, 1.27, False),
         ([close(1), opening(10**6), close(1_000)], [0, FEE, FEE], 3, 190, False),
@@ -314,7 +323,7 @@ def opening(dollars):
         ([close(1, Side.BELOW)], [FEE - 1], 1, 0, True),
     ],
 )
-def test_only_an_opening_or_a_trigger_takes_unpaid_orders_along(
+def test_a_paid_order_takes_unpaid_ones_along_in_proportion_to_its_value(
     queue, fees, times, dollars, is_unpaid
 ):
     cap = fill_cap(queue, fees, FEE, lambda _, size: size * PPM)
