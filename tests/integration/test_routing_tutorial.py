@@ -8,10 +8,11 @@ import pytest
 import trio
 
 from keeper.devnet.cluster import scaled_timeout
+from keeper.devnet.geth import node_report
 from keeper.devnet.scenarios import rebate_policy
 from keeper.settings import config
 from keeper.web.client import get_json
-from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth
+from tests.support.geth import FINALITY_S, ON_GETH, require_geth
 from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
@@ -88,7 +89,7 @@ async def test_the_readers_policies_win_auctions(tmp_path, client):
             rf"{row['order'][2:14]}\W+delivered\W+{me[:10]}", await reader.types(auctions)
         )
         await reader.types(down)
-    check_tutorial_errors(tmp_path / "net")
+    assert not node_report(tmp_path / "net").get("unexpected_rpc_errors")
 
 
 async def test_the_tutorials_checks_pass(tmp_path):
