@@ -142,7 +142,7 @@ class World:
         self.messages: list[tuple[float, dict[str, str]]] = []
         self.heartbeats: list[float] = []
         self.output = ""
-        """What the last command has printed, or the error with which it has ended."""
+        """The output of the last command, or the error with which it has ended."""
         self.notes = io.StringIO()
         """The messages of the command that is running."""
         self.obstacle = ""
