@@ -44,6 +44,9 @@ PACKAGES = {
     "margin": "keeper/margin",
 }
 FAST = ("unit", "properties", "vectors", "simulation")
+ALL_TESTS = "not long"
+DEFAULT_RUN = "not (long or slow or anvil or npm)"
+"""The markers that scripts/test selects without --all."""
 PINNED = re.compile(r"pinned|golden")
 """These test files compare digests, which would preserve a new rule's faults too."""
 LIBRARIES = ("numpy", "trio", "trio.testing", "httpx", "eth_account", "hypothesis.stateful", "web3")
@@ -171,7 +174,7 @@ def _pytest(plugin: object, folder: Path, *arguments: str) -> int:
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     options = "-p pytest_trio.plugin -p no:cacheprovider --tb=no --assert=plain"
     options += " -W ignore::pytest.PytestUnknownMarkWarning -o addopts= --import-mode=importlib"
-    chosen = ["-m", "not long", f"--basetemp={folder}/tmp", *arguments]
+    chosen = [f"--basetemp={folder}/tmp", *arguments]
     return int(pytest.main([*options.split(), *chosen], [plugin]))
 
 
@@ -210,8 +213,8 @@ class _Recorder:
         if not report.passed:
             self.unusable.add(report.nodeid)
 
-    def record(self, file: str, folder: Path) -> int:
-        status = _pytest(self, folder, file)
+    def record(self, file: str, markers: str, folder: Path) -> int:
+        status = _pytest(self, folder, "-m", markers, file)
         self.coverage.stop()
         data, keys = self.coverage.get_data(), defaultdict(set)
         for measured in data.measured_files():
@@ -285,11 +288,11 @@ def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
     return _forked(work)
 
 
-def _record(records: dict[str, Path]) -> None:
+def _record(records: dict[str, Path], markers: str) -> None:
     """Save what each test file executes. The process imports the packages, so it cannot mutate."""
     importlib.import_module("keeper.network.node")
     for file, saved in reversed(records.items()):
-        status, result = _forked(lambda to, file=file: _Recorder().record(file, to))
+        status, result = _forked(lambda to, file=file: _Recorder().record(file, markers, to))
         usable = status in (0, pytest.ExitCode.NO_TESTS_COLLECTED)
         if status in (pytest.ExitCode.INTERNAL_ERROR, pytest.ExitCode.USAGE_ERROR):
             sys.exit(f"error: pytest cannot run {file} without its other plug-ins")
@@ -301,15 +304,15 @@ def _record(records: dict[str, Path]) -> None:
 class Index:
     """The tests that execute each statement. It is saved per test file, and renewed on a change."""
 
-    def __init__(self, folder: Path, packages: Iterable[str]) -> None:
+    def __init__(self, folder: Path, packages: Iterable[str], markers: str) -> None:
         self.cpu_s: dict[str, float] = {}
         self.by_statement: dict[str, list[str]] = defaultdict(list)
         records = {
-            file: folder / f"{digest(file + Path(file).read_text())}.json"
+            file: folder / f"{digest(markers + file + Path(file).read_text())}.json"
             for file in test_files(packages)
         }
         if missing := {file: saved for file, saved in records.items() if not saved.exists()}:
-            recording = ForkProcess(target=_record, args=(missing,))
+            recording = ForkProcess(target=_record, args=(missing, markers))
             recording.start()
             recording.join()
             if recording.exitcode:

@@ -17,17 +17,28 @@ import pytest
 
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.tools import mutants
-from scripts.tools.mutant_runner import EXIT_IDLE, PACKAGES, Index, digest, run
+from scripts.tools.mutant_runner import (
+    ALL_TESTS,
+    DEFAULT_RUN,
+    EXIT_IDLE,
+    PACKAGES,
+    Index,
+    digest,
+    run,
+)
 from scripts.tools.mutants import Mutant
 
 GOAL_PERCENT = 90
+DEFAULT_RUN_GOAL_PERCENT = 85
 
 
 class Judge:
     """Decides whether the tests catch a mutant, and saves its progress for the next run."""
 
-    def __init__(self, folder: Path, budget_s: float, packages: tuple[str, ...]) -> None:
-        self.folder, self.budget_s, self.index = folder, budget_s, Index(folder, packages)
+    def __init__(self, folder: Path, budget_s: float, index: Index) -> None:
+        self.folder = folder
+        self.budget_s = budget_s
+        self.index = index
         self.catchers: dict[str, set[str]] = defaultdict(set)
 
     def _versioned(self, test: str) -> str:
@@ -94,7 +105,7 @@ class Judge:
             done.touch()
 
 
-def report(sample: list[Mutant], survivors: list[Mutant]) -> bool:
+def report(sample: list[Mutant], survivors: list[Mutant], *, is_default_run: bool) -> bool:
     """Print the figures of a sample, and return whether they meet the goals."""
     for package, folder in PACKAGES.items():
         counts = Counter(
@@ -102,7 +113,10 @@ def report(sample: list[Mutant], survivors: list[Mutant]) -> bool:
         )
         if counts:
             figure(f"caught_in_{package}", counts[False], f"of {counts.total()}")
-    caught = at_least("mutants_caught", 100 - 100 * len(survivors) / len(sample), "%", GOAL_PERCENT)
+    percent = 100 - 100 * len(survivors) / len(sample)
+    if is_default_run:
+        return at_least("mutants_caught", percent, "%", DEFAULT_RUN_GOAL_PERCENT)
+    caught = at_least("mutants_caught", percent, "%", GOAL_PERCENT)
     unexplained = sum(not mutant.equivalence for mutant in survivors)
     return at_most("survivors_not_equivalent", unexplained, "mutants", 0) and caught
 
@@ -118,11 +132,18 @@ def main() -> int:
     parser.add_argument("--budget", type=float, default=20, help="CPU seconds of tests per mutant")
     parser.add_argument("--state", type=Path, default=Path(".cache/mutate"), help="saved progress")
     parser.add_argument("--fresh", action="store_true", help="discard the saved progress first")
+    parser.add_argument(
+        "--default-run",
+        action="store_true",
+        help="test only the sample, and only with tests that scripts/test runs without --all",
+    )
     options = parser.parse_args()
     if unknown := set(options.packages) - set(PACKAGES):
         parser.error(f"unknown package {min(unknown)}")
     folders = tuple(PACKAGES[name] for name in options.packages or PACKAGES)
     listed = [mutant for mutant in mutants.listed() if mutant.path.startswith(folders)]
+    if options.default_run:
+        listed = []
     sample = list(itertools.islice(mutants.sample(folders, options.seed), options.count))
     if options.only:
         if unknown := set(options.only) - {mutant.name for mutant in (*listed, *sample)}:
@@ -136,12 +157,13 @@ def main() -> int:
     if options.fresh:
         for file in options.state.glob("*.json"):
             file.unlink()
-    judge = Judge(options.state, options.budget, folders)
+    index = Index(options.state, folders, DEFAULT_RUN if options.default_run else ALL_TESTS)
+    judge = Judge(options.state, options.budget, index)
     missed, survivors = judge.survivors(listed), judge.survivors(sample)
     judge.verify()
     ok = at_most("listed_survivors", len(missed), f"of {len(listed)}", 0)
     if sample:
-        ok &= report(sample, survivors)
+        ok &= report(sample, survivors, is_default_run=options.default_run)
     return not ok
 
 
