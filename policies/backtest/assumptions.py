@@ -6,7 +6,7 @@ from keeper.common.formatting import count
 from keeper.common.standby import MIN_PENALTY_PPM
 from policies.api import USD, Kind, MarketView
 from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
-from policies.backtest.network_terms import FINALITY_S
+from policies.backtest.network_terms import EXECUTION_MS, FINALITY_S
 from policies.backtest.rival_policies import BUILT_IN_RIVAL
 from policies.backtest.simulators import protection
 from policies.backtest.simulators.network_market import NetworkMarket
@@ -108,13 +108,14 @@ def _network(record: Path, settings: Settings) -> list[str]:
         raise ValueError("--bond needs accounts with a perp and no loan; a network has no others")
     sentences = [
         f"The bond counts as {settings.bond // USD:,} USD, and each rival's as"
-        f" {(settings.rival_bond or settings.bond) // USD:,} USD. A winner executes at once, and"
-        f" its lock lasts {settings.finality_s / 60:g} minutes. Rewards include gas refunds.",
+        f" {(settings.rival_bond or settings.bond) // USD:,} USD. A winner executes after"
+        f" {EXECUTION_MS // 1000} s, and its lock lasts {settings.finality_s / 60:g} minutes more."
+        " Rewards include gas refunds.",
         f"The backtest keeps the {count(len(start.accounts), 'account')} with a perp and no loan."
         f" Margins and bonuses are those of a new network with {FINALITY_S // 60} minutes to"
         " finality, without offsets for hedges. No trader answers a margin call.",
     ]
-    market = NetworkMarket(start, costs=None, finality_ms=0, largest_bond=settings.bond)
+    market = NetworkMarket(start, costs=None, largest_bond=settings.bond)
     if unhealthy := len(market.current_view().tasks):
         sentences.append(
             f"These margins make {count(unhealthy, 'account')} liquidatable at the first price."

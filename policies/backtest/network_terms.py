@@ -12,6 +12,8 @@ WEI_PER_ETH = 10**18
 FINALITY_S = 960
 ROUND_MS = 4_000
 """The two views for which a node reserves bond for a bid."""
+EXECUTION_MS = 10_000
+"""From the price that sizes a task to the block with its execution, as whole members take."""
 MAX_BIDS = 32
 """One keeper's bids in a round."""
 MAINTENANCE_PPM = {

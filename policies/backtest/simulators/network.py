@@ -1,13 +1,13 @@
 """The backtest of a liquidation policy on a network, where every bidder has a limited bond.
 
-    tick ─▶ final awards free their locks ─▶ view ─▶ bids ─▶ rounds ─▶ execution, lock
+    tick ─▶ final awards free their locks ─▶ view ─▶ bids ─▶ rounds ─▶ lock ─▶ execution
 
 In each round, a keeper bids only what its free bond covers if all its bids win, as a node does.
-Bids that do not fit enter the tick's next round. A winner executes within seconds, so the backtest
-uses the prices of the award.
+Bids that do not fit enter the tick's next round. An award fixes the size and the price. The
+position closes `EXECUTION_MS` later, at the market's price of that moment.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from keeper.common.units import PPM
 from policies import api
 from policies.api import MarketView, Task
 from policies.backtest.bonds import SimulatedBond, covered_bid, lock_of
-from policies.backtest.network_terms import MAX_BIDS, ROUND_MS
+from policies.backtest.network_terms import EXECUTION_MS, MAX_BIDS, ROUND_MS
 from policies.backtest.rewards import NetworkRewards
 from policies.backtest.rival_policies import RunningRival
 from policies.backtest.score import Score
@@ -41,7 +41,7 @@ class NetworkSimulator(LiquidationSimulator):
         rival_bond = settings.rival_bond or settings.bond
         self._lock_ms = settings.finality_s * 1000
         self._market = NetworkMarket(
-            start, settings.costs(), self._lock_ms, largest_bond=max(settings.bond, rival_bond)
+            start, settings.costs(), largest_bond=max(settings.bond, rival_bond)
         )
         super().__init__(name, start, settings, against, self._market)
         rivals = [address_of(number + 1) for number in range(len(against))]
@@ -49,6 +49,8 @@ class NetworkSimulator(LiquidationSimulator):
         self._bonds = {rival: SimulatedBond(rival, rival_bond) for rival in rivals}
         self._bonds[_OWN] = SimulatedBond(_OWN, settings.bond)
         self._payouts = NetworkRewards()
+        self._unmined = deque[tuple[int, PendingAward]]()
+        """Awards with the time of their execution; at most one for each account."""
         self._tick_ms = 0
         self._unawarded = 0
         """The tasks that the last tick has left open."""
@@ -56,9 +58,12 @@ class NetworkSimulator(LiquidationSimulator):
         self.score.capital = settings.bond
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Free the locks that have ended, and return the policy's view at the new prices."""
+        """Execute due awards, free ended locks, and return the policy's view at the new prices."""
         self._tick_ms = at_ms - self._market.now_ms
         self._waited_ms += self._unawarded * self._tick_ms
+        self._mine_until(at_ms - 1)
+        self._market.prices.update(prices)
+        self._mine_until(at_ms)
         for bond in self._bonds.values():
             bond.release(at_ms)
         return self._shown_to(0, super().view(at_ms, prices))
@@ -76,7 +81,7 @@ class NetworkSimulator(LiquidationSimulator):
         )
 
     def apply_decisions(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
-        """Run the rounds of one tick, and execute their awards."""
+        """Run the rounds of one tick."""
         desired = self._bids_on(view, decisions)
         waiting = sorted(view.tasks, key=lambda task: -self._max_profit[task.task])
         for _ in range(max(1, self._tick_ms // ROUND_MS)):
@@ -114,31 +119,44 @@ class NetworkSimulator(LiquidationSimulator):
         return lock_of(self._market.value_of(task.market, task.max_size), price)
 
     def _award(self, task: Task, bids: list[SimulatedBid]) -> None:
+        """Lock the winner's bond, or take the lock of a winner that will miss its turn."""
         award = self._awarded(task, bids)
         winner = award.winner.address
-        bonus = self._bonus(task)
         lock = self._lock(task, award.price)
-        self._settle(replace(award, task=replace(task, lock=lock)))
-        if not award.executes:
-            self._on_missed(award, lock, has_substitute=len(bids) > 1)
-            return
-        self._bonds[winner].lock(lock, until_ms=self._market.now_ms + self._lock_ms)
-        self._payouts.on_executed(winner, award.price, bonus, self._market.gas_cost(task))
-        self.score.bonuses += bonus
-        self.score.collected += award.price
-        self.score.bond = max(self.score.bond, self._bonds[_OWN].locked)
+        mined_ms = self._market.now_ms + EXECUTION_MS
+        final_ms = mined_ms + self._lock_ms
+        if award.executes:
+            self._bonds[winner].lock(lock, until_ms=final_ms)
+            self.score.bond = max(self.score.bond, self._bonds[_OWN].locked)
+        else:
+            self._settle(replace(award, task=replace(task, lock=lock)))
+            self._bonds[winner].charge(lock)
+            self._payouts.on_missed(winner, self._bonus(task))
+        if award.executes or len(bids) > 1:
+            self._market.on_awarded(task, final_ms)
+            self._unmined.append((mined_ms, award))
 
-    def _on_missed(self, award: PendingAward, lock: int, *, has_substitute: bool) -> None:
-        """Take the winner's lock. The next rank executes, and owes no price."""
-        bonus = self._bonus(award.task)
-        self._bonds[award.winner.address].charge(lock)
-        self._payouts.on_missed(award.winner.address, bonus)
-        if has_substitute:
-            self._market.settle(award.task, award.size)
+    def _mine_until(self, until_ms: int) -> None:
+        """Execute the awards that are due, at the market's current prices."""
+        while self._unmined and self._unmined[0][0] <= until_ms:
+            self._market.now_ms, award = self._unmined.popleft()
+            task = award.task
+            bonus = self._market.bonus_of(task)
             self.score.bonuses += bonus
+            if not award.executes:  # the next rank executes, and owes no price
+                self._market.settle(task, award.size)
+                continue
+            price = min(award.price, bonus)
+            self._settle(replace(award, price=price))
+            gas = self._market.gas_cost(task)
+            self._payouts.on_executed(award.winner.address, price, bonus, gas)
+            self.score.collected += price
 
     def finish(self) -> Score:
         """Return the final score."""
+        if self._unmined:
+            self._mine_until(self._market.now_ms + EXECUTION_MS)
+            self.sample()
         score = super().finish()
         score.rewards = self._payouts.reward_of(_OWN)
         score.wait_ms = self._waited_ms // max(1, score.tasks)

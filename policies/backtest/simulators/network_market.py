@@ -83,11 +83,8 @@ def _haircut_ppm(asset: bytes) -> int:
 class NetworkMarket(MarketSimulator):
     """The market of one backtest with a bond. `start` comes from `on_network`."""
 
-    def __init__(
-        self, start: MarketView, costs: ChainCosts | None, finality_ms: int, largest_bond: int
-    ) -> None:
+    def __init__(self, start: MarketView, costs: ChainCosts | None, largest_bond: int) -> None:
         super().__init__(start, costs)
-        self._finality_ms = finality_ms
         self._max_value = largest_bond * PPM // TERMS.lock_value_ppm
         self._final_at_ms: dict[bytes, int] = {}
         """By account: when its last liquidation is final."""
@@ -103,12 +100,30 @@ class NetworkMarket(MarketSimulator):
         """Return the µUSD that a size is worth now."""
         return sizing.value_floor(abs(size), self.prices[market], self.decimals[market])
 
-    def settle(self, task: Task, size: int) -> ExecutionResult | None:
-        """Liquidate the task's whole size, because an award names it."""
-        result = super().settle(task, int(task.max_size))
+    def on_awarded(self, task: Task, final_at_ms: int) -> None:
+        """End a task, and give its account no other until the execution is final."""
         self.accounts[self._index[task.account]].tasks.clear()
-        self._final_at_ms[task.account] = self.now_ms + self._finality_ms
-        return result
+        self._final_at_ms[task.account] = final_at_ms
+
+    def settle(self, task: Task, size: int) -> ExecutionResult | None:
+        """Close the awarded size, even after a recovery. Return None if the position is gone."""
+        closed = self._closable(task)
+        if not closed:
+            return None
+        index = self._index[task.account]
+        holder = self.accounts[index]
+        leg = holder.legs[task.venue, task.market, PERP]
+        bonus = self._close(holder, task, leg, closed)
+        self._sync_account(index)
+        return ExecutionResult(bonus - self.gas_cost(task), self.value_of(task.market, closed))
+
+    def bonus_of(self, task: Task) -> int:
+        """Return the µUSD that a task's execution pays now."""
+        return self.value_of(task.market, self._closable(task)) * task.terms[0].bonus_ppm // PPM
+
+    def _closable(self, task: Task) -> int:
+        leg = self.accounts[self._index[task.account]].legs[task.venue, task.market, PERP]
+        return min(int(task.max_size), abs(leg.size))
 
     def _open_tasks(self, holder: SimulatedAccount, margin: Margin) -> None:
         if self.now_ms < self._final_at_ms.get(holder.id, 0):

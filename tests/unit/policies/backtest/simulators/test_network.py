@@ -28,7 +28,7 @@ HIGH = "closer@bid_share_ppm=990000"
 STEP_MS = 20_000
 
 
-def record_of(path, traders, prices):
+def record_of(path, traders, prices, step_ms=STEP_MS):
     """Each trader has $10,000 and 20 ETH, as in docs/explanation/margin.md."""
     holdings = []
     for number in range(traders):
@@ -36,7 +36,7 @@ def record_of(path, traders, prices):
         holdings.append(AccountHolding(account, USDC, COLLATERAL, 10_000 * USD))
         holdings.append(AccountHolding(account, ETH, PERP, 20 * 10**18))
     ticks = (
-        RecordedMarket(at * STEP_MS, ((ETH, price * PRICE_UNIT), (USDC, PRICE_UNIT)))
+        RecordedMarket(at * step_ms, ((ETH, price * PRICE_UNIT), (USDC, PRICE_UNIT)))
         for at, price in enumerate(prices)
     )
     write_ticks(ticks, path, HoldingsFile("traders", holdings), {"seed": 1})
@@ -89,16 +89,35 @@ def test_the_terms_are_those_of_a_new_network():
 
 
 def test_a_win_locks_its_price_and_its_account_until_finality(tmp_path):
-    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *[1_650] * 4])
+    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *[1_650] * 5])
     score, views = watched(record, finality_s=60)
     first, second = score.closes
     assert first.volume == pytest.approx(5_803 * USD, rel=0.005)
     assert first.profit + first.price == pytest.approx(83 * USD, rel=0.005)
-    assert second.at_ms == first.at_ms + 60_000
+    assert second.at_ms == first.at_ms + 60_000 + STEP_MS
     locked = [2_500 * USD - view.bond_free for view in views]
-    assert locked == [0, 0, first.price, first.price, 0, second.price]
-    assert views[2].bond.locks[0].until_ms == second.at_ms
+    assert locked == [0, 0, first.price, first.price, first.price, 0, second.price]
+    assert views[2].bond.locks[0].until_ms == first.at_ms + 60_000
     assert score.rewards == score.paid * 15 // 100 + 2 * score.gas
+
+
+@pytest.mark.parametrize(
+    ("later", "executed_at"),
+    [([], 1_820), ([1_800, 1_750, 1_700], 1_750), ([2_000, 2_000], 2_000)],
+)
+def test_an_award_keeps_its_size_and_closes_at_the_price_of_its_block(tmp_path, later, executed_at):
+    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *later], step_ms=5_000)
+    score, _ = watched(record)
+    (close,) = score.closes
+    assert close.at_ms == 5_000 + network_terms.EXECUTION_MS
+    assert close.volume == pytest.approx(5_803 * USD * executed_at / 1_820, rel=0.005)
+    assert score.curves["profit"][-1] == score.net == close.profit
+
+
+def test_a_winner_pays_at_most_the_bonus_that_it_gets(tmp_path):
+    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, 1_600], step_ms=10_000)
+    score, _ = watched(record)
+    assert score.paid == score.bonuses > 0
 
 
 def test_tasks_wait_while_every_bond_is_locked(crash):
