@@ -4,11 +4,11 @@ A win locks its price until finality. In a crash, high bidders run out of bond, 
 tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in adaptive pacing
 (Balseiro and Gur, 2019). Bonds are public, so it computes μ from them instead of learning it:
 
-    capacity  = bidders · the rivals' mean bond, because prices fall only when theirs run out
-    load      = (locked bonds + bonuses of the open tasks) / capacity
-    shortfall = (bonuses of the open tasks − own free bond) / own bond, and at least 0
-    μ         = 0 while the load is below a threshold, and then step + strength · shortfall
+    demand = bonuses of the open tasks + bonuses that a further fall would add + own locks
+    μ      = 0 while the rivals' free bonds cover the demand, and otherwise
+             the larger of a step and the μ at which the own free bond covers all bids
 
+Own locks count because they show recent demand, which the rivals did not have to cover.
 The step is small, because a high losing bid raises the price that locks a rival's bond.
 """
 
@@ -30,9 +30,9 @@ from policies.lib.view_index import bonuses_of
 class Pacing(LiquidationPolicy):
     """Bids its whole profit while bonds are ample, and less as they run out."""
 
-    threshold_ppm = setting(300_000, "Load of the bonds above which bids fall.", ge=0)
-    step_ppm = setting(100_000, "μ at that load; it should let the rivals win.", ge=0)
-    strength_ppm = setting(3 * PPM, "Rise of μ with the shortfall of the own bond.", ge=0)
+    near_health_ppm = setting(1_100_000, "Health below which tasks are expected.", ge=0)
+    forecast_ppm = setting(75_000, "Expected bonus per dollar of equity below that.", ge=0)
+    step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Compute μ once, and return one decision per open task."""
@@ -48,16 +48,19 @@ class Pacing(LiquidationPolicy):
     def _multiplier_ppm(self, view: MarketView) -> int:
         if view.bond is None or not view.tasks:
             return 0
-        rivals = _active_rivals(view)
-        bonds = (view.bond, *rivals)
-        mean_rival = sum(rival.total for rival in rivals) // max(1, len(rivals))
-        capacity = len(bonds) * mean_rival
         bonuses = _open_bonuses(view)
-        locked = sum(bond.total - bond.free for bond in bonds)
-        if (locked + bonuses) * PPM < self.threshold_ppm * capacity:
+        locked = view.bond.total - view.bond.free
+        demand = bonuses + self._expected_bonuses(view) + locked
+        if demand <= sum(rival.free for rival in _active_rivals(view)):
             return 0
-        shortfall = max(0, bonuses - view.bond.free)
-        return self.step_ppm + self.strength_ppm * shortfall // max(1, view.bond.total)
+        return max(self.step_ppm, bonuses * PPM // max(1, view.bond.free) - PPM)
+
+    def _expected_bonuses(self, view: MarketView) -> int:
+        lacking = sum(
+            max(0, account.requirement * self.near_health_ppm // PPM - account.equity)
+            for account in view.accounts
+        )
+        return lacking * self.forecast_ppm // PPM
 
 
 def _open_bonuses(view: MarketView) -> int:

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from policies.api import USD, Bond, PastAuction
+from policies.api import PPM, USD, Account, Bond, PastAuction
 from policies.pacing import Pacing
 from policies.testing import decide, make_task, make_view
 
@@ -26,8 +26,23 @@ def test_the_bid_falls_from_the_profit_to_the_reserve():
     ample = act_with(free=TOTAL)
     assert ample.price == ample.profit
     assert act_with(free=0).price == ample.profit * 10 // 11
-    assert act_with(free=0, own_free=20 * USD).price < act_with(free=0).price
-    assert act_with(free=0, own_free=20 * USD, strength_ppm=10**15).price == TASK.reserve
+    assert 19 * USD < act_with(free=0, own_free=20 * USD).price <= 20 * USD
+    assert act_with(free=0, own_free=0).price == TASK.reserve
+
+
+def test_own_locks_count_as_demand():
+    act = act_with(free=TOTAL // 2, own_free=TOTAL // 2)
+    assert act.price < act_with(free=TOTAL // 2).price == act.profit
+
+
+def test_accounts_near_liquidation_lower_the_bid_before_they_have_tasks():
+    own = Bond(b"own", TOTAL, TOTAL)
+    rival = Bond(b"rival", 2_500 * USD, 2_500 * USD)
+    view = make_view({"ETH-USD": 2_000}, tasks=[TASK], bond=own, rival_bonds=(rival,))
+    for health_ppm, is_paced in ((1_100_000, False), (1_050_000, True)):
+        large = Account(b"large", health_ppm * USD, 0, 0, PPM * USD, health_ppm)
+        (act,) = decide(Pacing, replace(view, accounts=(*view.accounts, large)))
+        assert (act.price < act.profit) == is_paced
 
 
 def test_the_bond_of_a_keeper_that_never_bids_does_not_count():
@@ -39,7 +54,7 @@ def test_without_bonds_it_bids_its_profit():
     assert act.price == act.profit
 
 
-def test_the_rivals_bond_decides_and_bids_in_advance_are_no_load():
+def test_the_rivals_bond_decides_and_bids_in_advance_are_no_demand():
     own = Bond(b"own", TOTAL, TOTAL)
     rival = Bond(b"rival", 100 * USD, 100 * USD)
     view = make_view({"ETH-USD": 2_000}, tasks=[TASK], bond=own, rival_bonds=(rival,))
