@@ -1,13 +1,14 @@
 """Backtest `pacing` against fixed bids, and measure the bonuses that the network collects.
 
 A run covers the three hours around a day's worst fall, with random accounts. The two rivals run
-`closer`, and all keepers have the same bond. The defaults of `pacing` were tuned on `LARGE_DAYS`,
-the scenario `sample`, and the crashes of 2021-05-19, 2022-06-13, 2023-08-17 and 2024-04-13.
-`TEST_DAYS` are milder, so the goal applies to both sets.
+`closer`, and all keepers have the same bond. The defaults of `pacing` were tuned with other
+accounts on `LARGE_DAYS`, on 2024-04-13, and on 22 smaller falls that were deepened. The tuning used
+neither `TEST_DAYS` nor `FURTHER_DAYS`. Those are milder, so the goal applies to all three sets.
 """
 
+import sys
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -31,12 +32,14 @@ from tests.support.shared_data import shared_path
 HALF_YEAR = "coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"
 TEST_DAYS = ("2024-03-05", "2024-04-12", "2024-05-23", "2024-07-05")
 """The largest falls in `HALF_YEAR` that the tuning did not use: 6 to 8 % in 16 minutes."""
-LARGE_DAYS = (
-    "coinbase_ETH_USD_2024-08-05.jsonl.xz",
-    "kraken_ETH_USD_2025-02-03.jsonl.xz",
-    "coinbase_ETH_USD_2025-10-10.jsonl.xz",
-    "kraken_ETH_USD_2026-01-31.jsonl.xz",
-)
+FURTHER_DAYS = ("2023-12-11", "2024-01-03", "2024-02-28", "2024-12-09", "2025-06-21")
+"""Coinbase's other unused falls of over 6 % in 16 minutes, from October 2023 to October 2025."""
+LARGE_DAYS = {
+    "2024-08-05": "coinbase",
+    "2025-02-03": "kraken",
+    "2025-10-10": "coinbase",
+    "2026-01-31": "kraken",
+}
 BONDS_ETHER = (1, 4, 16)
 BIDS_PERCENT = (10, 30, 50, 70, 90, 99)
 ACCOUNTS = (200, 1_000)
@@ -47,6 +50,14 @@ MINUTES_AFTER = 60
 STEP_MS = 10_000
 GOAL_PERCENT = 90
 PACING_RIVALS = (RivalPolicy(name="pacing", target="policies.pacing:Pacing"),) * 2
+
+
+@dataclass(frozen=True, slots=True)
+class Day:
+    """A date in a file of candles."""
+
+    file: Path
+    date: str
 
 
 class FixedBid(LiquidationPolicy):
@@ -74,23 +85,22 @@ def score_of(
 
 
 @cache
-def _prices(file: str) -> series.Series:
-    (prices,) = series.read(shared_path(f"data/{file}"), series.ReadOptions())
+def _prices(file: Path) -> series.Series:
+    (prices,) = series.read(file, series.ReadOptions())
     return prices
 
 
-def _crash_record(day: str, accounts: int, folder: Path) -> Path:
-    prices = _prices(HALF_YEAR if day in TEST_DAYS else day)
+def _crash_record(day: Day, accounts: int, folder: Path) -> Path:
+    prices = _prices(day.file)
     times, opens, lows, _, _ = prices.rows.T
     span = FINALITY_S // 60
     ratios = lows[span:] / opens[:-span]
-    if day in TEST_DAYS:
-        dates = times[:-span].astype("datetime64[ms]").astype("datetime64[D]")
-        ratios[dates != np.datetime64(day)] = np.inf
+    dates = times[:-span].astype("datetime64[ms]").astype("datetime64[D]")
+    ratios[dates != np.datetime64(day.date)] = np.inf
     worst = span + int(np.argmin(ratios))
     rows = prices.rows[max(0, worst - MINUTES_BEFORE) : worst + MINUTES_AFTER]
-    record = folder / f"{day}.fkrec"
-    convert.write([replace(prices, rows=rows)], record, accounts, ACCOUNTS_SEED, STEP_MS, day)
+    record = folder / f"{day.date}.fkrec"
+    convert.write([replace(prices, rows=rows)], record, accounts, ACCOUNTS_SEED, STEP_MS, day.date)
     return record
 
 
@@ -108,7 +118,7 @@ def _profits(records: Sequence[Path], bond: int, label: str) -> None:
     figure(f"{label}: profit of each day's best fixed bid", sum(best) / USD, "USD")
     at_least(f"{label}: pacing, of that", 100 * sum(paced) / sum(best), "%", GOAL_PERCENT)
     figure(f"{label}: pacing on its worst day", 100 * worst_day, "%")
-    figure(f"{label}: the best single bid for all days", 100 * one_bid / sum(best), "%")
+    figure(f"{label}: pacing, of the best one bid for all days", 100 * sum(paced) / one_bid, "%")
     figure(f"{label}: a bid of {BIDS_PERCENT[-1]} %", 100 * highest_bid / sum(best), "%")
 
 
@@ -125,7 +135,7 @@ def _network_results(records: Sequence[Path], bond: int, label: str) -> None:
         figure(f"{name}: bad debt", sum(score.bad_debt for score in scores) / USD, "USD")
 
 
-def _figures(name: str, days: Sequence[str]) -> None:
+def _figures(name: str, days: Sequence[Day], *, with_network: bool = False) -> None:
     """Print the figures for each number of accounts and each bond."""
     for accounts in ACCOUNTS:
         with TemporaryDirectory() as folder:
@@ -133,11 +143,20 @@ def _figures(name: str, days: Sequence[str]) -> None:
             for bond in BONDS_ETHER:
                 label = f"{name}, {accounts} accounts, {bond} ETH"
                 _profits(records, bond, label)
-                if days == LARGE_DAYS:
+                if with_network:
                     _network_results(records, bond, label)
 
 
-def run() -> None:
-    """Print the figures of both sets of days."""
-    _figures("test days", TEST_DAYS)
-    _figures("large crashes", LARGE_DAYS)
+def run(further: Path | None) -> None:
+    """Print the figures of each set of days. `further` is the folder with `FURTHER_DAYS`."""
+    _figures("test days", [Day(shared_path(f"data/{HALF_YEAR}"), date) for date in TEST_DAYS])
+    if further is None:
+        sys.stderr.write("the further test days are left out, because --days is not given\n")
+    else:
+        days = [Day(further / f"ETH_USD_{date}.jsonl", date) for date in FURTHER_DAYS]
+        _figures("further test days", days)
+    large = [
+        Day(shared_path(f"data/{exchange}_ETH_USD_{date}.jsonl.xz"), date)
+        for date, exchange in LARGE_DAYS.items()
+    ]
+    _figures("large crashes", large, with_network=True)

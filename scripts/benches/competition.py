@@ -9,6 +9,7 @@ All but `pacing` run whole keepers on virtual time, for about five CPU minutes e
 """
 
 import argparse
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -25,13 +26,14 @@ def main() -> None:
     )
     parser.add_argument("--part", action="extend", nargs="+", choices=PARTS)
     parser.add_argument("--runs", type=Path, help="keep the members' crashes here, and reuse them")
+    parser.add_argument("--days", type=Path, help="data/coinbase of syncsoftco/tickr, for `pacing`")
     arguments = parser.parse_args()
     with TemporaryDirectory() as temporary:
         crashes = Crashes(arguments.runs or Path(temporary))
         parts = {
             "joiner": _competition_joiner.figures,
             "backtest": crashes.compare_backtests,
-            "pacing": _competition_pacing.run,
+            "pacing": partial(_competition_pacing.run, arguments.days),
             "safety": crashes.compare_pacing,
         }
         for part in arguments.part or PARTS:
