@@ -7,7 +7,7 @@ import pytest
 
 from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate
+from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate, fee_rates
 from keeper.flows.certified_state import CertifiedState
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
@@ -111,6 +111,20 @@ def test_every_fee_increase_adds_at_least_one_unit_per_virtual_byte(first):
     ]
     assert all(after == before or after - before >= 1_000 for before, after in pairwise(rates))
     assert 150_000 < rates[-1] <= 200_000
+
+
+@pytest.mark.parametrize(("rule_set", "raised_to"), [(5, 2_000), (6, 40_000)])
+def test_the_first_increase_of_a_waiting_withdrawal_follows_the_agreed_rate(rule_set, raised_to):
+    env = clearing.CoinEnv(rule_set=rule_set)
+    env.pay_in(COIN)
+    env.views(3)
+    env.coins.asked = [WithdrawalRequest(ALICE, COIN // 2, PAYEE, 1)]
+    env.view()
+    env.coins.rate = 40_000
+    for _ in range(settlement.bump_after_blocks(clearing.SPEC) + 1):  # nothing is mined
+        env.view()
+    (payment,) = settlement.payments_of(env.snapshot.state.rules[settlement.NAME])[env.coins.id]
+    assert list(fee_rates(env.coins.network, payment)) == [1_000, raised_to]
 
 
 def test_a_rotation_waits_for_old_coins_but_not_for_late_deposits():

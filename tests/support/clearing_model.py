@@ -98,6 +98,7 @@ NETWORK = NetworkSpec(
     generation=network.GENERATION_2,
     rule_set=NEWEST_RULE_SET,
 )
+FIFTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 5), chain_spec(B, 5)))
 FOURTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 4), chain_spec(B, 4)))
 """The same with contracts of version 4."""
 SECOND_NETWORK = replace(NETWORK, chains=(chain_spec(A, 0), chain_spec(B, 0)), rule_set=1)

@@ -16,6 +16,7 @@ RELEASED = {
     3: "75252831f01ba496",
     4: "22f80e483ee5406b",
     5: "8b39a86820b05e99",
+    6: "8e8c6de7b654638c",
 }
 """Rule set → the digest of its fields that are neither false nor 0."""
 
@@ -39,7 +40,7 @@ def test_every_recorded_view_has_its_recorded_digest(rule_set, contracts):
     assert not changed
 
 
-@pytest.mark.parametrize("rule_set", [3, 4, 5])
+@pytest.mark.parametrize("rule_set", [3, 4, 5, 6])
 def test_the_recorded_views_make_every_kind_of_decision(rule_set):
     made = (replayed(*pair)[1] for pair in PAIRS if pair[0] == rule_set)
     assert not set(MAX_IN_FLIGHT).difference(*made)

@@ -214,6 +214,7 @@ def pytest_configure(config: pytest.Config) -> None:
         "1": clearing_model.FIRST_NETWORK,
         "2-3": clearing_model.SECOND_NETWORK,
         "4": clearing_model.FOURTH_NETWORK,
+        "5": clearing_model.FIFTH_NETWORK,
     }
 
     def on_older(env: clearing_model.ClearingEnv) -> None:

@@ -24,9 +24,15 @@ from keeper.snapshot.header import HEADER_CODEC
 from keeper.snapshot.rotation import is_closed
 from keeper.snapshot.state import decode_state
 
-PAIRS = (*product((1, 2), ("1", "2-3")), *product((3, 4, 5), ("1", "2-3", "4")), (5, "5"))
-"""Each released rule set with each contract version that it can meet. No rule can tell contract
-version 2 from version 3, version 4 came with rule set 3, and version 5 with rule set 5."""
+PAIRS = (
+    *product((1, 2), ("1", "2-3")),
+    *product((3, 4, 5, 6), ("1", "2-3", "4")),
+    (5, "5"),
+    (6, "5"),
+    (6, "6"),
+)
+"""Each rule set with each contract version that it can meet. No rule can tell contract
+version 2 from version 3, version 4 came with rule set 3, and each later one with its own set."""
 _ADDRESS_BYTES = 20
 
 Plain = dict[str, Any]
