@@ -31,9 +31,16 @@ function build(node, attributes, children) {
 }
 
 /** Make an element, without its empty children. `attributes` may be just its class. */
-export const html = (tag, attributes = {}, ...children) => build(document.createElement(tag), attributes, children);
-export const svg = (tag, attributes = {}, ...children) => build(document.createElementNS(SVG, tag), attributes, children);
-export const icon = (name) => svg("svg", { class: "icon", viewBox: "0 0 16 16", "aria-hidden": true }, svg("path", { d: ICONS[name] }));
+export const html = (tag, attributes = {}, ...children) =>
+  build(document.createElement(tag), attributes, children);
+export const svg = (tag, attributes = {}, ...children) =>
+  build(document.createElementNS(SVG, tag), attributes, children);
+export const icon = (name) =>
+  svg(
+    "svg",
+    { class: "icon", viewBox: "0 0 16 16", "aria-hidden": true },
+    svg("path", { d: ICONS[name] }),
+  );
 
 /** Write text only where it differs, so that a screen reader does not repeat it. */
 export function write(node, text) {
@@ -70,7 +77,11 @@ export function slide(list, change) {
   for (const node of list.children) {
     const by = before.get(node) - node.offsetTop;
     if (!before.has(node)) node.animate({ opacity: [0.3, 1] }, 350);
-    else if (by) node.animate({ transform: [`translateY(${by}px)`, "none"] }, { duration: 350, easing: "ease-in-out" });
+    else if (by)
+      node.animate(
+        { transform: [`translateY(${by}px)`, "none"] },
+        { duration: 350, easing: "ease-in-out" },
+      );
   }
 }
 
@@ -86,14 +97,21 @@ export const tokens = (wei) => compact.format(wei / 1e18);
 /** Format µUSD, truncated: with cents below $1,000, and abbreviated from $1,000,000. */
 export function dollars(uusd) {
   const size = Math.floor(Math.abs(uusd) / 1e4) / 100;
-  const text = size < 1e3 ? cents.format(size) : size < 1e6 ? whole.format(Math.floor(size)) : compact.format(size);
+  const text =
+    size < 1e3
+      ? cents.format(size)
+      : size < 1e6
+        ? whole.format(Math.floor(size))
+        : compact.format(size);
   return `${uusd < 0 ? "−" : ""}$${text}`;
 }
 
 /** Return a duration's number and unit. */
 export function duration(ms) {
   if (ms < 1000) return [count(ms), "ms"];
-  return ms < 120_000 ? [(ms / 1000).toFixed(ms < 10_000 ? 1 : 0), "s"] : [count(ms / 60_000), "min"];
+  return ms < 120_000
+    ? [(ms / 1000).toFixed(ms < 10_000 ? 1 : 0), "s"]
+    : [count(ms / 60_000), "min"];
 }
 
 // ---- keepers
@@ -109,4 +127,5 @@ export function colour(address) {
 
 export const shortName = (address) => address.slice(0, 6);
 export const initials = (address) => address.slice(2, 4);
-export const avatar = (address) => html("b", { class: "avatar", title: address, "--c": colour(address) }, initials(address));
+export const avatar = (address) =>
+  html("b", { class: "avatar", title: address, "--c": colour(address) }, initials(address));

@@ -9,7 +9,8 @@ import { resetViews, showViews, viewFigures } from "./views.js";
 
 const SILENT_MS = 3_500; // three missed events
 const RETRY_MS = 2_000;
-const HALTED_MS = 5_000, HALTED_TICKS = 5; // the longer of these without a final view is a halt
+const HALTED_MS = 5_000,
+  HALTED_TICKS = 5; // the longer of these without a final view is a halt
 
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const link = { source: null, attemptAt: 0, eventAt: 0, expectedFrom: 0 };
@@ -21,7 +22,10 @@ function showState(state, text) {
 }
 
 function showFigure(id, number, unit = "") {
-  redraw($(id), [number, unit], () => [number ?? "–", number !== null && unit && html("small", {}, unit)]);
+  redraw($(id), [number, unit], () => [
+    number ?? "–",
+    number !== null && unit && html("small", {}, unit),
+  ]);
 }
 
 function showSummary({ node, ranking }) {
@@ -32,7 +36,8 @@ function showSummary({ node, ranking }) {
   const halted = node.final_ms !== null && age > Math.max(HALTED_MS, HALTED_TICKS * node.tick_ms);
   showFigure("#view", view === null ? null : count(view));
   showFigure("#voting", members.length ? count(voting) : null, `of ${members.length}`);
-  $("#voting").dataset.level = voting === members.length ? "all" : voting >= node.quorum ? "quorum" : "few";
+  $("#voting").dataset.level =
+    voting === members.length ? "all" : voting >= node.quorum ? "quorum" : "few";
   $("#voting").title = node.quorum === null ? "" : `A view needs ${node.quorum} votes.`;
   showFigure("#final", ...(final === null || halted ? [null] : duration(final)));
   showFigure("#sealed", ...(sealed === null || halted ? [null] : duration(sealed)));
@@ -58,12 +63,18 @@ function connect() {
   link.source?.close();
   link.attemptAt = Date.now();
   link.source = new EventSource("network/events");
-  link.source.onopen = () => { resetPeers(); resetViews(); }; // a stream begins with every section
+  link.source.onopen = () => {
+    resetPeers();
+    resetViews();
+  }; // a stream begins with every section
   link.source.onmessage = onEvent;
 }
 
 function showStale() {
-  showState("stale", link.eventAt ? `No update since ${clock.format(link.eventAt)}` : "This keeper does not answer");
+  showState(
+    "stale",
+    link.eventAt ? `No update since ${clock.format(link.eventAt)}` : "This keeper does not answer",
+  );
 }
 
 function checkStream() {

@@ -11,14 +11,22 @@ import { chosenMarket, showTicket } from "./ticket.js";
 import { showWarnings } from "./warnings.js";
 
 const POLL_MS = 1000;
-const STALE_S = 15, SLOW_STALE_S = 45; // the history and the pools are read less often
+const STALE_S = 15,
+  SLOW_STALE_S = 45; // the history and the pools are read less often
 const SIGNERS = { key: "Key", wallet: "Wallet", "": "Read only" };
 const UNKNOWN_PARTS = {
-  coins: "bitcoin collateral", cover: "the pools' cover", parameters: "changes of the margins", debts: "unsettled results",
-  final_state: "the final state", requests: "loans and requests", confirmation: "a second keeper's confirmation",
+  coins: "bitcoin collateral",
+  cover: "the pools' cover",
+  parameters: "changes of the margins",
+  debts: "unsettled results",
+  final_state: "the final state",
+  requests: "loans and requests",
+  confirmation: "a second keeper's confirmation",
 };
 
-let state, receivedAt, failure = "";
+let state,
+  receivedAt,
+  failure = "";
 
 /** Return a section's age in seconds. It also grows while the command does not answer. */
 const age = (section) => (section?.age_s ?? Infinity) + Math.abs(Date.now() - receivedAt) / 1000;
@@ -35,23 +43,43 @@ function showFigures(account) {
   write($("#equity"), usd(account.equity_uusd));
   write($("#free"), usd(account.free_collateral_uusd));
   write($("#required"), usd(account.requirement_uusd));
-  for (const [id, ppm] of [["#health", account.health_ppm], ["#keepers-health", account.keepers_health_ppm]]) {
-    write($(id), ppm === null && account.health_ppm !== null && !account.keepers_health_unknown ? "Not final" : health(ppm));
+  for (const [id, ppm] of [
+    ["#health", account.health_ppm],
+    ["#keepers-health", account.keepers_health_ppm],
+  ]) {
+    write(
+      $(id),
+      ppm === null && account.health_ppm !== null && !account.keepers_health_unknown
+        ? "Not final"
+        : health(ppm),
+    );
     $(id).className = account.unknown.coins ? "" : level(ppm); // without its bitcoin, a healthy account looks lost
   }
 }
 
 function showFreshness() {
   const { account, history, pools, lags } = state?.sections ?? {};
-  const isOld = !(age(account) <= STALE_S), isStale = isOld || lags.value?.length > 0;
+  const isOld = !(age(account) <= STALE_S),
+    isStale = isOld || lags.value?.length > 0;
   const status = !account?.value ? "connecting" : isStale ? "stale" : failure ? "halted" : "live";
   document.body.dataset.state = status;
-  write($("#state"), { connecting: "Connecting", live: "Live", halted: "Offline", stale: isOld ? `Stale: ${span(age(account))} old` : "Stale" }[status]);
-  for (const id of ["#figures", "#map", "#positions", "#unfinalized"]) $(id).dataset.stale = isStale;
+  write(
+    $("#state"),
+    {
+      connecting: "Connecting",
+      live: "Live",
+      halted: "Offline",
+      stale: isOld ? `Stale: ${span(age(account))} old` : "Stale",
+    }[status],
+  );
+  for (const id of ["#figures", "#map", "#positions", "#unfinalized"])
+    $(id).dataset.stale = isStale;
   $("#unfinished").dataset.stale = Boolean(failure);
   $("#history").dataset.stale = age(history) > SLOW_STALE_S;
   $("#pools").dataset.stale = age(pools) > SLOW_STALE_S;
-  const market = chosenMarket(), prices = state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
+  const market = chosenMarket(),
+    prices =
+      state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
   const priceError = prices?.error || market?.error;
   $("#chart").dataset.stale = Boolean(market?.error) || age(prices) > STALE_S;
   showWarnings(state, [failure, priceError && `the price cannot be read: ${priceError}`]);
@@ -61,7 +89,10 @@ function show() {
   if (!state) return;
   const account = state.sections.account.value;
   nameChains(state.chains);
-  write($("#owner"), `${SIGNERS[state.signer]} · ${state.owner.slice(0, 6)}…${state.owner.slice(-4)}`);
+  write(
+    $("#owner"),
+    `${SIGNERS[state.signer]} · ${state.owner.slice(0, 6)}…${state.owner.slice(-4)}`,
+  );
   $("#owner").title = state.owner;
   showTicket(state);
   showChart(state, chosenMarket());
@@ -74,7 +105,12 @@ function show() {
 
 async function poll() {
   // A hidden tab needs no figures, but its wallet must still be asked for an intent's next step.
-  if (document.hidden && state && !(state.signer === "wallet" && state.intents.some((intent) => intent.state === "running"))) return;
+  if (
+    document.hidden &&
+    state &&
+    !(state.signer === "wallet" && state.intents.some((intent) => intent.state === "running"))
+  )
+    return;
   try {
     state = await command("state");
     [receivedAt, failure] = [Date.now(), ""];

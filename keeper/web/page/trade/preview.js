@@ -3,11 +3,18 @@ import { $, html, redraw, write } from "../network/draw.js";
 import { chainName, health, percent, price, span, title, usd } from "./format.js";
 import { command } from "./session.js";
 
-const TYPING_MS = 200, REFRESH_MS = 10_000, RETRY_MS = 3_000;
-let wanted, shown = null, timer, isAsking = false, isConfirming = false;
+const TYPING_MS = 200,
+  REFRESH_MS = 10_000,
+  RETRY_MS = 3_000;
+let wanted,
+  shown = null,
+  timer,
+  isAsking = false,
+  isConfirming = false;
 
 function figures({ intent, order } = {}) {
-  const wait = order?.wait_s ?? intent?.expected_s, daily = order?.rates?.daily_uusd;
+  const wait = order?.wait_s ?? intent?.expected_s,
+    daily = order?.rates?.daily_uusd;
   if (wanted.fields.form === "protect") return [];
   if (wanted.fields.form === "stops") return [["Gas, about", usd(intent?.gas_uusd)]];
   const worst = intent?.steps.at(-1)?.terms.worst_e8;
@@ -16,8 +23,14 @@ function figures({ intent, order } = {}) {
     ["Worst price", worst === 0 ? "No limit" : price(worst)],
     ["Liquidation price", price(order?.liquidation_price_e8)],
     ["Health afterwards", health(order?.health_ppm)],
-    order?.rates && ["Funding, borrowing a year", `${percent(order.rates.funding_rate_ppm)}, ${percent(order.rates.borrowing_rate_ppm)}`],
-    order?.rates && [daily < 0 ? "Holding earns" : "Holding costs", `${usd(Math.abs(daily))} a day`],
+    order?.rates && [
+      "Funding, borrowing a year",
+      `${percent(order.rates.funding_rate_ppm)}, ${percent(order.rates.borrowing_rate_ppm)}`,
+    ],
+    order?.rates && [
+      daily < 0 ? "Holding earns" : "Holding costs",
+      `${usd(Math.abs(daily))} a day`,
+    ],
   ];
   return [
     ...(wanted.fields.form === "trade" ? trade : []),
@@ -29,30 +42,57 @@ function figures({ intent, order } = {}) {
   ].filter(Boolean);
 }
 
-const route = ({ name, origin, cost_uusd: cost, seconds, trust, refundable, reason }) => html("li", { "data-chosen": !reason },
-  html("b", {}, `${name} from ${chainName(origin)}`), html("span", {}, cost && `${usd(cost)} · ${span(seconds)}`),
-  html("small", {}, title(reason || `best route · ${trust} · ${refundable ? "refunded if it is late" : "no refund"}`)));
+const route = ({ name, origin, cost_uusd: cost, seconds, trust, refundable, reason }) =>
+  html(
+    "li",
+    { "data-chosen": !reason },
+    html("b", {}, `${name} from ${chainName(origin)}`),
+    html("span", {}, cost && `${usd(cost)} · ${span(seconds)}`),
+    html(
+      "small",
+      {},
+      title(
+        reason || `best route · ${trust} · ${refundable ? "refunded if it is late" : "no refund"}`,
+      ),
+    ),
+  );
 
 function details({ intent, order }) {
-  const steps = ["withdraw", "stops", "protect", "exit"].includes(wanted.fields.form) ? intent.steps : [];
+  const steps = ["withdraw", "stops", "protect", "exit"].includes(wanted.fields.form)
+    ? intent.steps
+    : [];
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
-    ...[...intent.notes, order?.rates?.note, order?.payment].filter(Boolean).map((note) => html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`)),
+    ...[...intent.notes, order?.rates?.note, order?.payment]
+      .filter(Boolean)
+      .map((note) =>
+        html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`),
+      ),
   ];
 }
 
 function show(preview, refusal = "") {
   shown = preview;
   redraw($("#preview"), [preview, wanted.fields.form], () => [
-    html("dl", {}, ...figures(preview ?? {}).flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, value)])),
+    html(
+      "dl",
+      {},
+      ...figures(preview ?? {}).flatMap(([name, value]) => [
+        html("dt", {}, name),
+        html("dd", {}, value),
+      ]),
+    ),
     ...(preview ? details(preview) : []),
   ]);
   write($("#refusal"), refusal);
   const { force } = document.forms[wanted.fields.form].elements;
   if (force) force.parentNode.hidden = !force.checked && !refusal.includes("--force");
   const waiting = !wanted.isFilled ? "Enter an amount" : refusal ? "Not possible" : "Checking…";
-  write($("#confirm"), !wanted.canSign ? "Read only" : preview ? title(preview.intent.goal) : waiting);
+  write(
+    $("#confirm"),
+    !wanted.canSign ? "Read only" : preview ? title(preview.intent.goal) : waiting,
+  );
   $("#confirm").disabled = !preview || !wanted.canSign || isConfirming;
   $("#confirm").dataset.side = wanted.fields.side ?? "";
 }
@@ -66,7 +106,10 @@ async function ask() {
   if (isAsking || isConfirming || document.hidden) return askAfter(TYPING_MS);
   const asked = wanted;
   isAsking = true;
-  const [preview, refusal] = await command("preview", asked.fields).then((value) => [value], (error) => [null, error.message]);
+  const [preview, refusal] = await command("preview", asked.fields).then(
+    (value) => [value],
+    (error) => [null, error.message],
+  );
   isAsking = false;
   if (asked !== wanted) return;
   show(preview, refusal);
@@ -87,7 +130,10 @@ export async function confirm(clearForm) {
   isConfirming = true;
   clearForm();
   requestPreview({ ...wanted, isFilled: false });
-  const failure = await command("confirm", { id }).then(() => "", (error) => `${title(goal)}: ${error.message}`);
+  const failure = await command("confirm", { id }).then(
+    () => "",
+    (error) => `${title(goal)}: ${error.message}`,
+  );
   isConfirming = false;
   write($("#say"), failure);
   return !failure;

@@ -6,9 +6,16 @@ const TIMEOUT_MS = { GET: 5_000, POST: 90_000 }; // a preview reads several chai
 
 export async function command(path, body, token = localStorage.getItem(TOKEN) ?? "") {
   const method = body ? "POST" : "GET";
-  const options = { method, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS[method]) };
-  const value = await fetch(`${path}?token=${encodeURIComponent(token)}`, options).then((response) => response.json())
-    .catch(() => { throw new Error("The command does not answer. If it has ended, so has its protection."); });
+  const options = {
+    method,
+    body: JSON.stringify(body),
+    signal: AbortSignal.timeout(TIMEOUT_MS[method]),
+  };
+  const value = await fetch(`${path}?token=${encodeURIComponent(token)}`, options)
+    .then((response) => response.json())
+    .catch(() => {
+      throw new Error("The command does not answer. If it has ended, so has its protection.");
+    });
   if (value?.error) throw new Error(value.error);
   return value;
 }
@@ -18,5 +25,8 @@ export async function enter() {
   const token = location.hash.slice(1);
   if (!token) return;
   history.replaceState(null, "", location.pathname);
-  await command("enter", {}, token).then((secret) => localStorage.setItem(TOKEN, secret), () => {});
+  await command("enter", {}, token).then(
+    (secret) => localStorage.setItem(TOKEN, secret),
+    () => {},
+  );
 }

@@ -19,10 +19,11 @@ export async function signNext({ requests: [request], intents, owner }) {
   if (!isWaiting) asking = null; // a wallet may never answer, so stopping the intent also ends the wait
   if (!request || asking) return;
   asking = request;
-  const key = promptKey(request.intent), prompt = JSON.stringify([request.chain, request.transaction]);
+  const key = promptKey(request.intent),
+    prompt = JSON.stringify([request.chain, request.transaction]);
   const forget = () => localStorage.getItem(key) === prompt && localStorage.removeItem(key);
   try {
-    if (!await command("take", { id: request.id })) return; // another tab asks
+    if (!(await command("take", { id: request.id }))) return; // another tab asks
     if (localStorage.getItem(key) === prompt) return;
     const { from } = await wallet.connect(request, owner);
     if (asking !== request) return;
@@ -31,8 +32,14 @@ export async function signNext({ requests: [request], intents, owner }) {
     if (asking === request) forget();
   } catch (error) {
     if (error.code === wallet.USER_REJECTED) forget();
-    const cause = error.code === wallet.USER_REJECTED ? "you rejected the request in your wallet" : error.message || "the wallet did not answer";
-    if (asking === request) await command("stop", { id: request.intent, text: String(cause).slice(0, 300) }).catch(() => {});
+    const cause =
+      error.code === wallet.USER_REJECTED
+        ? "you rejected the request in your wallet"
+        : error.message || "the wallet did not answer";
+    if (asking === request)
+      await command("stop", { id: request.intent, text: String(cause).slice(0, 300) }).catch(
+        () => {},
+      );
   } finally {
     if (asking === request) asking = null;
   }

@@ -1,6 +1,18 @@
 // Shows the positions, the history and the pools.
 import { $, html, keep, redraw, write } from "../network/draw.js";
-import { TRIGGERS, chainTag, date, percent, price, result, side, title, units, usd, watcher } from "./format.js";
+import {
+  TRIGGERS,
+  chainTag,
+  date,
+  percent,
+  price,
+  result,
+  side,
+  title,
+  units,
+  usd,
+  watcher,
+} from "./format.js";
 import { command } from "./session.js";
 import { openForm } from "./ticket.js";
 
@@ -11,10 +23,13 @@ function button(label, ...form) {
 }
 
 function leverage({ size, decimals, price_e8: e8, equity_uusd: equity }) {
-  return e8 && equity > 0 ? `${(Math.abs(size) / 10 ** decimals * e8 / 100 / equity).toFixed(2)}×` : "–";
+  return e8 && equity > 0
+    ? `${(((Math.abs(size) / 10 ** decimals) * e8) / 100 / equity).toFixed(2)}×`
+    : "–";
 }
 
-const change = (amount, decimals) => amount && ` ${amount > 0 ? "+" : "−"}${units(amount, decimals)}`;
+const change = (amount, decimals) =>
+  amount && ` ${amount > 0 ? "+" : "−"}${units(amount, decimals)}`;
 
 function totalsText({ totals, totals_unknown: unknown }) {
   if (!totals) return unknown && `the totals are unknown: ${unknown}.`;
@@ -28,27 +43,62 @@ function totalsText({ totals, totals_unknown: unknown }) {
 }
 
 function stops({ triggers }) {
-  const lines = triggers.map((trigger) => html("small", { title: `${TRIGGERS[trigger.kind]}, watched by: ${watcher(trigger)}` },
-    html("span", trigger.kind === "stop" ? "soon" : "fine", `${title(trigger.kind)} ${price(trigger.price_e8)}`),
-    trigger.share_ppm < 1e6 && ` for ${percent(trigger.share_ppm)}`, ` · ${watcher(trigger)}`));
+  const lines = triggers.map((trigger) =>
+    html(
+      "small",
+      { title: `${TRIGGERS[trigger.kind]}, watched by: ${watcher(trigger)}` },
+      html(
+        "span",
+        trigger.kind === "stop" ? "soon" : "fine",
+        `${title(trigger.kind)} ${price(trigger.price_e8)}`,
+      ),
+      trigger.share_ppm < 1e6 && ` for ${percent(trigger.share_ppm)}`,
+      ` · ${watcher(trigger)}`,
+    ),
+  );
   return html("span", {}, ...(lines.length ? lines : ["–"]));
 }
 
 const POSITIONS = {
-  Position: (row) => html("span", {}, side(row.size), ` ${units(row.size, row.decimals)} ${row.market}`, html("small", {}, chainTag(row.chain))),
-  Leverage: (row) => html("span", { title: "The position's value divided by the account's equity" }, leverage(row)),
+  Position: (row) =>
+    html(
+      "span",
+      {},
+      side(row.size),
+      ` ${units(row.size, row.decimals)} ${row.market}`,
+      html("small", {}, chainTag(row.chain)),
+    ),
+  Leverage: (row) =>
+    html("span", { title: "The position's value divided by the account's equity" }, leverage(row)),
   Entry: (row) => price(row.entry_price_e8),
   Price: (row) => price(row.price_e8 || null),
   Liquidation: (row) => price(row.liquidation_price_e8),
   Stops: stops,
   Funding: (row) => usd(row.funding_uusd),
   "Profit after fees": (row) => result(row.total_profit_uusd ?? row.net_profit_uusd),
-  "": (row) => html("span", "chips", button("Stops", "stops", {}, row),
-    button("Reverse", "trade", { side: "reverse", size: "100%" }, row), button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row)),
+  "": (row) =>
+    html(
+      "span",
+      "chips",
+      button("Stops", "stops", {}, row),
+      button("Reverse", "trade", { side: "reverse", size: "100%" }, row),
+      button("Close", "trade", { side: "close", size: "100%", slippage: "" }, row),
+    ),
 };
 const HISTORY = {
-  Trade: (row) => html("span", { title: row.transaction }, html("b", row.kind === "liquidation" ? "act" : "", (row.kind === "close" && TRIGGERS[row.trigger]) || title(row.kind)),
-    change(row.size ?? row.amount, row.decimals), ` ${row.market ?? row.token}`, row.note && html("small", {}, row.note)),
+  Trade: (row) =>
+    html(
+      "span",
+      { title: row.transaction },
+      html(
+        "b",
+        row.kind === "liquidation" ? "act" : "",
+        (row.kind === "close" && TRIGGERS[row.trigger]) || title(row.kind),
+      ),
+      change(row.size ?? row.amount, row.decimals),
+      ` ${row.market ?? row.token}`,
+      row.note && html("small", {}, row.note),
+    ),
   Time: (row) => date(row.time),
   Venue: (row) => chainTag(row.chain),
   Price: (row) => price(row.price_e8 || null),
@@ -63,31 +113,62 @@ const POOLS = {
   Yours: (row) => usd(row.yours_uusd),
   Joining: (row) => usd(row.joining_uusd),
   Leaving: (row) => usd(row.leaving_uusd),
-  "": (row) => html("span", "chips", button("Lend", "lend", { side: "lend", chain: row.chain }), button("Leave", "lend", { side: "leave", chain: row.chain })),
+  "": (row) =>
+    html(
+      "span",
+      "chips",
+      button("Lend", "lend", { side: "lend", chain: row.chain }),
+      button("Leave", "lend", { side: "leave", chain: row.chain }),
+    ),
 };
 
 /** Only changed cells are replaced, so a new price takes no button away from the pointer. */
 function showTable(place, columns, rows, notes) {
   const names = Object.keys(columns);
   redraw(place, names, () => [
-    html("table", {}, html("thead", {}, html("tr", {}, ...names.map((name) => html("th", { scope: "col" }, name)))), html("tbody")),
+    html(
+      "table",
+      {},
+      html("thead", {}, html("tr", {}, ...names.map((name) => html("th", { scope: "col" }, name)))),
+      html("tbody"),
+    ),
     html("p", "note"),
   ]);
   $("table", place).hidden = !rows?.length;
   write($("p.note", place), notes.filter(Boolean).map(title).join("\n"));
-  keep($("tbody", place), rows ?? [], (row) => [row.chain, row.market, rows.indexOf(row)],
+  keep(
+    $("tbody", place),
+    rows ?? [],
+    (row) => [row.chain, row.market, rows.indexOf(row)],
     () => html("tr", {}, ...names.map((name) => html("td", { "data-name": name }))),
-    (node, row) => names.forEach((name, column) => redraw(node.children[column], name && row, () => [columns[name](row)])));
+    (node, row) =>
+      names.forEach((name, column) =>
+        redraw(node.children[column], name && row, () => [columns[name](row)]),
+      ),
+  );
 }
 
 export function showTables({ sections: { account, history, pools } }) {
-  const { equity_uusd, total_profit_uusd: profit, total_profit_unknown: cause } = account.value ?? {}, { entries, movements = [], notes = [] } = history.value ?? {};
+  const {
+      equity_uusd,
+      total_profit_uusd: profit,
+      total_profit_unknown: cause,
+    } = account.value ?? {},
+    { entries, movements = [], notes = [] } = history.value ?? {};
   const events = entries && [...entries, ...movements].sort((one, other) => other.time - one.time);
   const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
-  showTable($("#positions"), POSITIONS, positions, [positions?.length === 0 && "no open position.",
-    positions?.some((row) => row.total_profit_uusd == null) && `the profit is before the spread and the borrowing fee, which are not known${cause && `: ${cause}`}.`,
-    profit && `the account's profit after all costs is ${usd(profit)}.`]);
-  showTable($("#history"), HISTORY, events, [entries?.length === 0 && "no trade was found.", events?.length && totalsText(history.value), history.error, ...notes]);
+  showTable($("#positions"), POSITIONS, positions, [
+    positions?.length === 0 && "no open position.",
+    positions?.some((row) => row.total_profit_uusd == null) &&
+      `the profit is before the spread and the borrowing fee, which are not known${cause && `: ${cause}`}.`,
+    profit && `the account's profit after all costs is ${usd(profit)}.`,
+  ]);
+  showTable($("#history"), HISTORY, events, [
+    entries?.length === 0 && "no trade was found.",
+    events?.length && totalsText(history.value),
+    history.error,
+    ...notes,
+  ]);
   showTable($("#pools"), POOLS, pools.value, [pools.error]);
 }
 
@@ -106,6 +187,11 @@ async function download() {
   html("a", { href, download: "flowkeeper-history.csv" }).click();
 }
 
-$("#tables nav").addEventListener("click", ({ target }) => target.value && chooseTable(target.value));
-$("#export").addEventListener("click", () => download().catch((error) => write($("#say"), error.message)));
+$("#tables nav").addEventListener(
+  "click",
+  ({ target }) => target.value && chooseTable(target.value),
+);
+$("#export").addEventListener("click", () =>
+  download().catch((error) => write($("#say"), error.message)),
+);
 chooseTable("positions");

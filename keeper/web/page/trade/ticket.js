@@ -3,44 +3,79 @@ import { $, html, redraw, write } from "../network/draw.js";
 import { TRIGGERS, chainName, percent, price, title, units, usd } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
-const PARTS = ["10%", "25%", "50%", "100%"], LEVERAGES = ["1×", "2×", "3×", "4×", "Max"];
+const PARTS = ["10%", "25%", "50%", "100%"],
+  LEVERAGES = ["1×", "2×", "3×", "4×", "Max"];
 const CHIPS = { long: LEVERAGES, short: LEVERAGES, reverse: ["25%", "50%", "100%", "Max"] };
-let state, markets = [], form = $("#trade"), isUntouched = true;
+let state,
+  markets = [],
+  form = $("#trade"),
+  isUntouched = true;
 
 const marketKey = ({ chain, market }) => `${chain} ${market}`;
 const amounts = (within) => [...within.querySelectorAll("[data-amount]")];
-export const chosenMarket = () => markets.find((market) => marketKey(market) === $("#market").value);
+export const chosenMarket = () =>
+  markets.find((market) => marketKey(market) === $("#market").value);
 
 /** Give a list its options, each a value and a label, and keep the choice. */
 function offer(select, options) {
   const chosen = select.value;
-  redraw(select, options, () => options.map(([value, label]) => new Option(label, value, false, String(value) === chosen)));
+  redraw(select, options, () =>
+    options.map(([value, label]) => new Option(label, value, false, String(value) === chosen)),
+  );
 }
 
 function stopsHint(account, market) {
-  const position = market && account?.positions.find((held) => marketKey(held) === marketKey(market));
-  if (!position) return market ? `No position in ${market.market} on ${chainName(market.chain)}.` : "";
-  const stored = position.triggers.filter(({ watcher }) => watcher !== "this computer").map(({ kind, price_e8: e8 }) => `${TRIGGERS[kind]} ${price(e8)}`);
+  const position =
+    market && account?.positions.find((held) => marketKey(held) === marketKey(market));
+  if (!position)
+    return market ? `No position in ${market.market} on ${chainName(market.chain)}.` : "";
+  const stored = position.triggers
+    .filter(({ watcher }) => watcher !== "this computer")
+    .map(({ kind, price_e8: e8 }) => `${TRIGGERS[kind]} ${price(e8)}`);
   return `${position.size > 0 ? "Long" : "Short"} in ${market.market} on ${chainName(market.chain)}. ${stored.join(", ") || "No stop yet"}. An empty field changes nothing.`;
 }
 
 function hint({ chain, token, side, source }) {
-  const account = state.sections.account.value, market = chosenMarket();
-  if (form.id === "trade") return market ? `${side === "reverse" ? "New position in " : ""}${market.market} on ${chainName(market.chain)}` : "";
+  const account = state.sections.account.value,
+    market = chosenMarket();
+  if (form.id === "trade")
+    return market
+      ? `${side === "reverse" ? "New position in " : ""}${market.market} on ${chainName(market.chain)}`
+      : "";
   if (form.id === "stops") return stopsHint(account, market);
   if (form.id === "lend") {
     const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
-    return side === "leave" ? `Yours ${usd(pool?.yours_uusd)}` : `Free ${usd(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
+    return side === "leave"
+      ? `Yours ${usd(pool?.yours_uusd)}`
+      : `Free ${usd(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
   }
-  const balance = account?.balances.find((held) => held.chain === Number(chain) && held.token === token);
-  if (form.id === "withdraw") return source === "account" ? `Deposited there ${units(balance?.deposited, balance?.decimals)}` : "Paid on another chain";
+  const balance = account?.balances.find(
+    (held) => held.chain === Number(chain) && held.token === token,
+  );
+  if (form.id === "withdraw")
+    return source === "account"
+      ? `Deposited there ${units(balance?.deposited, balance?.decimals)}`
+      : "Paid on another chain";
   return `Wallet ${units(balance?.wallet, balance?.decimals)}`;
 }
 
 function showChoices() {
-  const { chain, token } = form.elements, balances = state.sections.account.value?.balances ?? [];
-  if (chain) offer(chain, state.chains.filter(({ venue }) => venue || form.id !== "lend").map(({ id, name }) => [id, title(name)]));
-  if (token) offer(token, balances.filter((held) => held.chain === Number(chain.value)).map((held) => [held.token, held.token]));
+  const { chain, token } = form.elements,
+    balances = state.sections.account.value?.balances ?? [];
+  if (chain)
+    offer(
+      chain,
+      state.chains
+        .filter(({ venue }) => venue || form.id !== "lend")
+        .map(({ id, name }) => [id, title(name)]),
+    );
+  if (token)
+    offer(
+      token,
+      balances
+        .filter((held) => held.chain === Number(chain.value))
+        .map((held) => [held.token, held.token]),
+    );
 }
 
 function showForm() {
@@ -50,16 +85,26 @@ function showForm() {
   }
   if (!state) return;
   showChoices();
-  for (const label of form.querySelectorAll(".opening")) label.hidden = $("input", label).disabled = form.elements.side.value === "close";
-  const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) }, market = chosenMarket();
+  for (const label of form.querySelectorAll(".opening"))
+    label.hidden = $("input", label).disabled = form.elements.side.value === "close";
+  const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) },
+    market = chosenMarket();
   if (["trade", "stops", "protect"].includes(form.id)) fields.market = market?.market ?? "";
   if (["trade", "stops"].includes(form.id)) fields.chain = String(market?.chain ?? "");
   const chips = CHIPS[fields.side] ?? (fields.source === "wallet" ? [] : PARTS);
   const label = (value) => (value === "100%" && chips === PARTS ? "Max" : value);
-  if ($(".chips", form)) redraw($(".chips", form), chips, () => chips.map((value) => html("button", { class: "chip", type: "button", value }, label(value))));
-  if (form.id === "trade") form.elements.slippage.placeholder = fields.side === "close" ? "No limit" : "2";
+  if ($(".chips", form))
+    redraw($(".chips", form), chips, () =>
+      chips.map((value) => html("button", { class: "chip", type: "button", value }, label(value))),
+    );
+  if (form.id === "trade")
+    form.elements.slippage.placeholder = fields.side === "close" ? "No limit" : "2";
   if ($(".hint", form)) write($(".hint", form), hint(fields));
-  requestPreview({ fields, isFilled: form.id === "exit" || amounts(form).some((input) => input.value.trim()), canSign: Boolean(state.signer) });
+  requestPreview({
+    fields,
+    isFilled: form.id === "exit" || amounts(form).some((input) => input.value.trim()),
+    canSign: Boolean(state.signer),
+  });
 }
 
 /** Open a form with some of its fields set, and optionally for another market. */
@@ -74,13 +119,28 @@ export function openForm(name, values = {}, market = null) {
 
 export function showTicket(latest) {
   state = latest;
-  markets = state.chains.flatMap(({ id }) => (state.sections[`prices ${id}`]?.value ?? []).map((market) => ({ ...market, chain: id })));
-  offer($("#market"), markets.map((market) => [marketKey(market), `${market.market} · ${title(chainName(market.chain))}`]));
+  markets = state.chains.flatMap(({ id }) =>
+    (state.sections[`prices ${id}`]?.value ?? []).map((market) => ({ ...market, chain: id })),
+  );
+  offer(
+    $("#market"),
+    markets.map((market) => [
+      marketKey(market),
+      `${market.market} · ${title(chainName(market.chain))}`,
+    ]),
+  );
   $("#ticket nav [value=exit]").hidden = !state.sections.exit.value?.length && form.id !== "exit";
   const account = state.sections.account.value;
-  if (isUntouched && account) { // an empty account begins with a deposit, and any other with its position
-    const held = account.positions.map(marketKey).find((key) => markets.some((market) => marketKey(market) === key));
-    form = $([...account.balances, ...account.coins].some((balance) => balance.deposited) ? "#trade" : "#deposit");
+  if (isUntouched && account) {
+    // an empty account begins with a deposit, and any other with its position
+    const held = account.positions
+      .map(marketKey)
+      .find((key) => markets.some((market) => marketKey(market) === key));
+    form = $(
+      [...account.balances, ...account.coins].some((balance) => balance.deposited)
+        ? "#trade"
+        : "#deposit",
+    );
     if (held) $("#market").value = held;
   }
   showForm();
@@ -92,7 +152,7 @@ async function submit() {
     for (const input of submitted.querySelectorAll("[data-amount], [data-price]")) input.value = "";
     if (submitted.elements.force) submitted.elements.force.checked = false;
   };
-  if (!await confirm(clear)) return;
+  if (!(await confirm(clear))) return;
   if (form.id === "deposit") form = $("#trade");
   showForm();
 }
@@ -107,7 +167,8 @@ $("main").addEventListener("input", ({ target }) => {
 $("#ticket").addEventListener("submit", (event) => event.preventDefault());
 $("#ticket").addEventListener("click", ({ target, detail: clicks }) => {
   if (target.matches("nav button")) openForm(target.value);
-  else if (target.matches(".chip")) openForm(form.id, { [target.dataset.field ?? amounts(form)[0].name]: target.value });
+  else if (target.matches(".chip"))
+    openForm(form.id, { [target.dataset.field ?? amounts(form)[0].name]: target.value });
   else if (target.id === "confirm" && clicks < 2) submit();
 });
 showForm();

@@ -7,38 +7,66 @@ const TITLE = document.title;
 const storageKey = (id) => `flowkeeper-dismissed-${id}`;
 
 function intentCondition({ kind, state, condition, goal, detail }) {
-  if (state === "interrupted") return `this ${kind === "protect" ? "protection" : "action"} is not running: ${goal}`;
+  if (state === "interrupted")
+    return `this ${kind === "protect" ? "protection" : "action"} is not running: ${goal}`;
   return state === "running" && ["unprotected", "signing"].includes(condition) && detail;
 }
 
-function conditions({ intents, sections: { account: { value: account, error }, lags, exit } }) {
+function conditions({
+  intents,
+  sections: {
+    account: { value: account, error },
+    lags,
+    exit,
+  },
+}) {
   return [
-    ...account?.warnings ?? [],
+    ...(account?.warnings ?? []),
     error && `the account cannot be read: ${error}`,
-    ...lags.value ?? [],
-    ...exit.value ?? [],
+    ...(lags.value ?? []),
+    ...(exit.value ?? []),
     ...intents.map(intentCondition),
     account?.equity_uusd === null && "the margin is unknown, because a price is missing",
-    account?.keepers_health_unknown && `the health that keepers see is unknown: ${account.keepers_health_unknown}`,
-    ...account?.unread_chains.map((chain) => `recent results on ${chainName(chain)} are not counted, because its final state cannot be read`) ?? [],
+    account?.keepers_health_unknown &&
+      `the health that keepers see is unknown: ${account.keepers_health_unknown}`,
+    ...(account?.unread_chains.map(
+      (chain) =>
+        `recent results on ${chainName(chain)} are not counted, because its final state cannot be read`,
+    ) ?? []),
   ];
 }
 
 /** Return the gaps in the watch of a protection whose position is still open. */
 function gaps({ id, kind, state, goal, steps }) {
   const { missed, gap, exit } = kind === "protect" && state === "running" ? steps[0].result : {};
-  return exit ? [] : [...new Set([missed, gap])].filter(Boolean).map((text) => (
-    { id: `${id} ${text}`, text: `${text === missed ? "a price limit was missed" : "a protection had a gap"}: ${goal}. ${title(text)}` }));
+  return exit
+    ? []
+    : [...new Set([missed, gap])]
+        .filter(Boolean)
+        .map((text) => ({
+          id: `${id} ${text}`,
+          text: `${text === missed ? "a price limit was missed" : "a protection had a gap"}: ${goal}. ${title(text)}`,
+        }));
 }
 
 /** Return the newest close by a trigger, and the newest close that the venue has cancelled unless its position has changed since. */
 function closes(entries) {
   const fired = entries.find(({ kind, trigger }) => kind === "close" && trigger);
-  const isLast = (entry) => entries.find(({ chain, market }) => chain === entry.chain && market === entry.market) === entry;
-  const cancelled = entries.find((entry) => entry.kind === "cancelled" && entry.note.includes("perps: feed unavailable") && isLast(entry));
+  const isLast = (entry) =>
+    entries.find(({ chain, market }) => chain === entry.chain && market === entry.market) === entry;
+  const cancelled = entries.find(
+    (entry) =>
+      entry.kind === "cancelled" && entry.note.includes("perps: feed unavailable") && isLast(entry),
+  );
   return [
-    fired && { id: fired.transaction, text: `${TRIGGERS[fired.trigger]} closed ${fired.market} at ${price(fired.price_e8)} on ${date(fired.time)}` },
-    cancelled && { id: cancelled.transaction, text: `the venue cancelled an order in ${cancelled.market} on ${date(cancelled.time)}: ${cancelled.note}` },
+    fired && {
+      id: fired.transaction,
+      text: `${TRIGGERS[fired.trigger]} closed ${fired.market} at ${price(fired.price_e8)} on ${date(fired.time)}`,
+    },
+    cancelled && {
+      id: cancelled.transaction,
+      text: `the venue cancelled an order in ${cancelled.market} on ${date(cancelled.time)}: ${cancelled.note}`,
+    },
   ].filter(Boolean);
 }
 
@@ -46,12 +74,20 @@ function closes(entries) {
 function events({ intents, sections: { history } }) {
   const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
   return [
-    ...liquidations.slice(0, 1).map(({ transaction, market, price_e8: e8, time }) => (
-      { id: transaction, text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}` })),
+    ...liquidations
+      .slice(0, 1)
+      .map(({ transaction, market, price_e8: e8, time }) => ({
+        id: transaction,
+        text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}`,
+      })),
     ...closes(history.value?.entries ?? []),
     ...intents.flatMap(gaps),
-    ...intents.filter((intent) => ["failed", "refunded", "expired"].includes(outcome(intent))).map((intent) => (
-      { id: intent.id, text: `${outcome(intent)}: ${intent.goal}. ${outcome(intent) === "expired" ? "It protects nothing now" : title(intent.detail)}` })),
+    ...intents
+      .filter((intent) => ["failed", "refunded", "expired"].includes(outcome(intent)))
+      .map((intent) => ({
+        id: intent.id,
+        text: `${outcome(intent)}: ${intent.goal}. ${outcome(intent) === "expired" ? "It protects nothing now" : title(intent.detail)}`,
+      })),
   ].filter(({ id }) => !localStorage.getItem(storageKey(id)));
 }
 
@@ -67,6 +103,12 @@ function item({ id }) {
 export function showWarnings(state, failures) {
   const texts = new Set([...failures, ...(state ? conditions(state) : [])].filter(Boolean));
   const rows = [...[...texts].map((text) => ({ text })), ...(state ? events(state) : [])];
-  keep($("#warnings"), rows, ({ id, text }) => id ?? text, item, (node, { text }) => write($("span", node), title(text)));
+  keep(
+    $("#warnings"),
+    rows,
+    ({ id, text }) => id ?? text,
+    item,
+    (node, { text }) => write($("span", node), title(text)),
+  );
   write($("title"), rows.length ? `(${rows.length}) ${TITLE}` : TITLE);
 }

@@ -17,7 +17,8 @@ function checkbox(value, name, checked) {
 
 /** Let a slider write into the field beside it, which holds the choice. */
 function linkSlider(part, range, text) {
-  const slider = Object.assign($("[type=range]", part), range), input = $(".amount input", part);
+  const slider = Object.assign($("[type=range]", part), range),
+    input = $(".amount input", part);
   input.value = text;
   slider.addEventListener("input", () => {
     input.value = Number(slider.value).toLocaleString("en", { maximumFractionDigits: 20 });
@@ -31,8 +32,11 @@ function buildLoan(loan, chosen) {
   $(".owes", card).textContent = loan.owes;
   field("guarded", card).checked = chosen.guarded;
   linkSlider($(".limit", card), loan.limit_range, chosen.daily_limit);
-  $(".sales", card).append(...loan.collaterals.map(
-    (symbol) => checkbox(symbol, `Sell ${symbol} as a last resort`, chosen.sell.includes(symbol))));
+  $(".sales", card).append(
+    ...loan.collaterals.map((symbol) =>
+      checkbox(symbol, `Sell ${symbol} as a last resort`, chosen.sell.includes(symbol)),
+    ),
+  );
   $(".stop", card).hidden = !loan.stop && chosen.stop_loss === null;
   $(".stop .name", card).textContent = loan.stop?.label ?? "Stop loss";
   $(".unit", card).textContent = loan.stop?.unit ?? "";
@@ -49,7 +53,9 @@ export function buildForm({ payer, loans, funds, choices }, onChange) {
     $("b", label).textContent = value;
     $(used || index < SHOWN_FUNDS ? "#funds" : "#more-funds div").append(label);
     if (choices.funds) $("input", label).checked = choices.funds.includes(id);
-    label.addEventListener("input", () => { $("#shared").dataset.chosen = "yes"; });
+    label.addEventListener("input", () => {
+      $("#shared").dataset.chosen = "yes";
+    });
   });
   if (choices.funds) $("#shared").dataset.chosen = "yes";
   if (!funds.length) $("#funds").textContent = "None can be used. Ether must be wrapped first.";
@@ -64,12 +70,17 @@ export const readChoices = () => ({
   funds: $("#shared").dataset.chosen ? ticked($("#shared")) : null,
   total: field("total").value,
   days: field("days").value,
-  loans: Object.fromEntries(cards().map((card) => [card.dataset.venue, {
-    guarded: field("guarded", card).checked,
-    daily_limit: field("daily_limit", card).value,
-    sell: ticked($(".sales", card)),
-    stop_loss: field("stops", card).checked ? field("stop_loss", card).value : null,
-  }])),
+  loans: Object.fromEntries(
+    cards().map((card) => [
+      card.dataset.venue,
+      {
+        guarded: field("guarded", card).checked,
+        daily_limit: field("daily_limit", card).value,
+        sell: ticked($(".sales", card)),
+        stop_loss: field("stops", card).checked ? field("stop_loss", card).value : null,
+      },
+    ]),
+  ),
 });
 
 /** Update the bars in place, so that they move to their new lengths. */
@@ -79,9 +90,12 @@ function showChart(figure, chart) {
   figure.classList.toggle("rises", chart.rises);
   $("figcaption", figure).textContent = chart.today;
   const list = $("ul", figure);
-  for (const item of [...list.children]) if (!chart.marks.some(({ kind }) => kind === item.dataset.kind)) item.remove();
+  for (const item of [...list.children])
+    if (!chart.marks.some(({ kind }) => kind === item.dataset.kind)) item.remove();
   chart.marks.forEach((mark, at) => {
-    const item = $(`[data-kind=${mark.kind}]`, list) ?? list.insertBefore(copy("#t-mark"), list.children[at] ?? null);
+    const item =
+      $(`[data-kind=${mark.kind}]`, list) ??
+      list.insertBefore(copy("#t-mark"), list.children[at] ?? null);
     item.dataset.kind = mark.kind;
     item.classList.toggle("endless", !mark.move);
     item.style.setProperty("--share", mark.share);
@@ -112,9 +126,11 @@ export function showForm({ loans, funds, total }) {
 }
 
 export function showWarnings(warnings) {
-  $("#warnings").replaceChildren(...warnings.map((text) => {
-    const item = make("li", text);
-    Object.assign(item.dataset, { as: "state", state: "soon" });
-    return item;
-  }));
+  $("#warnings").replaceChildren(
+    ...warnings.map((text) => {
+      const item = make("li", text);
+      Object.assign(item.dataset, { as: "state", state: "soon" });
+      return item;
+    }),
+  );
 }

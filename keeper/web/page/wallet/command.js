@@ -3,15 +3,22 @@
 const POLL_MS = 500;
 
 export const $ = (selector, root = document) => root.querySelector(selector);
-export const make = (tag, textContent) => Object.assign(document.createElement(tag), { textContent });
+export const make = (tag, textContent) =>
+  Object.assign(document.createElement(tag), { textContent });
 export const copy = (id) => $(id).content.firstElementChild.cloneNode(true);
-export const say = (text) => { $("#say").textContent = text; };
+export const say = (text) => {
+  $("#say").textContent = text;
+};
 export const pause = () => new Promise((resolve) => setTimeout(resolve, POLL_MS));
 
 export async function command(path, body) {
   const options = body && { method: "POST", body: JSON.stringify(body) };
-  const response = await fetch(`${path}?token=${encodeURIComponent(location.hash.slice(1))}`, options)
-    .catch(() => { throw new Error("The command has ended. The terminal shows the result."); });
+  const response = await fetch(
+    `${path}?token=${encodeURIComponent(location.hash.slice(1))}`,
+    options,
+  ).catch(() => {
+    throw new Error("The command has ended. The terminal shows the result.");
+  });
   const value = await response.json();
   if (!response.ok) throw new Error(value.error);
   return value;

@@ -4,9 +4,16 @@ import { buildForm, readChoices, showForm, showWarnings } from "./choices.js";
 import { $, command, copy, make, pause, say } from "./command.js";
 import * as wallet from "./provider.js";
 
-const STATES = { open: ["unknown", "Not done yet"], pending: ["soon", "Waiting for the chain"], done: ["fine", "Done"] };
+const STATES = {
+  open: ["unknown", "Not done yet"],
+  pending: ["soon", "Waiting for the chain"],
+  done: ["fine", "Done"],
+};
 
-let page, progress, busy = false, ended = false;
+let page,
+  progress,
+  busy = false,
+  ended = false;
 
 window.addEventListener("hashchange", () => location.reload());
 
@@ -15,12 +22,15 @@ function showPage(latest) {
   document.title = $("h1").textContent = page.title;
   $("#intro").textContent = page.intro;
   $("#terms").hidden = !page.sections.length;
-  $("#sections").replaceChildren(...page.sections.map(([title, rows]) => {
-    const list = make("dl"), section = make("section");
-    for (const [name, value] of rows) list.append(make("dt", name), make("dd", value));
-    section.append(make("h3", title), list);
-    return section;
-  }));
+  $("#sections").replaceChildren(
+    ...page.sections.map(([title, rows]) => {
+      const list = make("dl"),
+        section = make("section");
+      for (const [name, value] of rows) list.append(make("dt", name), make("dd", value));
+      section.append(make("h3", title), list);
+      return section;
+    }),
+  );
   showWarnings(page.warnings);
   if (page.form) showForm(page.form);
   $("#choices").disabled = page.stage !== "deciding";
@@ -74,8 +84,13 @@ async function beginSigning() {
     $("#requests ol").append(item);
   });
   for (const [chain, batch] of Object.entries(page.batches)) {
-    const link = make("a", `Or download the transactions on ${chain} as one batch for Safe’s Transaction Builder`);
-    link.href = URL.createObjectURL(new Blob([JSON.stringify(batch)], { type: "application/json" }));
+    const link = make(
+      "a",
+      `Or download the transactions on ${chain} as one batch for Safe’s Transaction Builder`,
+    );
+    link.href = URL.createObjectURL(
+      new Blob([JSON.stringify(batch)], { type: "application/json" }),
+    );
     link.download = `flowkeeper-${batch.chainId}.json`;
     $("#batches").append(link);
   }
@@ -90,7 +105,9 @@ let refreshing = Promise.resolve();
 
 /** Fetch and show the progress. The requests take turns, so an old state never replaces a newer one. */
 function refresh(path = "progress.json", body = undefined) {
-  refreshing = refreshing.catch(() => {}).then(() => ended || command(path, body).then(showProgress));
+  refreshing = refreshing
+    .catch(() => {})
+    .then(() => ended || command(path, body).then(showProgress));
   return refreshing;
 }
 
@@ -101,7 +118,8 @@ async function follow() {
 function showProgress(latest) {
   progress = latest;
   progress.forEach(({ state, error }, index) => {
-    const item = $("#requests ol").children[index], [icon, label] = STATES[state];
+    const item = $("#requests ol").children[index],
+      [icon, label] = STATES[state];
     item.dataset.state = error ? "act" : icon;
     $(".status", item).textContent = error || label;
     $("button", item).hidden = state !== "pending" || page.has_key;
@@ -122,9 +140,11 @@ function batchFrom(first) {
   if (!page.requests[first].transaction) return [first];
   let adjacent = true;
   return [...page.requests.keys()].slice(first).filter((index) => {
-    const request = page.requests[index], { state } = progress[index];
+    const request = page.requests[index],
+      { state } = progress[index];
     if (state === "done") return false;
-    const fits = state === "open" && request.transaction && request.chain === page.requests[first].chain;
+    const fits =
+      state === "open" && request.transaction && request.chain === page.requests[first].chain;
     adjacent &&= fits;
     return adjacent || (fits && request.any_account);
   });
@@ -132,7 +152,8 @@ function batchFrom(first) {
 
 /** Ask for some requests as one batch, or else for the first of them. */
 async function ask(indices) {
-  const requests = indices.map((index) => page.requests[index]), [request] = requests;
+  const requests = indices.map((index) => page.requests[index]),
+    [request] = requests;
   say("Continue in your wallet.");
   const { from, isOwner } = await wallet.connect(request, page.account);
   if (isOwner && requests.length > 1) {
@@ -142,19 +163,26 @@ async function ask(indices) {
   }
   say(`Confirm in your wallet: ${request.text}`);
   const answer = await wallet.send(from, request);
-  return report("answer", { index: indices[0], answer }, request.transaction ? `Sent as ${answer}. ` : "");
+  return report(
+    "answer",
+    { index: indices[0], answer },
+    request.transaction ? `Sent as ${answer}. ` : "",
+  );
 }
 
 function report(path, body, sent) {
   if (!ended) say("Waiting for the chain.");
-  return refresh(path, body).catch((error) => { throw new Error(sent + error.message); });
+  return refresh(path, body).catch((error) => {
+    throw new Error(sent + error.message);
+  });
 }
 
 /** Tell the command how a batch ended. With its last transaction, the command checks each effect. */
 async function settle(id, chain) {
   const outcome = await wallet.batchOutcome(id);
   const indices = [...progress.keys()].filter((index) => progress[index].batch === id);
-  if (outcome?.hash) for (const index of indices) await refresh("answer", { index, answer: outcome.hash });
+  if (outcome?.hash)
+    for (const index of indices) await refresh("answer", { index, answer: outcome.hash });
   if (!outcome?.failed) return;
   wallet.unbatched.add(chain);
   if (!outcome.hash) await refresh("batch", { indices, id: "" });
@@ -174,20 +202,25 @@ async function askAll() {
     if (ended) return;
     if (progress[index].state === "open") throw new Error(progress[index].error);
   }
-  say("Waiting for the wallet's other owners. You can stop the command and repeat it when they have confirmed.");
+  say(
+    "Waiting for the wallet's other owners. You can stop the command and repeat it when they have confirmed.",
+  );
 }
 
 function explain(error) {
   if (ended && progress?.every(({ state }) => state === "done")) return;
   const known = {
-    [wallet.USER_REJECTED]: "You rejected the request, so nothing was signed or sent for it. Continue when you are ready.",
-    [wallet.ALREADY_ASKING]: "Your wallet is already showing a request. Answer it there, and continue.",
+    [wallet.USER_REJECTED]:
+      "You rejected the request, so nothing was signed or sent for it. Continue when you are ready.",
+    [wallet.ALREADY_ASKING]:
+      "Your wallet is already showing a request. Answer it there, and continue.",
   };
   say(known[error.code] ?? (error.message || "The wallet did not answer."));
 }
 
 function enableButton() {
-  $("#start").disabled = ended || Boolean(page.obstacle) || (page.has_key && page.stage !== "deciding");
+  $("#start").disabled =
+    ended || Boolean(page.obstacle) || (page.has_key && page.stage !== "deciding");
 }
 
 async function start() {

@@ -1,7 +1,8 @@
 // Talks to the browser's wallet: EIP-1193, with EIP-6963 to find it and EIP-5792 for batches.
 import { $, make } from "./command.js";
 
-export const USER_REJECTED = 4001, ALREADY_ASKING = -32002;
+export const USER_REJECTED = 4001,
+  ALREADY_ASKING = -32002;
 const UNKNOWN_CHAIN = 4902;
 /** With these errors, a wallet has certainly sent nothing: it lacks the method, its version or the
  * chain, the batch is too large, or the user declined the upgrade to a smart account. */
@@ -22,7 +23,8 @@ window.dispatchEvent(new Event("eip6963:requestProvider"));
 
 export async function call(method, ...params) {
   const wallet = wallets[$("#wallets").selectedIndex] ?? window.ethereum;
-  if (!wallet) throw new Error("This browser has no wallet. Open the page in the browser that has one.");
+  if (!wallet)
+    throw new Error("This browser has no wallet. Open the page in the browser that has one.");
   return wallet.request({ method, params });
 }
 
@@ -34,10 +36,12 @@ async function selectChain({ chain, chain_name, chain_offer: offer }) {
     if (error.code !== UNKNOWN_CHAIN) throw error;
     const byHand = new Error(`Add ${chain_name} to your wallet, and continue.`);
     if (!offer) throw byHand;
-    await call("wallet_addEthereumChain", offer).catch(() => { throw byHand; });
-    if (!await selected()) await select(); // a wallet need not select the chain that it adds
+    await call("wallet_addEthereumChain", offer).catch(() => {
+      throw byHand;
+    });
+    if (!(await selected())) await select(); // a wallet need not select the chain that it adds
   });
-  if (!await selected()) throw new Error(`Select ${chain_name} in your wallet, and continue.`);
+  if (!(await selected())) throw new Error(`Select ${chain_name} in your wallet, and continue.`);
 }
 
 /** Select a request's chain. Return the account that answers it, and whether that is the owner. */
@@ -52,22 +56,33 @@ export async function connect(request, owner) {
 }
 
 /** Return the signature or the transaction hash for one request. */
-export const send = (from, request) => (request.typed_data
-  ? call("eth_signTypedData_v4", from, JSON.stringify(request.typed_data))
-  : call("eth_sendTransaction", { from, chainId: request.chain, ...request.transaction }));
+export const send = (from, request) =>
+  request.typed_data
+    ? call("eth_signTypedData_v4", from, JSON.stringify(request.typed_data))
+    : call("eth_sendTransaction", { from, chainId: request.chain, ...request.transaction });
 
 /** Send one chain's transactions together. Return the batch's id, or null if nothing was sent. */
 export async function sendBatch(from, requests) {
   const chainId = requests[0].chain;
   if (unbatched.has(chainId)) return null;
-  const capabilities = Object.entries(await call("wallet_getCapabilities", from, [chainId]).catch(() => null) ?? {});
+  const capabilities = Object.entries(
+    (await call("wallet_getCapabilities", from, [chainId]).catch(() => null)) ?? {},
+  );
   const on = (chain) => capabilities.find(([key]) => Number(key) === chain)?.[1]?.atomic;
   const atomic = on(Number(chainId)) ?? on(0); // 0x0 stands for all chains
   if (!atomic) return null;
   try {
     // The command checks the effect of each call, so the batch need not be atomic.
     const calls = requests.map((request) => request.transaction);
-    return (await call("wallet_sendCalls", { version: "2.0.0", from, chainId, atomicRequired: false, calls })).id;
+    return (
+      await call("wallet_sendCalls", {
+        version: "2.0.0",
+        from,
+        chainId,
+        atomicRequired: false,
+        calls,
+      })
+    ).id;
   } catch (error) {
     // A rejection can also mean that the user declines the upgrade, or cannot pay for one call.
     if (error.code !== ALREADY_ASKING) unbatched.add(chainId);
@@ -78,6 +93,6 @@ export async function sendBatch(from, requests) {
 
 /** Return whether a batch failed, and its last transaction; null while its outcome is not known. */
 export async function batchOutcome(id) {
-  const { status, receipts } = await call("wallet_getCallsStatus", id).catch(() => null) ?? {};
+  const { status, receipts } = (await call("wallet_getCallsStatus", id).catch(() => null)) ?? {};
   return status >= 200 ? { failed: status >= 400, hash: receipts?.at(-1)?.transactionHash } : null;
 }
