@@ -16,16 +16,16 @@ import {
   slide,
 } from "./draw.js";
 
-const ROWS = 6,
-  OPEN_ROWS = 2,
-  ENDED_ROWS = 2; // ended auctions keep some rows, also during a crash
-const MAX_BIDS = 4,
-  MAX_COMMITS = 5;
+const ROWS = 6;
+const OPEN_ROWS = 2;
+const ENDED_ROWS = 2; // ended auctions keep some rows, also during a crash
+const MAX_BIDS = 4;
+const MAX_COMMITS = 5;
 const KINDS = { liquidation: "Liquidation", order: "Order", duty: "Standby duty" };
 const STEPS = ["Commits", "Bids", "Award", "Execution", "Payment"];
 
-const panel = $("#auctions"),
-  list = $(".rows", panel);
+const panel = $("#auctions");
+const list = $(".rows", panel);
 
 const isRunning = (auction) => ["awarded", "executed"].includes(auction.stage);
 const lines = (first, second) =>
@@ -37,8 +37,8 @@ const ended = (state, text, detail) => [state, badge(state), lines(text, detail)
 // Each of the following functions returns a step's state, and then its content.
 
 function commits(auction) {
-  const isOpen = auction.stage === "open",
-    more = auction.commits.length - MAX_COMMITS;
+  const isOpen = auction.stage === "open";
+  const more = auction.commits.length - MAX_COMMITS;
   if (!auction.commits.length) return isOpen ? waiting("Open") : ["done"];
   const locks = auction.commits
     .slice(0, MAX_COMMITS)
@@ -87,8 +87,8 @@ function award(auction) {
 }
 
 function execution(auction) {
-  const { stage, chain, executor } = auction,
-    verb = auction.kind === "order" ? "Filled" : "Executed";
+  const { stage, chain, executor } = auction;
+  const verb = auction.kind === "order" ? "Filled" : "Executed";
   if (auction.executed_view !== null) {
     return executor && executor !== auction.winner
       ? ["done", avatar(executor), lines(verb, chain)]
@@ -130,8 +130,8 @@ function drawRow(row, auction) {
     ),
   ]);
   [commits, bids, award, execution, payment].forEach((step, at) => {
-    const [state, ...content] = step(auction),
-      cell = row.children[at + 1];
+    const [state, ...content] = step(auction);
+    const cell = row.children[at + 1];
     set(cell, {
       "data-step": state,
       title: views[at] === null ? STEPS[at] : `${STEPS[at]}: view ${count(views[at])}`,

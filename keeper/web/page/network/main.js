@@ -9,8 +9,8 @@ import { resetViews, showViews, viewFigures } from "./views.js";
 
 const SILENT_MS = 3_500; // three missed events
 const RETRY_MS = 2_000;
-const HALTED_MS = 5_000,
-  HALTED_TICKS = 5; // the longer of these without a final view is a halt
+const HALTED_MS = 5_000;
+const HALTED_TICKS = 5; // the longer of these without a final view is a halt
 
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const link = { source: null, attemptAt: 0, eventAt: 0, expectedFrom: 0 };

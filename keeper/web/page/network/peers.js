@@ -16,11 +16,11 @@ import {
   write,
 } from "./draw.js";
 
-const INNER_ORBIT = 94,
-  OUTER_ORBIT = 128,
-  ONLY_ORBIT = 106,
-  SELF_RADIUS = 24,
-  FOLLOWER_RADIUS = 7;
+const INNER_ORBIT = 94;
+const OUTER_ORBIT = 128;
+const ONLY_ORBIT = 106;
+const SELF_RADIUS = 24;
+const FOLLOWER_RADIUS = 7;
 const MAX_DOTS = 48; // in one event, so that a large committee does not slow the browser
 const MAX_LABELLED = 12; // more labels would overlap; every peer has a tooltip
 const RATE_MS = 5_000; // the rates in the legend are averages over this time
@@ -56,8 +56,8 @@ function label(peer) {
 function place(peers) {
   const others = peers.filter((peer) => peer.presence !== "self");
   const seated = others.filter((peer) => peer.seat !== null);
-  const unseated = others.filter((peer) => peer.seat === null),
-    orbit = unseated.length ? INNER_ORBIT : ONLY_ORBIT;
+  const unseated = others.filter((peer) => peer.seat === null);
+  const orbit = unseated.length ? INNER_ORBIT : ONLY_ORBIT;
   set($(".seats", panel), { r: orbit });
   set($(".others", panel), { r: unseated.length ? OUTER_ORBIT : 0 });
   const ring = (group, distance, largest, turn) =>
@@ -115,20 +115,20 @@ function drawNode(node, peer, labelled) {
 
 /** Move one dot from a peer's edge to this keeper's, along a slight curve. */
 function sendDot(peer, topic, delay) {
-  const isVote = topic === "consensus",
-    distance = Math.hypot(peer.x, peer.y);
+  const isVote = topic === "consensus";
+  const distance = Math.hypot(peer.x, peer.y);
   const dot = svg("circle", {
     r: isVote ? 2.2 : 3.8,
     opacity: 0,
     "--c": isVote ? colour(peer.address) : `var(--${topic})`,
   });
-  const from = 1 - peer.r / distance,
-    to = SELF_RADIUS / distance,
-    bend = (Math.random() - 0.5) * 0.8;
+  const from = 1 - peer.r / distance;
+  const to = SELF_RADIUS / distance;
+  const bend = (Math.random() - 0.5) * 0.8;
   const frames = Array.from({ length: 9 }, (_, step) => {
-    const done = step / 8,
-      along = from + (to - from) * done,
-      aside = bend * done * (1 - done);
+    const done = step / 8;
+    const along = from + (to - from) * done;
+    const aside = bend * done * (1 - done);
     return {
       transform: `translate(${peer.x * along - peer.y * aside}px, ${peer.y * along + peer.x * aside}px)`,
       opacity: 1,
@@ -139,8 +139,8 @@ function sendDot(peer, topic, delay) {
 }
 
 function showMessages(peers, now) {
-  const topics = {},
-    dots = [];
+  const topics = {};
+  const dots = [];
   for (const peer of peers) {
     for (const topic of TOPICS) {
       const before = previous?.counts.get(peer.peer) ?? peer.messages;

@@ -23,11 +23,11 @@ const ROWS = 8; // this keeper is listed also if it ranks lower
 const LISTED_LOCKS = 8; // in a tooltip
 const DAY_MS = 86_400_000;
 
-const panel = $("#ranking"),
-  body = $("tbody", panel),
-  plot = $("figure", panel);
-const time = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" }),
-  date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
+const panel = $("#ranking");
+const body = $("tbody", panel);
+const plot = $("figure", panel);
+const time = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
+const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 
 /** Return a bond's free part, and when its next lock ends. */
@@ -119,15 +119,15 @@ function cells(score, place, node, token) {
 
 /** Draw each keeper's samples up to its present result, in a box of 100 by 100. */
 function showPlot(scores, sampled, node) {
-  const times = [...sampled, Math.max(node.now_ms, ...sampled)],
-    span = times.at(-1) - times[0];
+  const times = [...sampled, Math.max(node.now_ms, ...sampled)];
+  const span = times.at(-1) - times[0];
   const curves = scores.map((score) => [...score.curve_uusd, score.net_uusd]);
-  const high = Math.max(0, ...curves.flat()),
-    low = Math.min(0, ...curves.flat());
+  const high = Math.max(0, ...curves.flat());
+  const low = Math.min(0, ...curves.flat());
   plot.hidden = !span || high === low;
   if (plot.hidden) return;
-  const x = (index) => ((100 * (times[index] - times[0])) / span).toFixed(2),
-    y = (uusd) => ((100 * (high - uusd)) / (high - low)).toFixed(2);
+  const x = (index) => ((100 * (times[index] - times[0])) / span).toFixed(2);
+  const y = (uusd) => ((100 * (high - uusd)) / (high - low)).toFixed(2);
   $("svg", plot).replaceChildren(
     svg("path", { class: "zero", d: `M0 ${y(0)}H100` }),
     ...scores

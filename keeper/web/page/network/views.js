@@ -16,23 +16,23 @@ import {
 import { isTroubled, pulse } from "./peers.js";
 
 const MAX_VIEWS = 64; // as many as the keeper sends
-const MEDIAN_VIEWS = 20,
-  SCALE_VIEWS = 40;
+const MEDIAN_VIEWS = 20;
+const SCALE_VIEWS = 40;
 const LANES_PX = 148; // the height that the lanes share, if each gets at least MIN_LANE_PX
-const MIN_LANE_PX = 9,
-  MAX_LANE_PX = 37,
-  NAMED_LANE_PX = 18;
+const MIN_LANE_PX = 9;
+const MAX_LANE_PX = 37;
+const NAMED_LANE_PX = 18;
 const MAX_OFFSET = 10_000; // views after which the strip starts anew, since lengths in CSS are bounded
 const SCALES_MS = [
   100, 200, 300, 500, 750, 1000, 1500, 2000, 3000, 5000, 10_000, 15_000, 30_000, 60_000,
 ];
 
-const panel = $("#views"),
-  strip = $(".strip", panel);
+const panel = $("#views");
+const strip = $(".strip", panel);
 const views = new Map();
-let origin = null,
-  newest = null,
-  chosen = null; // view numbers
+let origin = null;
+let newest = null;
+let chosen = null; // view numbers
 
 const ordered = () => [...views.values()].sort((a, b) => a.view - b.view);
 const sorted = (rows, field) =>
@@ -59,8 +59,8 @@ export function viewFigures() {
 
 /** Describe the view under the pointer. A tooltip would not stay, because the columns move. */
 function showChosen() {
-  const row = views.get(chosen),
-    after = (ms) => duration(ms).join(" ");
+  const row = views.get(chosen);
+  const after = (ms) => duration(ms).join(" ");
   for (const column of strip.children)
     column.classList.toggle("chosen", Number(column.dataset.key) === chosen);
   write(
@@ -120,8 +120,8 @@ export function showViews(node, changed) {
   const restarts = origin === null || newest - origin > MAX_OFFSET;
   if (restarts) origin = newest;
 
-  const rows = ordered(),
-    lane = Math.max(MIN_LANE_PX, Math.min(MAX_LANE_PX, Math.floor(LANES_PX / seated.length)));
+  const rows = ordered();
+  const lane = Math.max(MIN_LANE_PX, Math.min(MAX_LANE_PX, Math.floor(LANES_PX / seated.length)));
   const delays = rows
     .slice(-SCALE_VIEWS)
     .map((row) => row.sealed_after_ms ?? row.final_after_ms ?? 0)

@@ -63,8 +63,8 @@ function progress({ steps, detail, created }, state) {
 }
 
 function showIntent(node, intent, canSign) {
-  const buttons = (canSign && intent.buttons) || [],
-    state = outcome(intent);
+  const buttons = (canSign && intent.buttons) || [];
+  const state = outcome(intent);
   node.dataset.progress = state;
   redraw($(".badge", node), state, () => [ICONS[state] && icon(ICONS[state])]);
   write($("b", node), title(intent.goal));
@@ -74,8 +74,8 @@ function showIntent(node, intent, canSign) {
 }
 
 export function showActivity({ intents, signer, sections: { account } }) {
-  const unfinished = intents.filter(isUnfinished),
-    events = account.value?.in_flight ?? [];
+  const unfinished = intents.filter(isUnfinished);
+  const events = account.value?.in_flight ?? [];
   for (const [id, rows] of [
     ["#unfinished", unfinished],
     ["#ended", intents.filter((intent) => !isUnfinished(intent))],
@@ -101,8 +101,8 @@ export function showActivity({ intents, signer, sections: { account } }) {
       );
     },
   );
-  const unknown = account.value?.in_flight_unknown,
-    isSettled = account.value && !unfinished.length && !events.length;
+  const unknown = account.value?.in_flight_unknown;
+  const isSettled = account.value && !unfinished.length && !events.length;
   write(
     $("#settled"),
     unknown ? `More may be in flight: ${unknown}` : isSettled ? "Nothing is in flight." : "",

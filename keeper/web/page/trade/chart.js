@@ -2,10 +2,10 @@
 import { $, redraw, svg, write } from "../network/draw.js";
 import { TRIGGERS, clock, date, percent, price, span, watcher } from "./format.js";
 
-const AXIS = 78,
-  TOP = 12,
-  BOTTOM = 24,
-  TAG = 20; // pixels
+const AXIS = 78;
+const TOP = 12;
+const BOTTOM = 24;
+const TAG = 20; // pixels
 const canvas = $("#chart svg");
 let hover = () => [];
 
@@ -27,10 +27,10 @@ function linesOf({ sections }, { chain, market }) {
 
 /** Return about five round values between two others. */
 function ticks(low, high) {
-  const rough = (high - low) / 8,
-    power = 10 ** Math.floor(Math.log10(rough));
-  const step = power * [1, 2, 5, 10].find((factor) => factor * power >= rough),
-    values = [];
+  const rough = (high - low) / 8;
+  const power = 10 ** Math.floor(Math.log10(rough));
+  const step = power * [1, 2, 5, 10].find((factor) => factor * power >= rough);
+  const values = [];
   for (let value = Math.ceil(low / step) * step; value < high; value += step) values.push(value);
   return values;
 }
@@ -46,8 +46,8 @@ function placeTags(lines, y, floor) {
 }
 
 function drawLine({ kind, name, value, top }, y, right, floor) {
-  const arrow = y(value) > floor ? " ↓" : y(value) < TOP ? " ↑" : "",
-    height = arrow ? top : y(value);
+  const arrow = y(value) > floor ? " ↓" : y(value) < TOP ? " ↑" : "";
+  const height = arrow ? top : y(value);
   return svg(
     "g",
     `line ${kind}`,
@@ -59,12 +59,12 @@ function drawLine({ kind, name, value, top }, y, right, floor) {
 }
 
 function draw(rounds, lines, fills, fitsAll, width, height) {
-  const right = width - AXIS,
-    floor = height - BOTTOM,
-    [end, last] = rounds.at(-1),
-    start = Math.min(rounds[0][0], end - 1);
-  const prices = rounds.map(([, value]) => value),
-    reach = Math.max(Math.max(...prices) - Math.min(...prices), last / 500);
+  const right = width - AXIS;
+  const floor = height - BOTTOM;
+  const [end, last] = rounds.at(-1);
+  const start = Math.min(rounds[0][0], end - 1);
+  const prices = rounds.map(([, value]) => value);
+  const reach = Math.max(Math.max(...prices) - Math.min(...prices), last / 500);
   // A distant line would flatten the prices, so it is drawn at the edge with an arrow.
   const shown = [
     ...prices,
@@ -73,16 +73,16 @@ function draw(rounds, lines, fills, fitsAll, width, height) {
       .filter((value) => fitsAll || Math.abs(value - last) < 2 * reach),
   ];
   const margin = Math.max(Math.max(...shown) - Math.min(...shown), reach) * 0.14;
-  const low = Math.min(...shown) - margin,
-    high = Math.max(...shown) + margin;
-  const x = (time) => ((right - 12) * (time - start)) / (end - start),
-    y = (value) => TOP + ((floor - TOP) * (high - value)) / (high - low);
+  const low = Math.min(...shown) - margin;
+  const high = Math.max(...shown) + margin;
+  const x = (time) => ((right - 12) * (time - start)) / (end - start);
+  const y = (value) => TOP + ((floor - TOP) * (high - value)) / (high - low);
   const path = `M0 ${y(prices[0])}${rounds.map(([time, value]) => `L${x(time)} ${y(value)}`).join("")}`;
-  const tags = placeTags([...lines, ["last", "", last]], y, floor),
-    columns = Math.max(2, Math.floor(right / 150));
+  const tags = placeTags([...lines, ["last", "", last]], y, floor);
+  const columns = Math.max(2, Math.floor(right / 150));
   hover = (left) => {
-    const [time, value] = rounds.findLast(([published]) => x(published) <= left) ?? rounds[0],
-      isLeft = x(time) < right / 2;
+    const [time, value] = rounds.findLast(([published]) => x(published) <= left) ?? rounds[0];
+    const isLeft = x(time) < right / 2;
     return [
       svg("line", { x1: x(time), x2: x(time), y2: floor }),
       svg("circle", { cx: x(time), cy: y(value), r: 4 }),
@@ -141,9 +141,9 @@ function draw(rounds, lines, fills, fitsAll, width, height) {
 }
 
 export function showChart(state, market) {
-  const rounds = market?.rounds ?? [],
-    [start, first] = rounds[0] ?? [],
-    [end, last] = rounds.at(-1) ?? [];
+  const rounds = market?.rounds ?? [];
+  const [start, first] = rounds[0] ?? [];
+  const [end, last] = rounds.at(-1) ?? [];
   write($("#price"), price(last));
   write(
     $("#change"),

@@ -11,8 +11,8 @@ import { chosenMarket, showTicket } from "./ticket.js";
 import { showWarnings } from "./warnings.js";
 
 const POLL_MS = 1000;
-const STALE_S = 15,
-  SLOW_STALE_S = 45; // the history and the pools are read less often
+const STALE_S = 15;
+const SLOW_STALE_S = 45; // the history and the pools are read less often
 const SIGNERS = { key: "Key", wallet: "Wallet", "": "Read only" };
 const UNKNOWN_PARTS = {
   coins: "bitcoin collateral",
@@ -24,9 +24,9 @@ const UNKNOWN_PARTS = {
   confirmation: "a second keeper's confirmation",
 };
 
-let state,
-  receivedAt,
-  failure = "";
+let state;
+let receivedAt;
+let failure = "";
 
 /** Return a section's age in seconds. It also grows while the command does not answer. */
 const age = (section) => (section?.age_s ?? Infinity) + Math.abs(Date.now() - receivedAt) / 1000;
@@ -59,8 +59,8 @@ function showFigures(account) {
 
 function showFreshness() {
   const { account, history, pools, lags } = state?.sections ?? {};
-  const isOld = !(age(account) <= STALE_S),
-    isStale = isOld || lags.value?.length > 0;
+  const isOld = !(age(account) <= STALE_S);
+  const isStale = isOld || lags.value?.length > 0;
   const status = !account?.value ? "connecting" : isStale ? "stale" : failure ? "halted" : "live";
   document.body.dataset.state = status;
   write(
@@ -77,9 +77,9 @@ function showFreshness() {
   $("#unfinished").dataset.stale = Boolean(failure);
   $("#history").dataset.stale = age(history) > SLOW_STALE_S;
   $("#pools").dataset.stale = age(pools) > SLOW_STALE_S;
-  const market = chosenMarket(),
-    prices =
-      state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
+  const market = chosenMarket();
+  const prices =
+    state?.sections[`prices ${market?.chain ?? state.chains.find((chain) => chain.venue)?.id}`];
   const priceError = prices?.error || market?.error;
   $("#chart").dataset.stale = Boolean(market?.error) || age(prices) > STALE_S;
   showWarnings(state, [failure, priceError && `the price cannot be read: ${priceError}`]);

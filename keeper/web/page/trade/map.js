@@ -149,8 +149,8 @@ function showLinks() {
 }
 
 export function showMap({ chains, sections, intents }) {
-  const account = sections.account.value,
-    pools = sections.pools.value ?? [];
+  const account = sections.account.value;
+  const pools = sections.pools.value ?? [];
   const funded = [...account.balances, ...account.coins].filter((balance) => balance.deposited);
   const vaults = [...new Set([...chains.map(({ id }) => id), ...funded.map(({ chain }) => chain)])];
   const sentSteps = intents

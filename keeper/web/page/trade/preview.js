@@ -3,18 +3,18 @@ import { $, html, redraw, write } from "../network/draw.js";
 import { chainName, health, percent, price, span, title, usd } from "./format.js";
 import { command } from "./session.js";
 
-const TYPING_MS = 200,
-  REFRESH_MS = 10_000,
-  RETRY_MS = 3_000;
-let wanted,
-  shown = null,
-  timer,
-  isAsking = false,
-  isConfirming = false;
+const TYPING_MS = 200;
+const REFRESH_MS = 10_000;
+const RETRY_MS = 3_000;
+let wanted;
+let shown = null;
+let timer;
+let isAsking = false;
+let isConfirming = false;
 
 function figures({ intent, order } = {}) {
-  const wait = order?.wait_s ?? intent?.expected_s,
-    daily = order?.rates?.daily_uusd;
+  const wait = order?.wait_s ?? intent?.expected_s;
+  const daily = order?.rates?.daily_uusd;
   if (wanted.fields.form === "protect") return [];
   if (wanted.fields.form === "stops") return [["Gas, about", usd(intent?.gas_uusd)]];
   const worst = intent?.steps.at(-1)?.terms.worst_e8;

@@ -19,8 +19,8 @@ export async function signNext({ requests: [request], intents, owner }) {
   if (!isWaiting) asking = null; // a wallet may never answer, so stopping the intent also ends the wait
   if (!request || asking) return;
   asking = request;
-  const key = promptKey(request.intent),
-    prompt = JSON.stringify([request.chain, request.transaction]);
+  const key = promptKey(request.intent);
+  const prompt = JSON.stringify([request.chain, request.transaction]);
   const forget = () => localStorage.getItem(key) === prompt && localStorage.removeItem(key);
   try {
     if (!(await command("take", { id: request.id }))) return; // another tab asks

@@ -150,11 +150,11 @@ function showTable(place, columns, rows, notes) {
 
 export function showTables({ sections: { account, history, pools } }) {
   const {
-      equity_uusd,
-      total_profit_uusd: profit,
-      total_profit_unknown: cause,
-    } = account.value ?? {},
-    { entries, movements = [], notes = [] } = history.value ?? {};
+    equity_uusd,
+    total_profit_uusd: profit,
+    total_profit_unknown: cause,
+  } = account.value ?? {};
+  const { entries, movements = [], notes = [] } = history.value ?? {};
   const events = entries && [...entries, ...movements].sort((one, other) => other.time - one.time);
   const positions = account.value?.positions.map((position) => ({ ...position, equity_uusd }));
   showTable($("#positions"), POSITIONS, positions, [

@@ -3,13 +3,13 @@ import { $, html, redraw, write } from "../network/draw.js";
 import { TRIGGERS, chainName, percent, price, title, units, usd } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
-const PARTS = ["10%", "25%", "50%", "100%"],
-  LEVERAGES = ["1×", "2×", "3×", "4×", "Max"];
+const PARTS = ["10%", "25%", "50%", "100%"];
+const LEVERAGES = ["1×", "2×", "3×", "4×", "Max"];
 const CHIPS = { long: LEVERAGES, short: LEVERAGES, reverse: ["25%", "50%", "100%", "Max"] };
-let state,
-  markets = [],
-  form = $("#trade"),
-  isUntouched = true;
+let state;
+let markets = [];
+let form = $("#trade");
+let isUntouched = true;
 
 const marketKey = ({ chain, market }) => `${chain} ${market}`;
 const amounts = (within) => [...within.querySelectorAll("[data-amount]")];
@@ -36,8 +36,8 @@ function stopsHint(account, market) {
 }
 
 function hint({ chain, token, side, source }) {
-  const account = state.sections.account.value,
-    market = chosenMarket();
+  const account = state.sections.account.value;
+  const market = chosenMarket();
   if (form.id === "trade")
     return market
       ? `${side === "reverse" ? "New position in " : ""}${market.market} on ${chainName(market.chain)}`
@@ -60,8 +60,8 @@ function hint({ chain, token, side, source }) {
 }
 
 function showChoices() {
-  const { chain, token } = form.elements,
-    balances = state.sections.account.value?.balances ?? [];
+  const { chain, token } = form.elements;
+  const balances = state.sections.account.value?.balances ?? [];
   if (chain)
     offer(
       chain,
@@ -87,8 +87,8 @@ function showForm() {
   showChoices();
   for (const label of form.querySelectorAll(".opening"))
     label.hidden = $("input", label).disabled = form.elements.side.value === "close";
-  const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) },
-    market = chosenMarket();
+  const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) };
+  const market = chosenMarket();
   if (["trade", "stops", "protect"].includes(form.id)) fields.market = market?.market ?? "";
   if (["trade", "stops"].includes(form.id)) fields.chain = String(market?.chain ?? "");
   const chips = CHIPS[fields.side] ?? (fields.source === "wallet" ? [] : PARTS);

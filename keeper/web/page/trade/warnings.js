@@ -41,12 +41,10 @@ function gaps({ id, kind, state, goal, steps }) {
   const { missed, gap, exit } = kind === "protect" && state === "running" ? steps[0].result : {};
   return exit
     ? []
-    : [...new Set([missed, gap])]
-        .filter(Boolean)
-        .map((text) => ({
-          id: `${id} ${text}`,
-          text: `${text === missed ? "a price limit was missed" : "a protection had a gap"}: ${goal}. ${title(text)}`,
-        }));
+    : [...new Set([missed, gap])].filter(Boolean).map((text) => ({
+        id: `${id} ${text}`,
+        text: `${text === missed ? "a price limit was missed" : "a protection had a gap"}: ${goal}. ${title(text)}`,
+      }));
 }
 
 /** Return the newest close by a trigger, and the newest close that the venue has cancelled unless its position has changed since. */
@@ -74,12 +72,10 @@ function closes(entries) {
 function events({ intents, sections: { history } }) {
   const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
   return [
-    ...liquidations
-      .slice(0, 1)
-      .map(({ transaction, market, price_e8: e8, time }) => ({
-        id: transaction,
-        text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}`,
-      })),
+    ...liquidations.slice(0, 1).map(({ transaction, market, price_e8: e8, time }) => ({
+      id: transaction,
+      text: `keepers liquidated ${market}${e8 ? ` at ${price(e8)}` : ""} on ${date(time)}`,
+    })),
     ...closes(history.value?.entries ?? []),
     ...intents.flatMap(gaps),
     ...intents

@@ -17,8 +17,8 @@ function checkbox(value, name, checked) {
 
 /** Let a slider write into the field beside it, which holds the choice. */
 function linkSlider(part, range, text) {
-  const slider = Object.assign($("[type=range]", part), range),
-    input = $(".amount input", part);
+  const slider = Object.assign($("[type=range]", part), range);
+  const input = $(".amount input", part);
   input.value = text;
   slider.addEventListener("input", () => {
     input.value = Number(slider.value).toLocaleString("en", { maximumFractionDigits: 20 });

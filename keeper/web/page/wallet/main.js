@@ -10,10 +10,10 @@ const STATES = {
   done: ["fine", "Done"],
 };
 
-let page,
-  progress,
-  busy = false,
-  ended = false;
+let page;
+let progress;
+let busy = false;
+let ended = false;
 
 window.addEventListener("hashchange", () => location.reload());
 
@@ -24,8 +24,8 @@ function showPage(latest) {
   $("#terms").hidden = !page.sections.length;
   $("#sections").replaceChildren(
     ...page.sections.map(([title, rows]) => {
-      const list = make("dl"),
-        section = make("section");
+      const list = make("dl");
+      const section = make("section");
       for (const [name, value] of rows) list.append(make("dt", name), make("dd", value));
       section.append(make("h3", title), list);
       return section;
@@ -118,8 +118,8 @@ async function follow() {
 function showProgress(latest) {
   progress = latest;
   progress.forEach(({ state, error }, index) => {
-    const item = $("#requests ol").children[index],
-      [icon, label] = STATES[state];
+    const item = $("#requests ol").children[index];
+    const [icon, label] = STATES[state];
     item.dataset.state = error ? "act" : icon;
     $(".status", item).textContent = error || label;
     $("button", item).hidden = state !== "pending" || page.has_key;
@@ -140,8 +140,8 @@ function batchFrom(first) {
   if (!page.requests[first].transaction) return [first];
   let adjacent = true;
   return [...page.requests.keys()].slice(first).filter((index) => {
-    const request = page.requests[index],
-      { state } = progress[index];
+    const request = page.requests[index];
+    const { state } = progress[index];
     if (state === "done") return false;
     const fits =
       state === "open" && request.transaction && request.chain === page.requests[first].chain;
@@ -152,8 +152,8 @@ function batchFrom(first) {
 
 /** Ask for some requests as one batch, or else for the first of them. */
 async function ask(indices) {
-  const requests = indices.map((index) => page.requests[index]),
-    [request] = requests;
+  const requests = indices.map((index) => page.requests[index]);
+  const [request] = requests;
   say("Continue in your wallet.");
   const { from, isOwner } = await wallet.connect(request, page.account);
   if (isOwner && requests.length > 1) {
