@@ -28,7 +28,7 @@ _SCRIPTS = (
     *("chart", "map", "tables", "activity", "warnings"),
 )
 FILES = (
-    *("theme.css", "trade/page.css", "network/draw.js", "wallet/command.js", "wallet/provider.js"),
+    *("theme.css", "trade/page.css", "common.js", "wallet/provider.js"),
     *(f"trade/{name}.js" for name in _SCRIPTS),
 )
 

@@ -197,6 +197,7 @@ class PageServer:
             "/": static_file_route("wallet/page.html", "text/html"),
             "/page.css": static_file_route("page.css", "text/css"),
             "/wallet.css": static_file_route("wallet/page.css", "text/css"),
+            "/common.js": static_file_route("common.js", "text/javascript"),
             "/page.json": partial(self._respond, lambda _: self._content()),
             "/progress.json": partial(self._respond, lambda _: self._progress()),
         }

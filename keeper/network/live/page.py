@@ -41,6 +41,7 @@ def file_routes() -> dict[str, Route]:
     """Return the handler of each of the page's files."""
     return {
         "/network": static_file_route("network/page.html", "text/html"),
+        "/common.js": static_file_route("common.js", "text/javascript"),
         "/network/theme.css": static_file_route("theme.css", "text/css"),
         "/network/page.css": static_file_route("network/page.css", "text/css"),
     } | {

@@ -1,20 +1,8 @@
 // The auctions, each as five steps: commits, bids, award, execution and payment.
 // The keeper sends no amount before the reveal, so an open auction has only its commitments.
 
-import {
-  $,
-  avatar,
-  colour,
-  count,
-  dollars,
-  html,
-  icon,
-  keep,
-  redraw,
-  set,
-  shortName,
-  slide,
-} from "./draw.js";
+import { $, count, html, icon, keep, redraw, set } from "../common.js";
+import { avatar, colour, dollars, shortName, slide } from "./draw.js";
 
 const ROWS = 6;
 const OPEN_ROWS = 2;

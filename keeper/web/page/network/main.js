@@ -1,8 +1,9 @@
 // The live page of the network. It receives the changed sections once a second, and draws them.
 // The page is live only while events arrive and views become final. A hidden tab receives nothing.
 
+import { $, clock, count, html, redraw, write } from "../common.js";
 import { showAuctions } from "./auctions.js";
-import { $, colour, count, duration, html, redraw, write } from "./draw.js";
+import { colour, duration } from "./draw.js";
 import { isTroubled, resetPeers, showPeers } from "./peers.js";
 import { showRanking } from "./ranking.js";
 import { resetViews, showViews, viewFigures } from "./views.js";
@@ -12,9 +13,13 @@ const RETRY_MS = 2_000;
 const HALTED_MS = 5_000;
 const HALTED_TICKS = 5; // the longer of these without a final view is a halt
 
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const link = { source: null, attemptAt: 0, eventAt: 0, expectedFrom: 0 };
-let sections = {};
+const link = {
+  source: /** @type {EventSource | null} */ (null),
+  attemptAt: 0,
+  eventAt: 0,
+  expectedFrom: 0,
+};
+let sections;
 
 function showState(state, text) {
   document.body.dataset.state = state;
@@ -43,13 +48,14 @@ function showSummary({ node, ranking }) {
   showFigure("#sealed", ...(sealed === null || halted ? [null] : duration(sealed)));
   showFigure("#awarded", count(ranking.keepers.reduce((sum, score) => sum + score.wins, 0)));
   if (node.final_ms === null) showState("waiting", "Waiting for a final view");
-  else if (halted) showState("halted", `No final view since ${clock.format(node.final_ms)}`);
+  else if (halted) showState("halted", `No final view since ${clock(node.final_ms)}`);
   else showState("live", "Live");
 }
 
 function onEvent(event) {
   const changed = JSON.parse(event.data);
-  link.eventAt = link.expectedFrom = Date.now();
+  link.eventAt = Date.now();
+  link.expectedFrom = link.eventAt;
   sections = { ...sections, ...changed };
   for (const peer of sections.node.peers) colour(peer.address); // in the order of the seats
   showPeers(sections.node);
@@ -63,24 +69,25 @@ function connect() {
   link.source?.close();
   link.attemptAt = Date.now();
   link.source = new EventSource("network/events");
+  // A stream begins with every section.
   link.source.onopen = () => {
     resetPeers();
     resetViews();
-  }; // a stream begins with every section
+  };
   link.source.onmessage = onEvent;
 }
 
 function showStale() {
   showState(
     "stale",
-    link.eventAt ? `No update since ${clock.format(link.eventAt)}` : "This keeper does not answer",
+    link.eventAt ? `No update since ${clock(link.eventAt)}` : "This keeper does not answer",
   );
 }
 
 function checkStream() {
   if (document.hidden || Date.now() - link.expectedFrom < SILENT_MS) return;
   showStale();
-  const isPending = link.source.readyState === EventSource.OPEN; // a busy keeper gets more time
+  const isPending = link.source?.readyState === EventSource.OPEN; // a busy keeper gets more time
   if (Date.now() - link.attemptAt > (isPending ? 5 : 1) * RETRY_MS) connect();
 }
 

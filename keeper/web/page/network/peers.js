@@ -1,20 +1,8 @@
 // The peers around this keeper: members on the inner circle, the others on the outer one.
 // Each moving dot stands for messages that arrived from a peer since the previous event.
 
-import {
-  $,
-  colour,
-  count,
-  html,
-  initials,
-  keep,
-  redraw,
-  reducedMotion,
-  set,
-  shortName,
-  svg,
-  write,
-} from "./draw.js";
+import { $, count, html, keep, redraw, set, svg, write } from "../common.js";
+import { colour, initials, reducedMotion, shortName } from "./draw.js";
 
 const INNER_ORBIT = 94;
 const OUTER_ORBIT = 128;
@@ -35,8 +23,10 @@ const PRESENCE_LABELS = {
 };
 
 const panel = $("#peers");
+/** @type {{ now: number, counts: Map<string, Record<string, number>> } | null} */
 let previous = null; // the time of the previous event, and each peer's counts in it
-let arrivals = []; // { from, to, topics }: the messages between two events
+/** @type {{ from: number, to: number, topics: Record<string, number> }[]} */
+let arrivals = []; // the messages between two events
 
 export const isTroubled = (peer) =>
   ["silent", "not voting"].includes(peer.presence) || peer.late || peer.standing !== "good";
@@ -139,6 +129,7 @@ function sendDot(peer, topic, delay) {
 }
 
 function showMessages(peers, now) {
+  /** @type {Record<string, number>} */
   const topics = {};
   const dots = [];
   for (const peer of peers) {

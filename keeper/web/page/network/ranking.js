@@ -1,22 +1,8 @@
-// The keepers by net result, with their policies, bonds, wins and penalties, and a plot of the results.
+// The keepers by net result, with their policies, bonds, wins and penalties, and a plot of the
+// results.
 
-import {
-  $,
-  avatar,
-  colour,
-  count,
-  dollars,
-  duration,
-  html,
-  keep,
-  redraw,
-  set,
-  shortName,
-  slide,
-  svg,
-  tokens,
-  write,
-} from "./draw.js";
+import { $, clock, count, html, keep, minute, redraw, set, svg, write } from "../common.js";
+import { avatar, colour, dollars, duration, shortName, slide, tokens } from "./draw.js";
 import { isTroubled } from "./peers.js";
 
 const ROWS = 8; // this keeper is listed also if it ranks lower
@@ -26,9 +12,7 @@ const DAY_MS = 86_400_000;
 const panel = $("#ranking");
 const body = $("tbody", panel);
 const plot = $("figure", panel);
-const time = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
-const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" }).format;
 
 /** Return a bond's free part, and when its next lock ends. */
 function bondText({ free_uusd: free, locks }, nowMs) {
@@ -41,7 +25,7 @@ function bondText({ free_uusd: free, locks }, nowMs) {
 function bondLine(bond, nowMs) {
   const locks = bond.locks
     .slice(0, LISTED_LOCKS)
-    .map((lock) => `${dollars(lock.uusd)} locked until about ${clock.format(lock.until_ms)}`);
+    .map((lock) => `${dollars(lock.uusd)} locked until about ${clock(lock.until_ms)}`);
   const title = [
     `${dollars(bond.free_uusd)} of a bond of ${dollars(bond.total_uusd)} can secure new bids`,
     ...locks,
@@ -142,7 +126,7 @@ function showPlot(scores, sampled, node) {
   );
   write($(".high", plot), dollars(high));
   write($(".low", plot), dollars(low));
-  write($(".from", plot), (span < DAY_MS ? time : date).format(times[0]));
+  write($(".from", plot), (span < DAY_MS ? minute : date)(times[0]));
 }
 
 export function showRanking(ranking, node) {

@@ -1,18 +1,7 @@
 // The timeline: one column for each view, one lane for each member, and the delays as bars.
 
-import {
-  $,
-  avatar,
-  colour,
-  count,
-  duration,
-  html,
-  keep,
-  redraw,
-  set,
-  shortName,
-  write,
-} from "./draw.js";
+import { $, count, html, keep, redraw, set, write } from "../common.js";
+import { avatar, colour, duration, shortName } from "./draw.js";
 import { isTroubled, pulse } from "./peers.js";
 
 const MAX_VIEWS = 64; // as many as the keeper sends
@@ -22,7 +11,8 @@ const LANES_PX = 148; // the height that the lanes share, if each gets at least 
 const MIN_LANE_PX = 9;
 const MAX_LANE_PX = 37;
 const NAMED_LANE_PX = 18;
-const MAX_OFFSET = 10_000; // views after which the strip starts anew, since lengths in CSS are bounded
+// After so many views the strip starts anew, since lengths in CSS are bounded.
+const MAX_OFFSET = 10_000;
 const SCALES_MS = [
   100, 200, 300, 500, 750, 1000, 1500, 2000, 3000, 5000, 10_000, 15_000, 30_000, 60_000,
 ];
@@ -30,9 +20,12 @@ const SCALES_MS = [
 const panel = $("#views");
 const strip = $(".strip", panel);
 const views = new Map();
-let origin = null;
+/** @type {number | null} */
+let origin = null; // the view at which the strip begins
+/** @type {number | null} */
 let newest = null;
-let chosen = null; // view numbers
+/** @type {number | null} */
+let chosen = null; // the view under the pointer
 
 const ordered = () => [...views.values()].sort((a, b) => a.view - b.view);
 const sorted = (rows, field) =>
@@ -43,7 +36,8 @@ const sorted = (rows, field) =>
 
 export function resetViews() {
   views.clear();
-  origin = newest = null;
+  origin = null;
+  newest = null;
 }
 
 /** Return the newest final view, and the median delays of the latest views; null where unknown. */
@@ -93,7 +87,7 @@ function mark(row, member) {
 function drawColumn(column, row, members) {
   set(column, {
     "data-outcome": row.outcome,
-    "--at": row.view - origin,
+    "--at": row.view - (origin ?? 0),
     "--final-ms": row.final_after_ms ?? 0,
     "--sealed-ms": row.sealed_after_ms ?? 0,
   });
@@ -113,11 +107,12 @@ export function showViews(node, changed) {
   const fresh = changed
     .filter((row) => newest !== null && row.view > newest && row.outcome === "final")
     .slice(-4);
-  fresh.forEach((row, at) => pulse(row.leader, (1000 * at) / fresh.length));
+  for (const [at, row] of fresh.entries()) pulse(row.leader, (1000 * at) / fresh.length);
   for (const row of changed) views.set(row.view, row);
-  newest = views.size ? Math.max(...views.keys()) : null;
-  for (const view of views.keys()) if (view <= newest - MAX_VIEWS) views.delete(view);
-  const restarts = origin === null || newest - origin > MAX_OFFSET;
+  const last = Math.max(0, ...views.keys());
+  newest = views.size ? last : null;
+  for (const view of views.keys()) if (view <= last - MAX_VIEWS) views.delete(view);
+  const restarts = origin === null || last - origin > MAX_OFFSET;
   if (restarts) origin = newest;
 
   const rows = ordered();
@@ -126,8 +121,9 @@ export function showViews(node, changed) {
     .slice(-SCALE_VIEWS)
     .map((row) => row.sealed_after_ms ?? row.final_after_ms ?? 0)
     .sort((a, b) => a - b);
-  const high = delays[Math.floor(0.92 * delays.length)] ?? 0; // a few slow views do not flatten the others
-  const scale = SCALES_MS.find((ms) => ms >= high) ?? SCALES_MS.at(-1);
+  // A few slow views do not flatten the others.
+  const high = delays[Math.floor(0.92 * delays.length)] ?? 0;
+  const scale = SCALES_MS.find((ms) => ms >= high) ?? Math.max(...SCALES_MS);
   set(panel, {
     "--lane": `${lane}px`,
     "--scale-ms": scale,
@@ -150,7 +146,7 @@ export function showViews(node, changed) {
     () => html("div", "column"),
     (column, row) => drawColumn(column, row, members),
   );
-  set(strip, { "data-jumps": restarts, "--newest": newest - origin });
+  set(strip, { "data-jumps": restarts, "--newest": last - (origin ?? 0) });
   showChosen();
 }
 

@@ -1,6 +1,6 @@
 // Lists the intents with their progress, and the account's events that are not final yet.
-import { $, html, icon, keep, redraw, write } from "../network/draw.js";
-import { chainName, clock, date, span, title } from "./format.js";
+import { $, html, icon, keep, redraw, write } from "../common.js";
+import { chainName, timeOfDay, date, span, title } from "./format.js";
 import { command } from "./session.js";
 import { forgetPrompt } from "./signing.js";
 
@@ -52,7 +52,7 @@ function progress({ steps, detail, created }, state) {
     state !== "completed" &&
     `Step ${steps.findIndex((next) => next.state !== "done") + 1} of ${steps.length}`;
   return [
-    state === "completed" ? clock(created) : !["running", "discarded"].includes(state) && state,
+    state === "completed" ? timeOfDay(created) : !["running", "discarded"].includes(state) && state,
     until && `until ${date(until)}`,
     step,
     detail,

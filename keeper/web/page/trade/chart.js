@@ -1,12 +1,14 @@
 // Draws a feed's rounds, the account's fills, and the prices at which something happens to it.
-import { $, redraw, svg, write } from "../network/draw.js";
-import { TRIGGERS, clock, date, percent, price, span, watcher } from "./format.js";
+import { $, percent, redraw, svg, write } from "../common.js";
+import { TRIGGERS, timeOfDay, date, price, span, watcher } from "./format.js";
 
+// These lengths are in pixels.
 const AXIS = 78;
 const TOP = 12;
 const BOTTOM = 24;
-const TAG = 20; // pixels
+const TAG = 20;
 const canvas = $("#chart svg");
+/** @type {(left: number) => SVGElement[]} */
 let hover = () => [];
 
 /** Return the horizontal lines, each as its class, name and price. */
@@ -29,7 +31,7 @@ function linesOf({ sections }, { chain, market }) {
 function ticks(low, high) {
   const rough = (high - low) / 8;
   const power = 10 ** Math.floor(Math.log10(rough));
-  const step = power * [1, 2, 5, 10].find((factor) => factor * power >= rough);
+  const step = power * ([1, 2, 5].find((factor) => factor * power >= rough) ?? 10);
   const values = [];
   for (let value = Math.ceil(low / step) * step; value < high; value += step) values.push(value);
   return values;
@@ -40,8 +42,16 @@ function placeTags(lines, y, floor) {
   const tags = lines
     .map(([kind, name, value]) => ({ kind, name, value, top: y(value) }))
     .sort((a, b) => a.top - b.top);
-  tags.reduce((limit, tag) => (tag.top = Math.max(tag.top, limit)) + TAG, TOP);
-  tags.reduceRight((limit, tag) => (tag.top = Math.min(tag.top, limit)) - TAG, floor - TAG / 2);
+  let limit = TOP;
+  for (const tag of tags) {
+    tag.top = Math.max(tag.top, limit);
+    limit = tag.top + TAG;
+  }
+  limit = floor - TAG / 2;
+  for (const tag of [...tags].reverse()) {
+    tag.top = Math.min(tag.top, limit);
+    limit = tag.top - TAG;
+  }
   return tags;
 }
 
@@ -116,7 +126,7 @@ function draw(rounds, lines, fills, fitsAll, width, height) {
       svg(
         "text",
         { x: x(time), y: height - 7, "text-anchor": "middle" },
-        (end - start > 86_400 ? date : clock)(time),
+        (end - start > 86_400 ? date : timeOfDay)(time),
       ),
     ),
     svg("path", { d: `${path}V${floor}H0Z`, fill: "url(#fade)" }),

@@ -1,27 +1,17 @@
-// Formats the command's figures, rounded as its tables round them. An unknown figure is a dash.
-import { html } from "../network/draw.js";
+// The formats that only the trader's page needs. An unknown figure is a dash.
+import { clock, html, known, places, usd } from "../common.js";
 
-const known =
-  (format) =>
-  (value, ...more) =>
-    value == null ? "–" : format(value, ...more);
-const digits = (value, min, max = min) =>
-  value.toLocaleString("en", { minimumFractionDigits: min, maximumFractionDigits: max });
+const tokenUnits = places(0, 8);
+const day = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" }).format;
 
-export const usd = known(
-  (uusd) => `${uusd < 0 ? "−" : ""}$${digits(Math.ceil(Math.abs(uusd) / 1e4) / 100, 2)}`,
-);
 export const price = known((e8) =>
-  e8 < 1e9 ? `$${digits(e8 / 1e8, 2, e8 < 1e6 ? 8 : 5)}` : usd(Math.floor(e8 / 100)),
+  e8 < 1e9 ? `$${places(2, e8 < 1e6 ? 8 : 5)(e8 / 1e8)}` : usd(Math.floor(e8 / 100)),
 );
-export const units = known((amount, decimals) => digits(Math.abs(amount) / 10 ** decimals, 0, 8));
-export const percent = known((ppm) => `${digits(ppm / 1e4, 2).replace("-", "−")} %`);
-export const health = known((ppm) => digits(ppm / 1e6, 2));
-export const clock = known((unix) => new Date(unix * 1e3).toLocaleTimeString("en-GB"));
-export const date = known(
-  (unix) =>
-    `${new Date(unix * 1e3).toLocaleDateString("en", { month: "short", day: "numeric" })}, ${clock(unix)}`,
+export const units = known((amount, /** @type {number} */ decimals) =>
+  tokenUnits(Math.abs(amount) / 10 ** decimals),
 );
+export const timeOfDay = known((unix) => clock(unix * 1e3));
+export const date = known((unix) => `${day(unix * 1e3)}, ${timeOfDay(unix)}`);
 export const span = (s) =>
   s < 120
     ? `${Math.round(s)} s`
@@ -41,7 +31,8 @@ export const TRIGGERS = { stop: "Stop loss", take: "Take profit" };
 export const watcher = (trigger) =>
   trigger.watcher === "unconfirmed" ? "NOT CONFIRMED" : trigger.watcher;
 
-const CHAIN_COLOURS = [0, 2, 5, 3, 6, 7, 8, 9]; // those of theme.css that look like neither profit nor loss
+// Those of theme.css that look like neither profit nor loss.
+const CHAIN_COLOURS = [0, 2, 5, 3, 6, 7, 8, 9];
 let chains = [];
 
 export const nameChains = (listed) => {

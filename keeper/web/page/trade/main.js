@@ -1,8 +1,8 @@
 // Polls the command's state, passes it to each part of the page, and marks what is out of date.
-import { $, write } from "../network/draw.js";
+import { $, health, usd, write } from "../common.js";
 import { showActivity } from "./activity.js";
 import { showChart } from "./chart.js";
-import { health, level, nameChains, span, title, usd } from "./format.js";
+import { level, nameChains, span, title } from "./format.js";
 import { showMap } from "./map.js";
 import { command, enter } from "./session.js";
 import { signNext } from "./signing.js";
@@ -53,7 +53,8 @@ function showFigures(account) {
         ? "Not final"
         : health(ppm),
     );
-    $(id).className = account.unknown.coins ? "" : level(ppm); // without its bitcoin, a healthy account looks lost
+    // Without its bitcoin, a healthy account looks lost.
+    $(id).className = account.unknown.coins ? "" : level(ppm);
   }
 }
 
@@ -113,7 +114,8 @@ async function poll() {
     return;
   try {
     state = await command("state");
-    [receivedAt, failure] = [Date.now(), ""];
+    receivedAt = Date.now();
+    failure = "";
     show();
     signNext(state);
   } catch (error) {

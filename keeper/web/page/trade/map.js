@@ -1,18 +1,6 @@
 // Draws which collateral secures what: each chain's vault, the one account, and each chain's venue.
-import { $, html, redraw, svg, write } from "../network/draw.js";
-import {
-  chainName,
-  chainTag,
-  colour,
-  health,
-  level,
-  result,
-  side,
-  span,
-  title,
-  units,
-  usd,
-} from "./format.js";
+import { $, health, html, redraw, svg, usd, write } from "../common.js";
+import { chainName, chainTag, colour, level, result, side, span, title, units } from "./format.js";
 
 const VAULT_EVENTS = ["deposit", "withdrawal"];
 const list = (rows) =>
@@ -110,7 +98,9 @@ function ring({ equity_uusd: equity, health_ppm: ppm }) {
   ];
 }
 
-/** Return the curve from one element to the next, which is on its right or, on a phone, below it. */
+/**
+ * Return the curve from one element to the next, which is on its right or, on a phone, below it.
+ */
 function curve(from, to) {
   const [frame, a, b] = [$(".graph"), from, to].map((node) => node.getBoundingClientRect());
   const point = (box, x, y) => [

@@ -1,18 +1,18 @@
 // Shows the command's plan for a form. The button confirms only the plan on screen, by its id.
-import { $, html, redraw, write } from "../network/draw.js";
-import { chainName, health, percent, price, span, title, usd } from "./format.js";
+import { $, health, html, percent, redraw, usd, write } from "../common.js";
+import { chainName, price, span, title } from "./format.js";
 import { command } from "./session.js";
 
 const TYPING_MS = 200;
 const REFRESH_MS = 10_000;
 const RETRY_MS = 3_000;
 let wanted;
-let shown = null;
+let shown;
 let timer;
 let isAsking = false;
 let isConfirming = false;
 
-function figures({ intent, order } = {}) {
+function figures({ intent, order }) {
   const wait = order?.wait_s ?? intent?.expected_s;
   const daily = order?.rates?.daily_uusd;
   if (wanted.fields.form === "protect") return [];
@@ -86,7 +86,7 @@ function show(preview, refusal = "") {
     ...(preview ? details(preview) : []),
   ]);
   write($("#refusal"), refusal);
-  const { force } = document.forms[wanted.fields.form].elements;
+  const { force } = $(`#${wanted.fields.form}`).elements;
   if (force) force.parentNode.hidden = !force.checked && !refusal.includes("--force");
   const waiting = !wanted.isFilled ? "Enter an amount" : refusal ? "Not possible" : "Checking…";
   write(

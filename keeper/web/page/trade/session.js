@@ -20,7 +20,10 @@ export async function command(path, body, token = localStorage.getItem(TOKEN) ??
   return value;
 }
 
-/** Exchange the address's token, which works once. If it is used up, the stored token may still work. */
+/**
+ * Exchange the address's token, which works once. If it is used up, the stored token may still
+ * work.
+ */
 export async function enter() {
   const token = location.hash.slice(1);
   if (!token) return;

@@ -1,9 +1,10 @@
-// Passes the command's transactions to the browser's wallet, one at a time.
-// A wallet's prompt outlives a reload and a restart, and wallets ignore a page's nonce. So the browser
-// notes each unanswered transaction and does not ask for it again. The command finds it on the chain.
+// Passes the command's transactions to the browser's wallet, one at a time. A wallet's prompt
+// outlives a reload and a restart, and wallets ignore a page's nonce. So the browser notes each
+// unanswered transaction and does not ask for it again. The command finds it on the chain.
 import * as wallet from "../wallet/provider.js";
 import { command } from "./session.js";
 
+/** @type {{ intent: string } | null} */
 let asking = null;
 const promptKey = (intent) => `flowkeeper-prompt-${intent}`;
 
@@ -13,10 +14,14 @@ export function forgetPrompt(id) {
   return command("stop", { id, text: "your wallet shows no request; resume to ask it again" });
 }
 
-/** Ask for the oldest request. After any failure its intent stops, and resuming it reads the chain first. */
+/**
+ * Ask for the oldest request. After any failure its intent stops, and resuming it reads the chain
+ * first.
+ */
 export async function signNext({ requests: [request], intents, owner }) {
   const isWaiting = intents.some(({ id, state }) => id === asking?.intent && state === "running");
-  if (!isWaiting) asking = null; // a wallet may never answer, so stopping the intent also ends the wait
+  // A wallet may never answer, so stopping the intent also ends the wait.
+  if (!isWaiting) asking = null;
   if (!request || asking) return;
   asking = request;
   const key = promptKey(request.intent);

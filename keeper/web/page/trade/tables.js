@@ -1,18 +1,6 @@
 // Shows the positions, the history and the pools.
-import { $, html, keep, redraw, write } from "../network/draw.js";
-import {
-  TRIGGERS,
-  chainTag,
-  date,
-  percent,
-  price,
-  result,
-  side,
-  title,
-  units,
-  usd,
-  watcher,
-} from "./format.js";
+import { $, html, keep, percent, redraw, usd, write } from "../common.js";
+import { TRIGGERS, chainTag, date, price, result, side, title, units, watcher } from "./format.js";
 import { command } from "./session.js";
 import { openForm } from "./ticket.js";
 
@@ -141,10 +129,11 @@ function showTable(place, columns, rows, notes) {
     rows ?? [],
     (row) => [row.chain, row.market, rows.indexOf(row)],
     () => html("tr", {}, ...names.map((name) => html("td", { "data-name": name }))),
-    (node, row) =>
-      names.forEach((name, column) =>
-        redraw(node.children[column], name && row, () => [columns[name](row)]),
-      ),
+    (node, row) => {
+      for (const [column, name] of names.entries()) {
+        redraw(node.children[column], name && row, () => [columns[name](row)]);
+      }
+    },
   );
 }
 

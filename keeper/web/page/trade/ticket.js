@@ -1,6 +1,6 @@
 // Keeps the forms' choices and hints current, and passes the open form's text to the preview.
-import { $, html, redraw, write } from "../network/draw.js";
-import { TRIGGERS, chainName, percent, price, title, units, usd } from "./format.js";
+import { $, $$, html, percent, redraw, usd, write } from "../common.js";
+import { TRIGGERS, chainName, price, title, units } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
 const PARTS = ["10%", "25%", "50%", "100%"];
@@ -12,7 +12,7 @@ let form = $("#trade");
 let isUntouched = true;
 
 const marketKey = ({ chain, market }) => `${chain} ${market}`;
-const amounts = (within) => [...within.querySelectorAll("[data-amount]")];
+const amounts = (within) => $$("[data-amount]", within);
 export const chosenMarket = () =>
   markets.find((market) => marketKey(market) === $("#market").value);
 
@@ -35,6 +35,7 @@ function stopsHint(account, market) {
   return `${position.size > 0 ? "Long" : "Short"} in ${market.market} on ${chainName(market.chain)}. ${stored.join(", ") || "No stop yet"}. An empty field changes nothing.`;
 }
 
+/** @param {Record<string, string>} fields */
 function hint({ chain, token, side, source }) {
   const account = state.sections.account.value;
   const market = chosenMarket();
@@ -85,8 +86,11 @@ function showForm() {
   }
   if (!state) return;
   showChoices();
-  for (const label of form.querySelectorAll(".opening"))
-    label.hidden = $("input", label).disabled = form.elements.side.value === "close";
+  for (const label of form.querySelectorAll(".opening")) {
+    label.hidden = form.elements.side.value === "close";
+    $("input", label).disabled = label.hidden;
+  }
+  /** @type {Record<string, string>} */
   const fields = { form: form.id, ...Object.fromEntries(new FormData(form)) };
   const market = chosenMarket();
   if (["trade", "stops", "protect"].includes(form.id)) fields.market = market?.market ?? "";
@@ -109,7 +113,8 @@ function showForm() {
 
 /** Open a form with some of its fields set, and optionally for another market. */
 export function openForm(name, values = {}, market = null) {
-  [form, isUntouched] = [$(`#${name}`), false];
+  form = $(`#${name}`);
+  isUntouched = false;
   if (market) $("#market").value = marketKey(market);
   if (state) showChoices();
   for (const [field, value] of Object.entries(values)) form.elements[field].value = value;
@@ -160,8 +165,10 @@ async function submit() {
 $("main").addEventListener("input", ({ target }) => {
   isUntouched = false;
   const [amount] = amounts(form);
-  if (target.name === "side" && /[%×x]/.test(amount.value)) amount.value = ""; // it was a part of something else
-  if (target.name === "side" && target.value === "close") form.elements.slippage.value = ""; // it was an opening's limit
+  // It was a part of something else.
+  if (target.name === "side" && /[%×x]/.test(amount.value)) amount.value = "";
+  // It was an opening's limit.
+  if (target.name === "side" && target.value === "close") form.elements.slippage.value = "";
   showForm();
 });
 $("#ticket").addEventListener("submit", (event) => event.preventDefault());

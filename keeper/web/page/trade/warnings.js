@@ -1,5 +1,6 @@
-// Shows what needs the trader's attention: conditions while they last, and events until they are dismissed.
-import { $, html, keep, write } from "../network/draw.js";
+// Shows what needs the trader's attention: conditions while they last, and events until they are
+// dismissed.
+import { $, html, keep, write } from "../common.js";
 import { outcome } from "./activity.js";
 import { TRIGGERS, chainName, date, price, title } from "./format.js";
 
@@ -47,7 +48,10 @@ function gaps({ id, kind, state, goal, steps }) {
       }));
 }
 
-/** Return the newest close by a trigger, and the newest close that the venue has cancelled unless its position has changed since. */
+/**
+ * Return the newest close by a trigger, and the newest close that the venue has cancelled unless
+ * its position has changed since.
+ */
 function closes(entries) {
   const fired = entries.find(({ kind, trigger }) => kind === "close" && trigger);
   const isLast = (entry) =>
@@ -68,7 +72,10 @@ function closes(entries) {
   ].filter(Boolean);
 }
 
-/** Return the newest liquidation and closes, the protections' gaps, and the intents that have ended without their goal. */
+/**
+ * Return the newest liquidation and closes, the protections' gaps, and the intents that have ended
+ * without their goal.
+ */
 function events({ intents, sections: { history } }) {
   const liquidations = history.value?.entries.filter(({ kind }) => kind === "liquidation") ?? [];
   return [
@@ -87,6 +94,7 @@ function events({ intents, sections: { history } }) {
   ].filter(({ id }) => !localStorage.getItem(storageKey(id)));
 }
 
+/** @param {{ id?: string, text: string }} warning */
 function item({ id }) {
   const node = html("li", {}, html("span"), id && html("button", "chip", "Dismiss"));
   $("button", node)?.addEventListener("click", () => {

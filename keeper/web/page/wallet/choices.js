@@ -1,6 +1,6 @@
 // Renders the charts and the controls. Every figure and each bar's length come from the command.
 // An empty field leaves its value to the command, which shows that value as the placeholder.
-import { $, copy, make } from "./command.js";
+import { $, copy, html } from "../common.js";
 
 const SHOWN_FUNDS = 3; // further funds that are not chosen are one click away
 
@@ -128,7 +128,7 @@ export function showForm({ loans, funds, total }) {
 export function showWarnings(warnings) {
   $("#warnings").replaceChildren(
     ...warnings.map((text) => {
-      const item = make("li", text);
+      const item = html("li", {}, text);
       Object.assign(item.dataset, { as: "state", state: "soon" });
       return item;
     }),

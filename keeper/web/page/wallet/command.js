@@ -1,11 +1,9 @@
 // Talks to the command that serves this page. Its texts are inserted as text, never as markup.
 
+import { $ } from "../common.js";
+
 const POLL_MS = 500;
 
-export const $ = (selector, root = document) => root.querySelector(selector);
-export const make = (tag, textContent) =>
-  Object.assign(document.createElement(tag), { textContent });
-export const copy = (id) => $(id).content.firstElementChild.cloneNode(true);
 export const say = (text) => {
   $("#say").textContent = text;
 };

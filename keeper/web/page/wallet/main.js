@@ -1,7 +1,9 @@
 // Lets the owner decide, and then passes the command's requests to the wallet and its answers back.
-// The command keeps the choices and all progress, and checks every answer, so a reload loses nothing.
+// The command keeps the choices and all progress, and checks every answer, so a reload loses
+// nothing.
+import { $, copy, html } from "../common.js";
 import { buildForm, readChoices, showForm, showWarnings } from "./choices.js";
-import { $, command, copy, make, pause, say } from "./command.js";
+import { command, pause, say } from "./command.js";
 import * as wallet from "./provider.js";
 
 const STATES = {
@@ -19,15 +21,16 @@ window.addEventListener("hashchange", () => location.reload());
 
 function showPage(latest) {
   page = latest;
-  document.title = $("h1").textContent = page.title;
+  document.title = page.title;
+  $("h1").textContent = page.title;
   $("#intro").textContent = page.intro;
   $("#terms").hidden = !page.sections.length;
   $("#sections").replaceChildren(
     ...page.sections.map(([title, rows]) => {
-      const list = make("dl");
-      const section = make("section");
-      for (const [name, value] of rows) list.append(make("dt", name), make("dd", value));
-      section.append(make("h3", title), list);
+      const list = html("dl");
+      const section = html("section");
+      for (const [name, value] of rows) list.append(html("dt", {}, name), html("dd", {}, value));
+      section.append(html("h3", {}, title), list);
       return section;
     }),
   );
@@ -42,15 +45,18 @@ const preview = { running: false, again: false };
 
 /** Show the result of the current choices. The button works only while that result is on screen. */
 async function onChange() {
-  preview.again = $("#start").disabled = true;
+  preview.again = true;
+  $("#start").disabled = true;
   if (preview.running) return;
-  preview.running = $("#choices").ariaBusy = true;
+  preview.running = true;
+  $("#choices").ariaBusy = true;
   let refusal;
   while (preview.again) {
     preview.again = false;
     refusal = await command("preview", readChoices()).then(showPage, (error) => error.message);
   }
-  preview.running = $("#choices").ariaBusy = false;
+  preview.running = false;
+  $("#choices").ariaBusy = false;
   $("#choices").classList.toggle("stale", Boolean(refusal));
   say(refusal || page.obstacle);
   $("#start").disabled = Boolean(refusal || page.obstacle);
@@ -84,8 +90,9 @@ async function beginSigning() {
     $("#requests ol").append(item);
   });
   for (const [chain, batch] of Object.entries(page.batches)) {
-    const link = make(
+    const link = html(
       "a",
+      {},
       `Or download the transactions on ${chain} as one batch for Safe’s Transaction Builder`,
     );
     link.href = URL.createObjectURL(
@@ -103,11 +110,16 @@ async function beginSigning() {
 
 let refreshing = Promise.resolve();
 
-/** Fetch and show the progress. The requests take turns, so an old state never replaces a newer one. */
+/**
+ * Fetch and show the progress. The requests take turns, so an old state never replaces a newer one.
+ * @param {object} [body]
+ */
 function refresh(path = "progress.json", body = undefined) {
   refreshing = refreshing
     .catch(() => {})
-    .then(() => ended || command(path, body).then(showProgress));
+    .then(async () => {
+      if (!ended) showProgress(await command(path, body));
+    });
   return refreshing;
 }
 
@@ -131,11 +143,15 @@ function showProgress(latest) {
 
 function end(text) {
   if (!ended) say(text);
-  ended = $("#start").disabled = $("#final").hidden = true;
+  ended = true;
+  $("#start").disabled = true;
+  $("#final").hidden = true;
 }
 
-/** Return an open request, with the transactions that can share its batch. Only one that any account
- * may send passes another request, so a cancellation never precedes the new orders' signatures. */
+/**
+ * Return an open request, with the transactions that can share its batch. Only one that any account
+ * may send passes another request, so a cancellation never precedes the new orders' signatures.
+ */
 function batchFrom(first) {
   if (!page.requests[first].transaction) return [first];
   let adjacent = true;
@@ -177,7 +193,9 @@ function report(path, body, sent) {
   });
 }
 
-/** Tell the command how a batch ended. With its last transaction, the command checks each effect. */
+/**
+ * Tell the command how a batch ended. With its last transaction, the command checks each effect.
+ */
 async function settle(id, chain) {
   const outcome = await wallet.batchOutcome(id);
   const indices = [...progress.keys()].filter((index) => progress[index].batch === id);
@@ -193,7 +211,7 @@ async function askAll() {
   const asked = new Set();
   for (const [index, { chain }] of page.requests.entries()) {
     if (progress[index].state === "open" && !asked.has(index)) await ask(batchFrom(index));
-    progress.forEach(({ batch }, other) => batch && asked.add(other));
+    for (const [other, { batch }] of progress.entries()) if (batch) asked.add(other);
     while (progress[index].state === "pending" && !ended) {
       if (progress[index].batch) await settle(progress[index].batch, chain);
       if (page.queued) break; // a Safe's other owners may confirm much later
@@ -225,7 +243,8 @@ function enableButton() {
 
 async function start() {
   if (busy) return;
-  busy = $("#start").disabled = true;
+  busy = true;
+  $("#start").disabled = true;
   say("");
   try {
     if (page.stage === "deciding") await decide();

@@ -1,5 +1,5 @@
 // Talks to the browser's wallet: EIP-1193, with EIP-6963 to find it and EIP-5792 for batches.
-import { $, make } from "./command.js";
+import { $, html } from "../common.js";
 
 export const USER_REJECTED = 4001,
   ALREADY_ASKING = -32002;
@@ -16,7 +16,7 @@ export const unbatched = new Set();
 window.addEventListener("eip6963:announceProvider", ({ detail }) => {
   if (wallets.includes(detail.provider)) return;
   wallets.push(detail.provider);
-  $("#wallets").append(make("option", detail.info.name));
+  $("#wallets").append(html("option", {}, detail.info.name));
   $("#wallets").hidden = wallets.length < 2;
 });
 window.dispatchEvent(new Event("eip6963:requestProvider"));
