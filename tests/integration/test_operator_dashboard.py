@@ -176,3 +176,26 @@ async def test_a_table_and_its_summary_show_the_same_cents(
         money = await trio.to_thread.run_sync(read, url)
     assert "Earned $1,958.36 after costs" in money
     assert "After costs\t\t+1,958.36" in money
+
+
+async def test_equity_and_health_round_against_the_account(
+    shop: DashboardFixture, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sections = shop.overview.sections(shop.now) | {
+        "portfolio": {"accounts": [{"uusd": 1_999_999}, {"uusd": -1_000_001}]},
+        "standby": {"duties": [{"health_ppm": 999_999}]},
+    }
+    monkeypatch.setattr(shop.overview, "sections", lambda _: sections)
+    shop.poll()
+
+    def cells(selector: str) -> list[str]:
+        script = "return [...document.querySelectorAll(arguments[0])].map((at) => at.textContent)"
+        return browser.wait(script, selector)
+
+    def read(url: str) -> None:
+        browser.open(url)
+        assert cells("#portfolio td[data-f=uusd]") == ["1.99", "−1.01"]
+        assert cells("#standby td[data-f=health_ppm]") == ["0.99"]
+
+    async with served(shop.overview) as url:
+        await trio.to_thread.run_sync(read, url)

@@ -3,6 +3,7 @@
 import csv
 import json
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from urllib.error import HTTPError
 
@@ -12,6 +13,7 @@ from eth_account import Account
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.cli.trade.account.state_text import print_state
 from keeper.common.amounts import dollars
 from keeper.contracts import encode_call, topic
 from keeper.devnet import control
@@ -131,7 +133,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         shown = json.loads(CliRunner().invoke(app, command).stdout)
         (position,) = shown["positions"]
         assert position["size"] == 2 * 10**8
-        user.sees("#equity", dollars(shown["equity_uusd"]))
+        user.sees("#equity", dollars(shown["equity_uusd"] // 10_000 * 10_000))
         user.sees("#chart .entry", dollars(position["entry_price_e8"] // 100))
         user.sees("#chart .liquidation", dollars(position["liquidation_price_e8"] // 100))
         tab = f"http://127.0.0.1:{port}/#{browser.run('return Object.values(localStorage)[0]')}"
@@ -530,3 +532,29 @@ def test_the_page_offers_the_exit_once_keepers_are_silent(client, keeper, browse
         skip(120)
         user.complete("Finish the exit")
     assert deposited(client) == 0
+
+
+@pytest.mark.parametrize(
+    ("uusd", "ppm", "equity", "health"),
+    [(1_999_999, 999_999, "$1.99", "0.99"), (-1_000_001, -1, "−$1.01", "−0.01")],
+)
+def test_equity_and_health_round_against_the_account(
+    client, browser, monkeypatch, capsys, uusd, ppm, equity, health
+):
+    state = replace(
+        client.show(),
+        equity_uusd=uusd,
+        free_collateral_uusd=uusd,
+        health_ppm=ppm,
+        keepers_health_ppm=ppm,
+    )
+    monkeypatch.setattr(Client, "show", lambda _: state)
+    with serving(client) as url:
+        user = PageUser(browser)
+        user.open(url)
+        for place in ("#equity", "#free", "#map .account"):
+            user.sees(place, equity)
+        for place in ("#health", "#keepers-health", "#map .account"):
+            user.sees(place, health)
+    print_state(state)
+    assert capsys.readouterr().out.count(equity.replace("−", "-")) == 2

@@ -35,13 +35,12 @@ from keeper.cli.common.output import (
     print_out,
     print_rows,
 )
-from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_json, read_text
 from keeper.common.hashing import keccak
-from keeper.common.units import PPM
+from keeper.flows.client.figure_text import dollars_down, health_text
 from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
@@ -337,8 +336,8 @@ def open_(
         print_json(value)
         return
     health = signer.row.health_ppm
-    rows = [("account", value["account"]), ("equity", dollars(signer.row.equity))]
-    rows.append(("health factor", "unlimited" if health >= HEALTH_LIMIT else f"{health / PPM:.2f}"))
+    rows = [("account", value["account"]), ("equity", dollars_down(signer.row.equity))]
+    rows.append(("health factor", "unlimited" if health >= HEALTH_LIMIT else health_text(health)))
     print_rows("The statement is by the owner of", [*rows, *proof.statement.texts.items()])
     print_out("This does not check the seal or the date; `keeper trade solvency verify` does.")
 

@@ -13,6 +13,7 @@ account_logs.py, history.py   the account's events, fills and liquidations
 movements.py, past_values.py, discount.py, profit.py   its payments, and its profit after all costs
 preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
+figure_text.py   equity and health as text
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, steps.py, execution.py   intents: their records, types and runs
 planning.py, plan_builder.py, NAME_plans.py   their plans

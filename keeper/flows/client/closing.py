@@ -7,10 +7,11 @@ from itertools import combinations
 
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ChainId, symbol
+from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.flows.client.connection import Connection
+from keeper.flows.client.figure_text import health_text
 from keeper.flows.client.perps import Market
 from keeper.flows.client.sealed import Missing
 from keeper.flows.client.statement import Statement
@@ -122,7 +123,7 @@ def _warning(margins: Iterable[AccountMargin]) -> str:
     if lowest is None:
         return ""
     return (
-        f"closing this much of a hedge can lower the health to {lowest / PPM:.2f},"
+        f"closing this much of a hedge can lower the health to {health_text(lowest)},"
         " and keepers then liquidate the other side"
     )
 

@@ -5,11 +5,12 @@ from dataclasses import dataclass, field, replace
 
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
+from keeper.common.units import ChainId, ppm_ceil, symbol
 from keeper.flows.client import perps
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.discount import discount_on, payment_text
 from keeper.flows.client.errors import refusal
+from keeper.flows.client.figure_text import health_text
 from keeper.flows.client.intent import IntentStep
 from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.order_queue import stop_warning
@@ -74,7 +75,7 @@ class OrderPreview:
         if self.spread_uusd:
             parts[0] += f", or {dollars(self.spread_uusd)} more if the feed publishes no new price"
         if self.health_ppm is not None:
-            parts.append(f"the health is then {self.health_ppm / PPM:.2f}")
+            parts.append(f"the health is then {health_text(self.health_ppm)}")
         if self.liquidation_price_e8:
             parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
         if self.discount_uusd:

@@ -26,6 +26,7 @@ from keeper.flows.client.closing import changes_are_final, close_risk
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
+from keeper.flows.client.figure_text import health_text
 from keeper.flows.client.intent import Condition
 from keeper.flows.client.liquidation_watch import AccountLiquidations
 from keeper.flows.client.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
@@ -299,7 +300,7 @@ def _judge_final(inputs: Statement, floor: int) -> tuple[str, str]:
     if isinstance(margin := inputs.keepers_margin(), str):
         return "", "the health that keepers see is unknown, because a final block cannot be read"
     seen = (
-        f"keepers see a health of {margin.health_ppm / PPM:.2f} until the latest deposits and"
+        f"keepers see a health of {health_text(margin.health_ppm)} until the latest deposits and"
         " trades are final"
     )
     if not margin.healthy:
@@ -338,7 +339,7 @@ def _round(
         return "", inputs
     problems = problems or ["the budget or the wallet is exhausted"]
     causes = "; ".join(filter(None, (*problems, unknown_text(inputs.unknown))))
-    health = f"{(lowest.state.health_ppm or 0) / PPM:.2f}"
+    health = health_text(lowest.state.health_ppm or 0)
     health += " without any bitcoin" if Missing.COINS in inputs.unknown else ""
     return f"the health is {health}: {causes}", inputs
 
@@ -403,7 +404,7 @@ def _deposit(
         progress.deposited_uusd += value
         report(
             "acting",
-            f"the health is {(state.health_ppm or 0) / PPM:.2f}; depositing {dollars(value)}",
+            f"the health is {health_text(state.health_ppm or 0)}; depositing {dollars(value)}",
         )
         try:
             vault.deposit(connection, chain, token, amount)
@@ -462,7 +463,7 @@ def _reduce(
     if (risk := close_risk(inputs, orders)).is_confirmed and not is_final():
         return [risk.text]
     health = max(reading.state.health_ppm or 0 for reading in low)
-    report("acting", f"the health is {health / PPM:.2f}; reducing positions")
+    report("acting", f"the health is {health_text(health)}; reducing positions")
     errors = _close(connection, orders)
     step.progress.reductions += len(orders) - len(errors)
     return problems + errors

@@ -6,6 +6,7 @@ from keeper.common.amounts import (
 )
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
+from keeper.flows.client.figure_text import health_text
 from keeper.flows.client.intent import TraderIntent
 from keeper.flows.client.plan_builder import PlanBuilder
 from keeper.flows.client.price_exits import PriceExits
@@ -80,7 +81,7 @@ class ProtectionPlanner(PlanBuilder):
                 )
         self.steps.append(planned_step("monitor", 0, text, terms))
         if state.health_ppm is not None:
-            note = f"the health is {state.health_ppm / PPM:.2f} now"
+            note = f"the health is {health_text(state.health_ppm)} now"
             if state.health_ppm < floor_ppm:
                 missing = collateral_shortfall(
                     state.equity_uusd or 0, state.requirement_uusd or 0, target_ppm

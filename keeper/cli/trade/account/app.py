@@ -39,6 +39,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import order_queues
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
+from keeper.flows.client.figure_text import dollars_down
 from keeper.flows.client.history import DEFAULT_ENTRIES, MAX_ENTRIES
 from keeper.margin.cover import cover_text
 from keeper.settings.keys import address_of
@@ -229,11 +230,11 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         health = format_units(margin.health_ppm // 100, 4) if margin.requirement else "-"
         healthy = "yes" if margin.healthy else "no"
         rows += [
-            ("equity", dollars(margin.equity)),
+            ("equity", dollars_down(margin.equity)),
             ("initial margin", dollars(margin.imr)),
             ("maintenance margin", dollars(margin.mmr)),
             ("margin requirement", dollars(margin.requirement)),
-            ("free collateral", dollars(value["free_collateral_uusd"])),
+            ("free collateral", dollars_down(value["free_collateral_uusd"])),
             ("health (liquidation below 1)", health),
             ("healthy", f"unknown ({healthy} at that view)" if value["stale"] else healthy),
         ]

@@ -1,6 +1,6 @@
 """Print the account that the client has read from the chains, and its history."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from keeper.cli.common.output import format_expiry, print_rows, print_table
 from keeper.common.amounts import dollars, format_units
@@ -8,6 +8,7 @@ from keeper.common.clock import CLOCK
 from keeper.common.formatting import rate_text, utc_time
 from keeper.common.units import ChainId
 from keeper.flows.client import MarginAccountState, PerpPosition, TradeHistory
+from keeper.flows.client.figure_text import dollars_down, health_text
 from keeper.flows.client.figures import OPEN_STATES
 from keeper.flows.client.history import ProfitTotals
 from keeper.flows.client.sealed import unknown_parts
@@ -36,22 +37,22 @@ def _profit(position: PerpPosition) -> str:
 
 
 def _health(ppm: int | None) -> str:
-    return "-" if ppm is None else f"{ppm // 10_000 / 100:.2f}"  # 0.999 must not read as 1.00
+    return "-" if ppm is None else health_text(ppm)
 
 
 def print_state(state: MarginAccountState) -> None:
     """Print the margin, balances, positions, credits and unfinalized events."""
 
-    def usd(value: int | None) -> str:
-        return "unknown: a price is missing" if value is None else dollars(value)
+    def usd(value: int | None, text: Callable[[int], str] = dollars_down) -> str:
+        return "unknown: a price is missing" if value is None else text(value)
 
     unknown = state.keepers_health_unknown and f"unknown: {state.keepers_health_unknown}"
     rows = [
         ("account", "0x" + state.account.hex()),
         ("equity", usd(state.equity_uusd)),
-        ("margin requirement", usd(state.requirement_uusd)),
+        ("margin requirement", usd(state.requirement_uusd, dollars)),
         ("free collateral", usd(state.free_collateral_uusd)),
-        ("lendable", dollars(state.lendable_uusd)),
+        ("lendable", dollars_down(state.lendable_uusd)),
         ("health (liquidation below 1)", unknown or _health(state.keepers_health_ppm)),
     ]
     if state.health_ppm != state.keepers_health_ppm:

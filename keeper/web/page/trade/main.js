@@ -1,5 +1,5 @@
 // Polls the command's state, passes it to each part of the page, and marks what is out of date.
-import { $, health, usd, write } from "../common.js";
+import { $, health, usd, usdDown, write } from "../common.js";
 import { showActivity } from "./activity.js";
 import { showChart } from "./chart.js";
 import { level, nameChains, span, title } from "./format.js";
@@ -40,8 +40,8 @@ function showUnknown(unknown) {
 
 function showFigures(account) {
   showUnknown(account.unknown);
-  write($("#equity"), usd(account.equity_uusd));
-  write($("#free"), usd(account.free_collateral_uusd));
+  write($("#equity"), usdDown(account.equity_uusd));
+  write($("#free"), usdDown(account.free_collateral_uusd));
   write($("#required"), usd(account.requirement_uusd));
   for (const [id, ppm] of [
     ["#health", account.health_ppm],

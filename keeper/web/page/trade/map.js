@@ -1,5 +1,5 @@
 // Draws which collateral secures what: each chain's vault, the one account, and each chain's venue.
-import { $, health, html, redraw, svg, usd, write } from "../common.js";
+import { $, health, html, redraw, svg, usd, usdDown, write } from "../common.js";
 import { chainName, chainTag, colour, level, result, side, span, title, units } from "./format.js";
 
 const VAULT_EVENTS = ["deposit", "withdrawal"];
@@ -93,7 +93,7 @@ function ring({ equity_uusd: equity, health_ppm: ppm }) {
         svg("circle", { r: 47, class: "arc", pathLength: 1, "stroke-dasharray": `${share} 1` }),
     ),
     html("small", {}, "Margin account"),
-    html("b", {}, usd(equity)),
+    html("b", {}, usdDown(equity)),
     html("small", level(ppm), ppm == null ? "Equity" : `Health ${health(ppm)}`),
   ];
 }

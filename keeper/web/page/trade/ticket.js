@@ -1,5 +1,5 @@
 // Keeps the forms' choices and hints current, and passes the open form's text to the preview.
-import { $, $$, html, percent, redraw, usd, write } from "../common.js";
+import { $, $$, html, percent, redraw, usd, usdDown, write } from "../common.js";
 import { TRIGGERS, chainName, price, title, units } from "./format.js";
 import { confirm, requestPreview } from "./preview.js";
 
@@ -48,7 +48,7 @@ function hint({ chain, token, side, source }) {
     const pool = state.sections.pools.value?.find((listed) => listed.chain === Number(chain));
     return side === "leave"
       ? `Yours ${usd(pool?.yours_uusd)}`
-      : `Free ${usd(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
+      : `Free ${usdDown(account?.lendable_uusd)} · yield ${percent(pool?.yield_ppm)} a year`;
   }
   const balance = account?.balances.find(
     (held) => held.chain === Number(chain) && held.token === token,
