@@ -11,7 +11,7 @@ from keeper.flows.client.connection import hex_of
 from keeper.flows.client.keepers_view import KeepersView
 from keeper.flows.client.reader import Head
 from keeper.flows.client.recent import Events
-from keeper.flows.client.sealed import Missing, SealedState, balance_key
+from keeper.flows.client.sealed import Missing, SealedState, balance_key, positions_among
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Engine
 from keeper.margin.feeds import FeedComparison
 from keeper.margin.marks import Unpriced
@@ -52,6 +52,7 @@ class Statement:
         least_credits: limits that count whichever credits a caller names.
         trigger_chains: the chains whose triggers a keeper with a usable answer fires.
         silence: why no keeper gives a usable answer, or an empty text if one does.
+        payments: the tokens and debts that keepers' payments above the cut have taken from `legs`.
     """
 
     state: MarginAccountState
@@ -69,6 +70,7 @@ class Statement:
     least_credits: Mapping[Place, int] = field(default_factory=dict)
     trigger_chains: frozenset[int] = frozenset()
     silence: str = ""
+    payments: tuple[Leg, ...] = ()
 
     @property
     def rules(self) -> Rules:
@@ -123,10 +125,30 @@ class Statement:
 
     # --- health
 
+    @property
+    def counted_legs(self) -> tuple[Leg, ...]:
+        """The legs that give the margin, which a payment raises only once it is final.
+
+        Tokens settle more debt than they count as collateral, but keepers judge the sealed
+        positions without that gain. A trade above the cut is judged as if all were final.
+        """
+        held = positions_among(self.legs)
+        if not (self.payments and held) or held != self.sealed.positions:
+            return self.legs
+        unpaid = {leg.key: leg for leg in self.legs}
+        for paid in self.payments:
+            leg = unpaid.get(paid.key, replace(paid, size=0, quote=0))
+            unpaid[paid.key] = replace(leg, size=leg.size + paid.size, quote=leg.quote + paid.quote)
+        choices = self.legs, tuple(unpaid[key] for key in sorted(unpaid))
+        try:
+            return min(choices, key=lambda legs: self.engine.margin(self.engine.rows(legs)).equity)
+        except Unpriced:
+            return self.legs
+
     def margin(self) -> AccountMargin | None:
         """Return the margin, or None where a price is missing."""
         try:
-            return self.engine.margin(self.engine.rows(self.legs))
+            return self.engine.margin(self.engine.rows(self.counted_legs))
         except Unpriced:
             return None
 
@@ -267,7 +289,7 @@ class Statement:
             replace(leg, size=max(0, leg.size - unreliable[balance_key(leg)]))
             if leg.kind is LegKind.COLLATERAL and balance_key(leg) in unreliable
             else leg
-            for leg in self.legs
+            for leg in self.counted_legs
         ]
         nonzero = Counter(limits) | Counter(self.least_credits)
         results = [

@@ -477,7 +477,7 @@ def _plan(
 ) -> tuple[dict[Leg, int], str]:
     """Return the sizes to close by one reading, and what keeps them from reaching the target."""
     fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
-    reducer = Reducer(reading.engine, reading.legs, fees)
+    reducer = Reducer(reading.engine, reading.counted_legs, fees)
     reduction = reducer.next_step(list(markets), target, is_final=False)
     if not reduction.reaches_target and is_final():
         reduction = reducer.next_step(list(markets), target)

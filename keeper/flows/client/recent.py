@@ -36,11 +36,13 @@ class BalanceChanges:
     Args:
         deposits: one leg for each balance.
         transfers: (transaction, asset) → the tokens that keepers have added or taken.
+        falls: each such fall of a balance, as its transaction and a leg of the tokens.
         is_explained: whether events show the cause of every change.
     """
 
     deposits: list[Leg] = field(default_factory=list)
     transfers: Counter[tuple[bytes, bytes]] = field(default_factory=Counter)
+    falls: list[tuple[bytes, Leg]] = field(default_factory=list)
     is_explained: bool = True
 
 
@@ -83,6 +85,8 @@ def _follow(changes: BalanceChanges, sealed: Leg, newest: int, logs: Sequence[Lo
             deposited += after - before
         elif (WITHDRAW_REQUESTED_TOPIC, -1) not in neighbours:
             changes.transfers[log.transaction, sealed.market] += after - before
+            if after < before:
+                changes.falls.append((log.transaction, replace(sealed, size=before - after)))
         before = after
     if rest := newest - before:
         changes.is_explained = False
@@ -122,6 +126,24 @@ def unsettled(
     if not (shows_deposits and changes.is_explained):
         settled[1] = 0
     return [leg for leg in legs if leg.quote], {at: unpaid(results[at]) for at in results}
+
+
+def unfinal_payments(
+    sealed: SealedState, changes: BalanceChanges, debts: Sequence[Leg]
+) -> tuple[Leg, ...]:
+    """Return the tokens paid above the cut, and the parts of the sealed debts that they settled.
+
+    `debts` are the sealed results that remain.
+    """
+    # A move to a successor vault adds up to 0 in its transaction.
+    tokens = [leg for sent, leg in changes.falls if changes.transfers[sent, leg.market] < 0]
+    remaining = {leg.key: leg.quote for leg in debts}
+    settled = (
+        replace(leg, quote=leg.quote - remaining.get(leg.key, 0))
+        for leg in sealed.legs
+        if leg.quote < 0 and not leg.size
+    )
+    return (*tokens, *settled) if tokens and changes.is_explained else ()
 
 
 def _settled_value(newest: Newest, sealed: SealedState, asset: bytes, amount: int) -> int:

@@ -30,7 +30,13 @@ from keeper.flows.client.final_state import read_final
 from keeper.flows.client.keeper_answers import ask_keepers, sealed_by
 from keeper.flows.client.keepers_view import KeepersView, venue_change
 from keeper.flows.client.reader import LOG_SPAN
-from keeper.flows.client.recent import Events, balance_changes, requests_of, unsettled
+from keeper.flows.client.recent import (
+    Events,
+    balance_changes,
+    requests_of,
+    unfinal_payments,
+    unsettled,
+)
 from keeper.flows.client.sealed import Missing as Missing
 from keeper.flows.client.sealed import SealedState, balance_key
 from keeper.margin.engine import AccountMargin, Engine
@@ -186,6 +192,7 @@ def continued(
         requests=requests_of(chains, newest, sealed, events) if with_requests else (),
         unknown=unknown,
         events=events,
+        payments=unfinal_payments(sealed, changes, debts),
     ).estimated()
 
 

@@ -19,7 +19,7 @@ from tests.support.stub_lenders import words
 KEEPER = {"keeper": "https://one.example", "requests": ()}
 
 
-def events(*transactions, chain=A):
+def events(*transactions, chain=A, token="USDC"):
     """Return logs above the cut. Each transaction is a list of (topic, the data's words)."""
     logs = [
         Log(
@@ -27,7 +27,7 @@ def events(*transactions, chain=A):
             at,
             bytes([number]) * 32,
             address(chain, "Vault"),
-            (topic, bytes(32), word(b"" if topic == WISHED_TOPIC else address(chain, "USDC"))),
+            (topic, bytes(32), word(b"" if topic == WISHED_TOPIC else address(chain, token))),
             words(*data),
         )
         for number, transaction in enumerate(transactions)
@@ -59,6 +59,32 @@ def test_a_result_counts_once_while_its_transfer_is_not_final(result, newest, tr
     statement = statement_of([cash(newest)], sealed, events=events(*transactions), **KEEPER)
     assert statement.state.equity_uusd == pytest.approx(equity * USD, rel=0.03)
     assert statement.unknown == {}
+
+
+def after_paying_one_ether(before, after):
+    """Return a statement with some positions, whose debt was paid above the cut."""
+    sealed = [ether(5), unsettled(-1_800), *before]
+    paid = events([(BALANCE_TOPIC, ether(4).size)], token="WETH")
+    return statement_of([ether(4), *after], sealed, events=paid, **KEEPER)
+
+
+def test_a_payment_with_ether_raises_no_health_before_keepers_count_it():
+    statement = after_paying_one_ether([position(-10)], [position(-10)])
+    assert statement.state.health_ppm == statement.keepers_margin().health_ppm
+    final = statement_of([ether(4), position(-10)])
+    assert statement.state.health_ppm < final.state.health_ppm
+    assert statement.free_uusd < final.free_uusd
+
+
+def test_a_payment_counts_for_a_trade_that_is_not_final_either():
+    statement = after_paying_one_ether([position(-10)], [position(-12)])
+    assert statement.margin() == statement_of([ether(4), position(-12)]).margin()
+
+
+def test_a_paid_debt_keeps_no_tokens_from_a_whole_withdrawal():
+    statement = after_paying_one_ether([], [])
+    assert statement.withdrawable(A, WETH) == ether(4).size
+    assert not statement.without(A, address(A, "Vault"), WETH, ether(4).size).missing({})
 
 
 def test_a_balance_that_no_event_explains_leaves_the_debts_unknown():
