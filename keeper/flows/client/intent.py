@@ -52,7 +52,7 @@ class IntentStep(msgspec.Struct):
     Args:
         action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health;
             "deposit" into a vault, "lend" to a pool, or "leave" it; "bridge" across chains;
-            "exit" without keepers; set or remove a "trigger".
+            "unwind" a hedge; "exit" without keepers; set or remove a "trigger".
         chain: where the step's first transaction is sent; 0 for "monitor".
         text: the step's description.
         terms: the step's inputs.
@@ -61,19 +61,7 @@ class IntentStep(msgspec.Struct):
         expected_s: the step's usual duration, or 0 if it is unknown.
     """
 
-    action: Literal[
-        "withdraw",
-        "order",
-        "trade",
-        "monitor",
-        "deposit",
-        "lend",
-        "leave",
-        "bridge",
-        "unwind",
-        "exit",
-        "trigger",
-    ]
+    action: StepAction
     chain: int
     text: str
     terms: dict[str, Any]

@@ -1,11 +1,13 @@
 """Typed steps read and write the dictionaries that every release has stored."""
 
+from typing import get_args
+
 import msgspec
 import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.flows.client import IntentStep, TraderIntent
-from keeper.flows.client.intent import IntentStore
+from keeper.flows.client.intent import IntentStore, StepAction
 from keeper.flows.client.steps import planned_step, read_step
 
 BIG = 2**70 + 1
@@ -66,3 +68,7 @@ def test_a_failed_intent_of_an_earlier_release_gets_its_condition(tmp_path, stat
 def test_an_intent_of_an_earlier_release_has_no_condition():
     intent = msgspec.json.decode(b'{"kind": "hold", "goal": "", "steps": []}', type=TraderIntent)
     assert (intent.condition, intent.cautions) == ("", [])
+
+
+def test_the_reference_of_a_step_names_every_action():
+    assert [name for name in get_args(StepAction) if f'"{name}"' not in IntentStep.__doc__] == []
