@@ -3,6 +3,7 @@
 import json
 import time
 from contextlib import suppress
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -820,3 +821,35 @@ def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(net):
     keeper.publish(VENUE, 3_000)
     assert client.withdraw("all", chain=HUB).amount > 1_900 * USD
     assert "was cancelled (perps: no position): it had ended" in client.history().entries[0].note
+
+
+@pytest.mark.parametrize("filler", ["keepers", "client", "nobody"])
+def test_protection_waits_for_the_close_of_a_stop_that_keepers_fired(net, monkeypatch, filler):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE, stop=2_900)
+    intent = client.plan_protection(stop=2_900, duration="1s")
+    for _ in range(2):  # the venue fires after a jump only at its second round
+        publish(keeper, 2_890)
+    keeper.fire(VENUE)
+    lines = []
+    titles = []
+
+    def progress(line):
+        lines.append(line)
+        if "is closing" not in line:
+            return
+        if filler == "nobody":
+            monkeypatch.setattr("keeper.flows.client.fired_stops.OVERDUE_S", -3_600)
+        elif filler == "keepers":
+            keeper.work()
+        else:
+            keeper.publish(VENUE, 2_890)
+
+    client.connection.progress = progress
+    with suppress(RefusedError):
+        client.execute(intent, notify=lambda title, _: titles.append(title))
+    assert any("is closing" in line and "NOT PROTECTED" not in line for line in lines)
+    is_overdue = filler == "nobody"
+    assert ("NOT PROTECTED" in str(lines)) == is_overdue
+    assert ("Account not protected" in titles) == is_overdue
+    assert bool(sizes(client)) == is_overdue

@@ -24,7 +24,7 @@ orders.py   an order without an intent
 order_outcomes.py, displaced_closes.py   the end of an order, and the repeat of a cancelled close
 triggers.py, trigger_watchers.py, trigger_history.py   stops at a venue, their watchers and fills
 trigger_review.py, trigger_outlook.py, trigger_limits.py, flow_triggers.py   their checks
-protection.py, price_exits.py   the step that protects an account
+protection.py, price_exits.py, fired_stops.py   the step that protects an account
 liquidation_watch.py, position_watch.py, watch_gaps.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal or a loan
 largest_order.py   the largest opening that the collateral and the pool allow

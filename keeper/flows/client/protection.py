@@ -27,6 +27,7 @@ from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
 from keeper.flows.client.figure_text import health_text
+from keeper.flows.client.fired_stops import FiredStops
 from keeper.flows.client.intent import Condition
 from keeper.flows.client.liquidation_watch import AccountLiquidations
 from keeper.flows.client.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
@@ -80,6 +81,7 @@ def monitor(
     began, position = CLOCK.unix_s(), PositionWatch(logs, step)
     held_back = ""
     gaps = GapWatch(connection, step)
+    fired = FiredStops(connection, step)
     inputs: Statement | None = None
 
     def act(condition: Condition, detail: str) -> None:
@@ -88,6 +90,7 @@ def monitor(
 
     while True:
         doubt = unknown = ""
+        closing = ""
         checked_at = CLOCK.unix_s()
         is_last = CLOCK.unix() >= progress.until
         had_exit = bool(progress.exit)
@@ -97,6 +100,9 @@ def monitor(
             exit_error = held_back = position.check(inputs)
             if not held_back:
                 exit_error, inputs = _exit(connection, step, inputs, act)
+                if exit_error and (closing := fired.closing_text(inputs.state)):
+                    exit_error = ""
+                    is_last = False  # the outcome is awaited, like that of an own close
             health_error, inputs = _round(connection, step, inputs, act)
             problems = (
                 _problem("exit", exit_error)
@@ -130,17 +136,18 @@ def monitor(
         doubts = "; ".join(filter(None, (gap, doubt, unknown)))
         summary = _summary(progress, error, doubts)
         detail = summary if doubts else f"the health is above the level; {summary}"
+        detail = f"{closing}; {summary}" if closing else detail
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
         detail += f"; {progress.exit}" if error and progress.exit else ""
-        report(_condition(error, lost, doubts), detail)
-        notices.send(detail, problems, doubt)
+        report(_condition(error, lost, doubts, closing), detail)
+        notices.send(detail, problems, doubt or closing)
         if gap_title and notify:
             notify(gap_title, progress.gap or "")
         if is_last:
             if error or lost or missed:
                 raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
             return summary
-        time.sleep(min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
+        time.sleep(POLL_S if closing else min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
 
 
 def _problem(cause: Hashable, text: str) -> Problems:
@@ -153,12 +160,14 @@ def _health_cause(inputs: Statement) -> Hashable:
     return "health", None if health is None else health // PPM
 
 
-def _condition(error: str, lost: str, doubt: str) -> Condition:
+def _condition(error: str, lost: str, doubt: str, closing: str) -> Condition:
     if error:
         return "unprotected"
     if lost:
         return "liquidated"
-    return "unconfirmed" if doubt else "protected"
+    if doubt:
+        return "unconfirmed"
+    return "acting" if closing else "protected"
 
 
 def _lag(inputs: Statement, began: int) -> str:
@@ -279,6 +288,7 @@ def _exit(
             for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
                     fill_oldest(connection, connection.chain(queue.chain))
+            inputs = _read_again(connection)
         elif (risk := close_risk(whole or inputs, orders)).is_confirmed:
             problems = [risk.text]
         else:
