@@ -242,6 +242,23 @@ def test_an_exit_takes_back_a_release_that_keepers_left_in_the_queue(net):
     assert net.cash() == 850_000 * USD
 
 
+def test_show_lists_a_queued_release_as_unpaid_until_it_leaves_the_queue(net):
+    net.deposit(850_100)
+    for amount in (100, 850_000):
+        assert not net.client.show().withdrawals
+        net.client.withdraw(amount, chain=HUB, wait=False)
+        net.keeper.work()
+    state = net.client.show()
+    assert [one.amount for one in state.withdrawals] == [850_000 * USD]
+    assert "the vault's queue" in str(state.warnings)
+    notes = {row.amount: row.note for row in net.client.history().movements if row.note}
+    assert notes == {-850_000 * USD: "queued, not paid yet"}
+    assert "withdrawal (queued," in net.command("account show").stdout
+    net.client.exit()
+    assert not net.client.show().withdrawals
+    assert not any(row.note for row in net.client.history().movements)
+
+
 def test_a_move_to_another_chain_takes_its_tokens_out_in_parts(net):
     net.deposit(150_000)
     net.skip(HOUR_S)

@@ -105,7 +105,7 @@ class UnfinalEvent:
 
 @dataclass(frozen=True, slots=True)
 class UnpaidWithdrawal:
-    """An open request, and the reason why it is not paid. `amount` is None if it is unknown.
+    """An open or queued withdrawal, and why it is not paid. `amount` is None if it is unknown.
 
     Without `is_delayed`, it is expected to be paid in the usual time.
     """

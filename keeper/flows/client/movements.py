@@ -48,6 +48,7 @@ class BalanceMovement:
         amount: the signed change, in the token's smallest unit.
         value_uusd: the signed value of a payment or payout at the feed's price of that time.
         discount_uusd: the part of a payment's value that settled no debt; 0 for dollars.
+        note: says so if a withdrawal has left the balance and still waits in the vault's queue.
     """
 
     chain: ChainId
@@ -60,6 +61,7 @@ class BalanceMovement:
     amount: int
     value_uusd: int | None = None
     discount_uusd: int | None = None
+    note: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,7 @@ from keeper.flows.client.discount import discount_on, discount_ppm
 from keeper.flows.client.history import HistoryReader, ProfitTotals, TradeHistory
 from keeper.flows.client.movements import BalanceChange, BalanceMovement, balance_changes
 from keeper.flows.client.past_values import PastValues, PastValueStore
+from keeper.flows.client.queued_releases import polled_releases
 from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind, RequestState
@@ -184,11 +185,14 @@ class ProfitReader:
         rows = []
         times = PastValues(self._connection, self._store, limit * len(logs))
         for chain, chain_logs in logs.items():
-            for change in balance_changes(chain, chain_logs, past)[::-1][:limit]:
+            changes = balance_changes(chain, chain_logs, past)[-limit:]
+            notes = self._queue_notes(chain, changes)
+            for change in reversed(changes):
                 log, token = change.log, change.token
                 row = BalanceMovement(
                     chain.id, log.block.number, times.time(log), hex_of(log.transaction),
                     change.kind, symbol_text(token.asset), token.decimals, change.amount,
+                    note=notes.get(log, ""),
                 )  # fmt: skip
                 with suppress(FlowkeeperError):  # the totals then name the cause
                     if change.is_transfer:
@@ -196,6 +200,21 @@ class ProfitReader:
                         row = replace(row, value_uusd=value, discount_uusd=discount)
                 rows.append(row)
         return tuple(sorted(rows, key=lambda row: -row.time)[:limit])
+
+    def _queue_notes(self, chain: ChainSpec, changes: Sequence[BalanceChange]) -> dict[Log, str]:
+        """Return a note for the event of each withdrawal that may not be paid yet."""
+        withdrawals = [change for change in changes if change.kind == "withdrawal"]
+        newest = {change.log.address: change.log for change in withdrawals}
+        try:
+            queued = {
+                (release.transaction, release.token)
+                for vault, log in newest.items()
+                for release in polled_releases(self._history.logs, chain, vault, log)
+            }
+        except FlowkeeperError:
+            return dict.fromkeys(newest.values(), "the vault's queue cannot be read")
+        unpaid = (one.log for one in withdrawals if (one.log.transaction, one.token) in queued)
+        return dict.fromkeys(unpaid, "queued, not paid yet")
 
     def _spreads(self, logs: _Logs, past: PastValues) -> Iterator[int]:
         """Yield the cost of each fill at a feed's last price, worsened by its threshold."""

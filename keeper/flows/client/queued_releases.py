@@ -3,8 +3,9 @@
 The vault has debited them, and shows one only by its leaf, which the release's receipt names.
 """
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+import time
+from collections.abc import Hashable, Iterator
+from dataclasses import dataclass, field
 
 from keeper.contracts import topic
 from keeper.contracts.records.events import address_at, unsigned
@@ -17,6 +18,8 @@ from keeper.settings.network import ChainSpec, Token
 
 MAX_RELEASES = 16
 """The newest releases whose receipts are read. Each took a finality period to request."""
+RECHECK_S = 60
+"""An empty queue is read again after this time, because the endpoint's events may have lagged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +29,30 @@ class QueuedRelease:
     leaf: bytes
     token: Token
     amount: int
+    transaction: bytes
+
+
+@dataclass
+class _EmptyQueues:
+    """The time of each recent reading that found no release."""
+
+    read_at: dict[Hashable, float] = field(default_factory=dict)
+
+
+def polled_releases(
+    logs: AccountLogs, chain: ChainSpec, vault: bytes, state: Hashable
+) -> list[QueuedRelease]:
+    """Return the queued releases to a caller that polls. Each release must change its `state`."""
+    empty = logs.connection.memory(_EmptyQueues)
+    now = time.monotonic()
+    empty.read_at = {key: at for key, at in empty.read_at.items() if now - at < RECHECK_S}
+    key = logs.connection.account, chain.id, vault, state
+    if key in empty.read_at:
+        return []
+    releases = list(queued_releases(logs, chain, vault))
+    if not releases:
+        empty.read_at = empty.read_at | {key: now}  # another thread may be reading the old one
+    return releases
 
 
 def queued_releases(logs: AccountLogs, chain: ChainSpec, vault: bytes) -> Iterator[QueuedRelease]:
@@ -55,4 +82,4 @@ def queued_releases(logs: AccountLogs, chain: ChainSpec, vault: bytes) -> Iterat
             token = tokens.get(address_at(log.data, 0))
             # Word 5 of a queue's entry is its receiver, which is 0 for a transfer or no entry.
             if token and connection.read_word(chain.id, vault, "queued(bytes32)", leaf, index=5):
-                yield QueuedRelease(leaf, token, unsigned(log.data, 1))
+                yield QueuedRelease(leaf, token, unsigned(log.data, 1), transaction)

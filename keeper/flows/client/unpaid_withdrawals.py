@@ -1,4 +1,4 @@
-"""List an account's open requests for a withdrawal, each with the reason why it is not paid.
+"""List an account's open and queued withdrawals, each with the reason why it is not paid.
 
 The vault shows whether a request is open, however old it is. Only its event has the amount.
 """
@@ -17,6 +17,7 @@ from keeper.flows.client.account import UnpaidWithdrawal
 from keeper.flows.client.account_logs import AccountLogs
 from keeper.flows.client.connection import hex_of
 from keeper.flows.client.keeper_silence import silence_text
+from keeper.flows.client.queued_releases import polled_releases
 from keeper.flows.client.statement import Statement
 from keeper.flows.client.waits import waits_on
 from keeper.flows.vault_limits import DUST, delay_text
@@ -27,18 +28,32 @@ from keeper.snapshot.outcomes import Refusal, RequestKind
 
 OVERDUE_S = 300
 """Keepers that have not paid a request this long after it has become final are late."""
+_QUEUED = "it is in the vault's queue, which delays amounts above its hourly limit"
 
 
 def unpaid_withdrawals(
     logs: AccountLogs, statement: Statement, chain: ChainSpec
 ) -> Iterator[UnpaidWithdrawal]:
-    """Yield the open requests in a chain's vaults."""
+    """Yield the open requests and the queued releases in a chain's vaults."""
     connection = logs.connection
     for address in statement.vaults[chain.id]:
-        if connection.read(chain.id, address, "Vault", "request_nonce", connection.account)[0]:
-            for token in chain.tokens:
-                if vault.has_open_request(connection, chain, address, token):
-                    yield from _OpenRequest(logs, statement, chain, address, token).explained()
+        (nonce,) = connection.read(chain.id, address, "Vault", "request_nonce", connection.account)
+        if not nonce:
+            continue
+        for token in chain.tokens:
+            if vault.has_open_request(connection, chain, address, token):
+                yield from _OpenRequest(logs, statement, chain, address, token).explained()
+        held = tuple(leg for leg in statement.newest.legs if leg.key[:2] == (chain.id, address))
+        for release in polled_releases(logs, chain, address, (nonce, held)):
+            yield UnpaidWithdrawal(
+                chain.id,
+                hex_of(address),
+                symbol_text(release.token.asset),
+                release.token.decimals,
+                release.amount,
+                reason=_QUEUED,
+                is_delayed=True,
+            )
 
 
 class _OpenRequest:

@@ -201,7 +201,7 @@ def print_history(history: TradeHistory) -> None:
         (
             utc_time(row.time),
             row.chain,
-            row.kind,
+            f"{row.kind} ({row.note})" if row.note else row.kind,
             f"{format_units(row.amount, row.decimals)} {row.token}",
             dollars(row.discount_uusd) if row.discount_uusd else "-",
         )
