@@ -39,7 +39,7 @@ function money(round) {
   });
 }
 
-/** Round away from zero, like the amounts in the sentences of `keeper trade`. */
+/** Round away from zero, like the amounts in the sentences of the trader's client. */
 export const usd = money((cents) => Math.sign(cents) * Math.ceil(Math.abs(cents)));
 /** Round toward zero, like the amounts in a node's sentences. */
 export const usdTruncated = money(Math.trunc);
