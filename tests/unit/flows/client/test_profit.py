@@ -114,6 +114,8 @@ def sealed(*legs, realised=0, **more):
 
 @pytest.fixture
 def history_of(monkeypatch):
+    monkeypatch.setattr(profit, "polled_releases", lambda *_: [])
+
     def read(chains, statement):
         monkeypatch.setattr(profit, "read_statement", lambda *_, **__: statement)
         reader = profit.ProfitReader(chains, PastValueStore(None))
