@@ -199,3 +199,21 @@ async def test_equity_and_health_round_against_the_account(
 
     async with served(shop.overview) as url:
         await trio.to_thread.run_sync(read, url)
+
+
+async def test_two_remedies_with_one_text_leave_no_row_behind(
+    shop: DashboardFixture, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sections = dict(shop.overview.sections(shop.now))
+    monkeypatch.setattr(shop.overview, "sections", lambda _: sections)
+    listed = "[...document.querySelectorAll('#verdict li code')].map((at) => at.textContent).join()"
+
+    def watch(url: str) -> None:
+        browser.open(url)
+        for text, commands in (("Sign again:", ["a", "b"]), ("Restart:", ["c"])):
+            sections["verdict"] = {"todo": [{"text": text, "command": one} for one in commands]}
+            trio.from_thread.run_sync(shop.poll)
+            browser.wait(f"return {listed} === arguments[0]", ",".join(commands))
+
+    async with served(shop.overview) as url:
+        await trio.to_thread.run_sync(watch, url)

@@ -81,12 +81,6 @@ async def test_the_orders_and_the_keeper_follow_the_choices(anvil_binary, tmp_pa
         browser.picture(tmp_path / "dashboard-phone.png")
         assert width == PHONE
         assert "Morpho WETH/USDC" in browser.text("#portfolio")
-        left = browser.run(
-            "const step = (command) => ({ text: 'Sign again:', command });"
-            "verdict({ todo: [step('a'), step('b')] }); verdict({ todo: [{ text: 'Nothing.' }] });"
-            "return document.querySelector('#verdict ul').innerText"
-        )
-        assert left.strip() == "Nothing.", "two remedies with one text leave no row behind"
 
     with chromium(tmp_path) as browser:
         async with two_loans(anvil_binary, home) as (stage, owner):
