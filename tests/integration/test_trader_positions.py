@@ -3,7 +3,6 @@
 import json
 import time
 from contextlib import suppress
-from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
