@@ -13,6 +13,7 @@ account_logs.py, history.py   the account's events, fills and liquidations
 movements.py, past_values.py, discount.py, profit.py   its payments, and its profit after all costs
 preview.py, waits.py   an order's effect, and the expected duration of each step
 vault.py, credit.py, perps.py, settler.py   the operations of each contract
+figure_text.py   equity and health as text
 rates.py        borrowing rates, and the cost of holding a position
 intent.py, steps.py, execution.py   intents: their records, types and runs
 planning.py, plan_builder.py, NAME_plans.py   their plans
@@ -23,7 +24,7 @@ orders.py   an order without an intent
 order_outcomes.py, displaced_closes.py   the end of an order, and the repeat of a cancelled close
 triggers.py, trigger_watchers.py, trigger_history.py   stops at a venue, their watchers and fills
 trigger_review.py, trigger_outlook.py, trigger_limits.py, flow_triggers.py   their checks
-protection.py, price_exits.py   the step that protects an account
+protection.py, price_exits.py, fired_stops.py   the step that protects an account
 liquidation_watch.py, position_watch.py, watch_gaps.py, protection_gas.py   the checks of that step
 open_withdrawals.py   orders that need the collateral of a withdrawal or a loan
 largest_order.py   the largest opening that the collateral and the pool allow

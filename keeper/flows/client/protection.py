@@ -26,6 +26,8 @@ from keeper.flows.client.closing import changes_are_final, close_risk
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.feed_checks import at_best_feeds, doubt_text
+from keeper.flows.client.figure_text import health_text
+from keeper.flows.client.fired_stops import FiredStops
 from keeper.flows.client.intent import Condition
 from keeper.flows.client.liquidation_watch import AccountLiquidations
 from keeper.flows.client.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
@@ -79,6 +81,7 @@ def monitor(
     began, position = CLOCK.unix_s(), PositionWatch(logs, step)
     held_back = ""
     gaps = GapWatch(connection, step)
+    fired = FiredStops(connection, step)
     inputs: Statement | None = None
 
     def act(condition: Condition, detail: str) -> None:
@@ -87,6 +90,7 @@ def monitor(
 
     while True:
         doubt = unknown = ""
+        closing = ""
         checked_at = CLOCK.unix_s()
         is_last = CLOCK.unix() >= progress.until
         had_exit = bool(progress.exit)
@@ -96,6 +100,9 @@ def monitor(
             exit_error = held_back = position.check(inputs)
             if not held_back:
                 exit_error, inputs = _exit(connection, step, inputs, act)
+                if exit_error and (closing := fired.closing_text(inputs.state)):
+                    exit_error = ""
+                    is_last = False  # the outcome is awaited, like that of an own close
             health_error, inputs = _round(connection, step, inputs, act)
             problems = (
                 _problem("exit", exit_error)
@@ -129,17 +136,18 @@ def monitor(
         doubts = "; ".join(filter(None, (gap, doubt, unknown)))
         summary = _summary(progress, error, doubts)
         detail = summary if doubts else f"the health is above the level; {summary}"
+        detail = f"{closing}; {summary}" if closing else detail
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
         detail += f"; {progress.exit}" if error and progress.exit else ""
-        report(_condition(error, lost, doubts), detail)
-        notices.send(detail, problems, doubt)
+        report(_condition(error, lost, doubts, closing), detail)
+        notices.send(detail, problems, doubt or closing)
         if gap_title and notify:
             notify(gap_title, progress.gap or "")
         if is_last:
             if error or lost or missed:
                 raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
             return summary
-        time.sleep(min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
+        time.sleep(POLL_S if closing else min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
 
 
 def _problem(cause: Hashable, text: str) -> Problems:
@@ -152,12 +160,14 @@ def _health_cause(inputs: Statement) -> Hashable:
     return "health", None if health is None else health // PPM
 
 
-def _condition(error: str, lost: str, doubt: str) -> Condition:
+def _condition(error: str, lost: str, doubt: str, closing: str) -> Condition:
     if error:
         return "unprotected"
     if lost:
         return "liquidated"
-    return "unconfirmed" if doubt else "protected"
+    if doubt:
+        return "unconfirmed"
+    return "acting" if closing else "protected"
 
 
 def _lag(inputs: Statement, began: int) -> str:
@@ -278,6 +288,7 @@ def _exit(
             for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
                     fill_oldest(connection, connection.chain(queue.chain))
+            inputs = _read_again(connection)
         elif (risk := close_risk(whole or inputs, orders)).is_confirmed:
             problems = [risk.text]
         else:
@@ -299,7 +310,7 @@ def _judge_final(inputs: Statement, floor: int) -> tuple[str, str]:
     if isinstance(margin := inputs.keepers_margin(), str):
         return "", "the health that keepers see is unknown, because a final block cannot be read"
     seen = (
-        f"keepers see a health of {margin.health_ppm / PPM:.2f} until the latest deposits and"
+        f"keepers see a health of {health_text(margin.health_ppm)} until the latest deposits and"
         " trades are final"
     )
     if not margin.healthy:
@@ -338,7 +349,7 @@ def _round(
         return "", inputs
     problems = problems or ["the budget or the wallet is exhausted"]
     causes = "; ".join(filter(None, (*problems, unknown_text(inputs.unknown))))
-    health = f"{(lowest.state.health_ppm or 0) / PPM:.2f}"
+    health = health_text(lowest.state.health_ppm or 0)
     health += " without any bitcoin" if Missing.COINS in inputs.unknown else ""
     return f"the health is {health}: {causes}", inputs
 
@@ -403,7 +414,7 @@ def _deposit(
         progress.deposited_uusd += value
         report(
             "acting",
-            f"the health is {(state.health_ppm or 0) / PPM:.2f}; depositing {dollars(value)}",
+            f"the health is {health_text(state.health_ppm or 0)}; depositing {dollars(value)}",
         )
         try:
             vault.deposit(connection, chain, token, amount)
@@ -462,7 +473,7 @@ def _reduce(
     if (risk := close_risk(inputs, orders)).is_confirmed and not is_final():
         return [risk.text]
     health = max(reading.state.health_ppm or 0 for reading in low)
-    report("acting", f"the health is {health / PPM:.2f}; reducing positions")
+    report("acting", f"the health is {health_text(health)}; reducing positions")
     errors = _close(connection, orders)
     step.progress.reductions += len(orders) - len(errors)
     return problems + errors
@@ -476,7 +487,7 @@ def _plan(
 ) -> tuple[dict[Leg, int], str]:
     """Return the sizes to close by one reading, and what keeps them from reaching the target."""
     fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
-    reducer = Reducer(reading.engine, reading.legs, fees)
+    reducer = Reducer(reading.engine, reading.counted_legs, fees)
     reduction = reducer.next_step(list(markets), target, is_final=False)
     if not reduction.reaches_target and is_final():
         reduction = reducer.next_step(list(markets), target)
