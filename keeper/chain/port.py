@@ -317,6 +317,10 @@ class Chain(Protocol):
         """Return the logs of one block in order; `topics` filters by the first topic."""
         ...
 
+    async def receipt_logs(self, at: BlockRef) -> tuple[Log, ...]:
+        """Return all logs of one block from its receipts, which need no log query."""
+        ...
+
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:

@@ -186,6 +186,11 @@ class SimulatedChain(SimulatedNode):
         await self._begin_request()
         return tuple(self._matching(self._at(at), addresses, topics))
 
+    async def receipt_logs(self, at: BlockRef) -> tuple[Log, ...]:
+        """Return all logs of one block."""
+        await self._begin_request()
+        return tuple(log for receipt in self._at(at).receipts.values() for log in receipt.logs)
+
     @staticmethod
     def _matching(
         block: SimulatedBlock, addresses: Sequence[bytes], topics: Sequence[bytes]

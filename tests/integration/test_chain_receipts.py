@@ -35,9 +35,11 @@ async def test_no_endpoint_can_change_invent_or_hide_a_log(anvil_binary: Path) -
             await at.mine()
             header = await at.chain.head()
             receipts = await rpc.call("eth_getBlockReceipts", [codec.to_hex(header.ref.hash)])
+            unproven = await at.chain.receipt_logs(header.ref)
         assert {entry["type"] for entry in receipts} == {"0x0", "0x1", "0x2"}
         logs = proven_logs(header, receipts)
         assert len(logs) == 41, "one transaction reverted"
+        assert unproven == logs
         for forge in (_change, _invent, _hide, _move, _revive, _renumber):
             forged = copy.deepcopy(receipts)
             forge(forged)

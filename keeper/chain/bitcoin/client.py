@@ -456,6 +456,10 @@ class BitcoinChain:
         """Raise: there are no receipts."""
         self._unsupported("it has no receipts")
 
+    async def receipt_logs(self, at: BlockRef) -> tuple[ChainLog, ...]:
+        """Raise: there are no receipts."""
+        self._unsupported("it has no receipts")
+
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
         """Raise: inputs are authorized by scripts and have no signer address."""
         self._unsupported("its inputs have scripts")

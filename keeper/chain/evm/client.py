@@ -292,6 +292,11 @@ class EvmChain:
         with _as_missing_block(at):
             return await self._logs.of_block(addresses, at, topics)
 
+    async def receipt_logs(self, at: BlockRef) -> tuple[Log, ...]:
+        """Return all logs of one block, as a quorum has them in its receipts."""
+        with _as_missing_block(at):
+            return await self._logs.of_receipts(at)
+
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:

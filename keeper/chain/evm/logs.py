@@ -75,6 +75,20 @@ class Logs:
             return await self._proven(addresses, [header], topics)
         return await self._read_range(addresses, at.number, at.number, topics, at)
 
+    async def of_receipts(self, at: BlockRef) -> tuple[Log, ...]:
+        """Return all logs in a quorum's receipts of one block, whatever their encoding."""
+
+        async def fetch(rpc: Rpc) -> tuple[Log, ...]:
+            entries = await rpc.call("eth_getBlockReceipts", [codec.to_hex(at.hash)])
+            if entries is None:
+                raise missing_block(rpc, at)
+            logs = decoded(rpc, lambda: receipts.logs_of(self._chain, entries))
+            if any(log.block != at for log in logs):
+                raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs of another block")
+            return logs
+
+        return await self._endpoints.agree(fetch, attempt_s=HEAVY_TIMEOUT_S)
+
     async def of_blocks(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:

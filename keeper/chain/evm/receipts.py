@@ -13,6 +13,7 @@ from typing import Any
 from keeper.chain.evm import codec, mpt, rlp
 from keeper.chain.port import Header, Log
 from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
 
 
 def ordered_root(values: Sequence[bytes]) -> bytes:
@@ -85,6 +86,14 @@ def receipt_rlp(entry: dict[str, Any]) -> bytes:
     return body if kind == 0 else bytes([kind]) + body
 
 
+def logs_of(chain: ChainId, entries: Any) -> tuple[Log, ...]:
+    """Return the logs of some receipts without a proof, or raise `ValueError` if malformed."""
+    try:
+        return codec.logs(chain, [log for entry in entries for log in entry["logs"]])
+    except (KeyError, TypeError) as error:
+        raise ValueError(f"receipt lacks a field: {error}") from error
+
+
 def proven_logs(header: Header, entries: Any) -> tuple[Log, ...]:
     """Return all logs of a block from its receipts, if these are the header's.
 
@@ -97,7 +106,7 @@ def proven_logs(header: Header, entries: Any) -> tuple[Log, ...]:
     try:
         if ordered_root([receipt_rlp(entry) for entry in entries]) != header.receipts_root:
             raise mpt.BadProof("receipts do not hash to the header's root")
-        logs = codec.logs(header.ref.chain, [log for entry in entries for log in entry["logs"]])
+        logs = logs_of(header.ref.chain, entries)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"receipt lacks a field: {error}") from error
     if any(log.block != header.ref for log in logs):
