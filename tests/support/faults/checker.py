@@ -94,6 +94,7 @@ class Checker:
             waited_s = now - calm_at - story.outside_s
             if self._is_refused():
                 is_over = await self._check_cause(now, waited_s, probe=tick % PROBE_EVERY == 0)
+                is_over = is_over and now - calm_at >= story.refused_s
             else:
                 is_over = (settled and is_advice_judged) or waited_s >= GIVE_UP_S
             if is_over:

@@ -50,6 +50,8 @@ class Story(ABC):
     own_sites: tuple[str, ...] = ()
     """The beginnings of call sites that this story refuses for good, even if an earlier one has.
     They are those that its job needs, and that the nodes of other stories use while idle."""
+    refused_s = 0.0
+    """The least length of a case after a refusal for good, if the keeper acts on a timeout."""
     instant_events: frozenset[str] = frozenset()
     """Those of `events` that have no duration."""
     extra_runs = 0

@@ -1,24 +1,35 @@
-"""Find the transactions of the transfers that other keepers have sent under a bridge order."""
+"""Find the transactions of the transfers that other keepers have sent under a bridge order.
 
-from dataclasses import dataclass
+The order's state proves that a transfer has left. Its delivery also needs its transaction, which is
+searched in the logs, and then in the receipts. A transfer that neither shows stays pending while
+its loan can wait for it, because the guard would otherwise send a second one.
+"""
 
-from keeper.chain.port import Chain
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from keeper.chain.port import Chain, Log
 from keeper.common.clock import Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
-from keeper.common.units import BlockNumber, ceil_div
+from keeper.common.units import PPM, BlockNumber, ceil_div
 from keeper.guard.formatting import approx_dollars
-from keeper.guard.loans.balances import Balances
+from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.orders import reads
 from keeper.guard.orders.calls import contract_address
+from keeper.guard.orders.funding.loan_order import LoanOrder
 from keeper.guard.orders.funding.transfers import RouteOrder
+from keeper.guard.planner import has_reached
 from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.guard.sources.port import GuardedLoan
 
 SEARCH_S = 180
-"""A foreign transfer that the logs do not show within this time is given up."""
+"""A foreign transfer that is not found within this time is given up, unless its loan waits."""
 _SEARCHES = Backoff(1, 10, share=1 / 2)
-"""A search takes about seven calls."""
+"""A search takes about seven calls, and twice as many with the receipts."""
+_NOT_FOUND = "neither the logs nor the receipts show its transaction"
 MAX_BLOCKS_PER_S = 10
 """No supported chain makes more, so this bounds the blocks since a transfer."""
 LOG_BLOCKS = 10
@@ -35,27 +46,68 @@ class _Departure:
     sent_s: int = 0
     transaction: bytes = b""
     failure: str = ""
-    """Why the last search could not read the chain."""
+    """Why the last search has not found it."""
+    has_arrived: bool = False
+    first_funds: dict[bytes, int] = field(default_factory=dict)
+    """By receiving order, its owner's balance minus the rest of its limit, when first read."""
+
+    def observe(self, receiver: LoanOrder) -> None:
+        """Note whether most of the transfer's amount has reached the owner's wallet.
+
+        A repayment lowers the balance and the order's limit equally, so it hides no arrival.
+        """
+        if receiver.asset and not receiver.view.unusable:
+            funds = receiver.view.held - receiver.view.total_left
+            gain = funds - self.first_funds.setdefault(receiver.watched.digest, funds)
+            self.has_arrived = 2 * receiver.asset.value_of(gain) > self.rescue.amount
+
+
+def _is_needed(rescue: Rescue, loan: GuardedLoan | None) -> bool:
+    """Return whether a transfer's loan may still lack it. An unread loan is None."""
+    if loan is None or not rescue.partial:
+        return rescue.partial
+    _, target = loan.position.rule.trigger_and_target(loan.account.settings, rescue.seconds)
+    return not has_reached(loan.position, target)
+
+
+def _can_wait(rescue: Rescue, loan: GuardedLoan) -> bool:
+    """Return whether a loan has two thirds of the margin that a transfer's route calls for.
+
+    Below that, a second transfer is the smaller risk, because it goes to the owner.
+    """
+    margin = loan.position.rule.level(rescue.seconds) - PPM
+    return 3 * (loan.position.health_ppm - PPM) >= 2 * margin
 
 
 class Departures:
     """The foreign transfers whose transaction is not stored yet."""
 
     def __init__(self, balances: Balances) -> None:
-        self._chains, self._clock = balances.chains, balances.clock
+        self._balances = balances
+        self._clock = balances.clock
         self._searches: dict[bytes, _Departure] = {}
 
-    def find(self, rescue: Rescue, last: reads.LastTransfer | None) -> bytes | None:
+    def find(
+        self, rescue: Rescue, bridged: RouteOrder | None, loans: Mapping[bytes, GuardedLoan]
+    ) -> bytes | None:
         """Return a transfer's transaction: empty while it is searched, and None once given up.
 
-        `last` is its owner's last transfer, which gives the time at which to search.
+        `bridged` is its order, unless that was removed. `loans` are all that have this order, by
+        account key, because a late transfer pauses its route for each of them.
         """
         new = _Departure(rescue, self._clock.now(), Schedule(_SEARCHES, self._clock))
         search = self._searches.setdefault(rescue.id, new)
+        last = bridged.view.last_transfer if bridged else None
         if last is not None and last.count == rescue.number:
             search.sent_s = last.time
-        is_late = self._clock.age_s(search.noticed) > SEARCH_S
-        return search.transaction or (None if is_late else b"")
+        if bridged and bridged.receiver:
+            search.observe(bridged.receiver)
+        if search.transaction or self._clock.age_s(search.noticed) <= SEARCH_S:
+            return search.transaction
+        if bridged is None or not search.sent_s or search.has_arrived:
+            return None
+        can_wait = all(_can_wait(rescue, loan) for loan in loans.values())
+        return b"" if can_wait and _is_needed(rescue, loans.get(rescue.account)) else None
 
     def failure(self, rescue: Rescue) -> str:
         """Return why the last search for a transfer has failed, or an empty string."""
@@ -67,21 +119,22 @@ class Departures:
         self._searches.pop(rescue.id, None)
 
     async def search(self) -> None:
-        """Search the logs for the transfers that are due.
+        """Search for the transfers that are due.
 
         Raises:
             RemoteFault: a chain cannot be read.
         """
         for one in list(self._searches.values()):
             if one.sent_s and not one.transaction and one.attempts.is_due():
-                one.attempts.fail("the logs have not shown it")  # also if the search raises
-                chain = self._chains[one.rescue.chain]
+                one.attempts.fail(_NOT_FOUND)  # also if the search raises
+                chain = self._balances.chains[one.rescue.chain]
+                head = self._balances.funds[one.rescue.chain]
                 try:
-                    one.transaction = await find_departure(chain, one.rescue, one.sent_s)
+                    one.transaction = await find_departure(chain, head, one.rescue, one.sent_s)
                 except RemoteFault as fault:
                     one.failure = f"the search for its transaction fails: {fault}"
                     raise
-                one.failure = ""
+                one.failure = "" if one.transaction else _NOT_FOUND
 
 
 def foreign_transfer(bridged: RouteOrder, account: bytes, now_s: int) -> Rescue | None:
@@ -101,25 +154,54 @@ def foreign_transfer(bridged: RouteOrder, account: bytes, now_s: int) -> Rescue 
     )  # fmt: skip
 
 
-async def find_departure(chain: Chain, rescue: Rescue, sent_s: int) -> bytes:
-    """Return the transaction of a foreign transfer, or nothing if the logs do not show it yet.
+async def find_departure(chain: Chain, head: ChainFunds, rescue: Rescue, sent_s: int) -> bytes:
+    """Return the transaction of a foreign transfer, or nothing if the chain does not show it yet.
 
     The contract stores the transfer's time, because Arbitrum gives it no block number of its own.
 
     Raises:
         RemoteFault: the chain cannot be read.
     """
-    head = await chain.head()
-    high = int(head.ref.number)
-    low = max(high - (head.timestamp - sent_s + 1) * MAX_BLOCKS_PER_S, 0)
-    while high - low > LOG_BLOCKS:  # the first block at that time is after `low`, up to `high`
-        (middle,) = await chain.by_number([(low + high) // 2])
-        low, high = (
-            (middle.ref.number, high) if middle.timestamp < sent_s else (low, middle.ref.number)
+    oldest = max(head.number - (max(head.timestamp - sent_s, 0) + 1) * MAX_BLOCKS_PER_S, 0)
+    low, high = await _narrow(chain, oldest, head.number, sent_s, LOG_BLOCKS)
+    end = min(high + MAX_BLOCKS_PER_S, head.number)
+
+    async def in_receipts() -> bytes:
+        with suppress(RemoteFault):  # not every provider serves them, so the logs give the cause
+            _, first = await _narrow(chain, low, high, sent_s, 1)
+            for number in range(first, end + 1):
+                (block,) = await chain.by_number([number])
+                if block.timestamp > sent_s:
+                    break
+                if found := _transaction_in(await chain.receipt_logs(block.ref), rescue):
+                    return found
+        return b""
+
+    try:
+        (last,) = await chain.by_number([end])
+        logs = await chain.history(
+            [contract_address()], BlockNumber(low), last.ref, [reads.BRIDGED]
         )
-    (last,) = await chain.by_number([min(high + MAX_BLOCKS_PER_S, head.ref.number)])
-    first = BlockNumber(min(low, last.ref.number))
-    for log in await chain.history([contract_address()], first, last.ref, [reads.BRIDGED]):
+    except RemoteFault:
+        if transaction := await in_receipts():
+            return transaction
+        raise
+    return _transaction_in(logs, rescue) or await in_receipts()
+
+
+async def _narrow(chain: Chain, low: int, high: int, time_s: int, width: int) -> tuple[int, int]:
+    """Narrow the range of the first block at a time. That block is after `low`, up to `high`."""
+    while high - low > width:
+        (middle,) = await chain.by_number([(low + high) // 2])
+        if middle.timestamp < time_s:
+            low = middle.ref.number
+        else:
+            high = middle.ref.number
+    return low, high
+
+
+def _transaction_in(logs: Iterable[Log], rescue: Rescue) -> bytes:
+    for log in logs:
         if (use := reads.used(log)) and (use.digest, use.count) == (rescue.order, rescue.number):
             return log.transaction
     return b""

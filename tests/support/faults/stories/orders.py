@@ -19,6 +19,7 @@ from keeper.common.units import PPM
 from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import automining
 from keeper.guard.orders import calls
+from keeper.guard.orders.funding.foreign import SEARCH_S
 from keeper.guard.orders.model import (
     UNLIMITED,
     ZERO,
@@ -292,6 +293,8 @@ class Standby(BridgeOrderRescue):
     """The other keeper sends the transfer as the price falls, and dies before it delivers it."""
 
     outside_s, daily_calls = ATTESTATION_S + STANDBY_S, None
+    own_sites = ("guard/orders/funding/foreign",)
+    refused_s = 2.0 * SEARCH_S
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Send the other keeper's transfer, and let the price fall."""
