@@ -55,6 +55,7 @@ from keeper.network.runners.filling.funds import (
     transfer_refusal,
 )
 from keeper.network.runners.filling.orders import delivery_income, orders_of
+from keeper.network.runners.filling.undelivered import UndeliveredOrders
 from keeper.network.runners.loop import Decider, PolicyLoop
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
@@ -151,6 +152,7 @@ class Filler(PolicyLoop):
         self._rounds = FailedAttempts("read of the funds for orders")
         self._checks = FailedAttempts("check of an order's delivery")
         self._deliveries = FailedAttempts("delivery of an order")
+        self._undelivered = UndeliveredOrders(self._is_filled)
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
         """Returns the bridge routes that the routing policy may use."""
@@ -177,7 +179,8 @@ class Filler(PolicyLoop):
         ).json()
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the requests that fail, and so keep this keeper from filling orders."""
+        """Yield the undelivered orders, and the requests that keep this keeper from filling."""
+        yield from self._undelivered.pending()
         for worker in (self._rounds, self._checks, self._deliveries, self._early):
             if worker is not None:
                 yield from worker.pending()
@@ -219,6 +222,7 @@ class Filler(PolicyLoop):
 
     async def _decide(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         self._read_orders(snapshot)
+        nursery.start_soon(self._undelivered.update, self._open_orders)
         for award in self._auctions.awards:
             order = award.task.order
             if (
@@ -478,6 +482,10 @@ class Filler(PolicyLoop):
         self._queue_changed.set()
         self._queue_changed = trio.Event()
 
+    async def _is_filled(self, deliverable: Deliverable) -> bool:
+        chain = self._watchers[deliverable.open.destination].chain
+        return await is_filled(chain, self._account, deliverable)
+
     async def _deliver(self, deliverable: Deliverable) -> None:
         """Approve and fill, unless the chain has a fill that is not final yet."""
         order, chain = deliverable.open.id, deliverable.open.destination
@@ -488,7 +496,7 @@ class Filler(PolicyLoop):
         early = None if order in self._open_orders else self._early
         try:
             async with self._in_sequence(deliverable):
-                if await is_filled(self._watchers[chain].chain, self._account, deliverable):
+                if await self._is_filled(deliverable):
                     outcome = TaskOutcome(order, Status.REFUSED, detail=f"it is {FILLED_ALREADY}")
                 else:
                     outcome = await self._approve(deliverable, approve, deadline)
@@ -508,7 +516,9 @@ class Filler(PolicyLoop):
             self._wake_deliveries()
         is_needless = outcome.detail.endswith((FILLED_ALREADY, _VANISHED))
         is_live = self._executor.mode is Mode.LIVE
-        self._deliveries.finish(chain, outcome.failure if is_live and not is_needless else "")
+        failure = outcome.failure if is_live and not is_needless else ""
+        self._deliveries.finish(chain, failure)
+        self._undelivered.finish(deliverable, failure)
         if outcome.succeeded:
             self._delivered.add(order)
             table, row = self._executor.reservations, _reservation(deliverable)
@@ -528,9 +538,8 @@ class Filler(PolicyLoop):
         order = deliverable.open.id
         has_rival = outcome.detail.endswith(FILLED_ALREADY)
         if is_early and outcome.status is Status.REVERTED:
-            chain = self._watchers[deliverable.open.destination].chain
             with suppress(RemoteFault):
-                has_rival = await is_filled(chain, self._account, deliverable)
+                has_rival = await self._is_filled(deliverable)
         if has_rival and is_early:
             self.on_lost_race()
             log.info("race_lost", order=order.hex(), status=outcome.status.value)

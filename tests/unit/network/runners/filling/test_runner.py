@@ -19,6 +19,7 @@ from keeper.network.runners.auction.bidder import ROUND_EXPIRED, Bidder, Desired
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.network.runners.filling.runner import MAX_TRIES, Filler
+from keeper.node.monitoring.overdue import OverdueWork
 from keeper.settings.keys import address_of
 from keeper.snapshot.competition.bids import MAX_BIDS, decode_reveal
 from keeper.snapshot.competition.orders import TASK_VIEWS
@@ -192,6 +193,31 @@ async def test_a_winner_repeats_a_failed_delivery_a_few_times():
         for _ in range(MAX_TRIES + 2):
             await node.view()
         assert len({intent.key for intent in node.sent}) == len(node.sent) == MAX_TRIES
+
+
+async def test_an_order_whose_tries_have_failed_is_overdue_until_a_rival_fills_it(autojump_clock):
+    async with running() as node:
+        overdue = OverdueWork(node.filler.pending)
+
+        async def alerts_after(seconds):
+            for _ in range(seconds // 5):
+                await trio.sleep(5)
+                node.filler.on_final(node.env.snapshot)
+                conditions = overdue.conditions()
+            return [condition.cause for condition in conditions if condition.subject]
+
+        node.status = Status.REVERTED
+        node.env.awarded({ME: USD})
+        for _ in range(MAX_TRIES):
+            await node.view()
+        assert await alerts_after(30) == []
+        (alert,) = await alerts_after(120)
+        assert "the undelivered order" in alert
+        assert "reverted" in alert
+        assert len(await alerts_after(1_000)) == 1
+        node.blocked = True
+        node.revert = "intents: filled already"
+        assert await alerts_after(60) == []
 
 
 async def test_a_winner_resets_the_allowance_that_a_lost_fill_left():
