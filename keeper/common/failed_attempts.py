@@ -40,6 +40,10 @@ class FailedAttempts:
             attempts.fail(failure)
             self._failing[chain] = attempts
 
+    def note_unwanted(self) -> None:
+        """Record that no such work is wanted or under way. A pause below `READ_S` ends nothing."""
+        self._failing = {chain: one for chain, one in self._failing.items() if one.idle_s < READ_S}
+
     @contextmanager
     def attempt(self, chain: ChainId) -> Iterator[None]:
         """Record the outcome of the enclosed requests. A fault or a timeout is not raised."""

@@ -111,6 +111,8 @@ class DeleverageRunner(PolicyLoop):
             if isinstance(act, Act) and act.task not in self._busy:
                 self._busy[act.task] = (ChainId(0), 0)
                 nursery.start_soon(self._act, act, snapshot)
+        if not (outcome.decisions or self._busy):
+            self.reductions.note_unwanted()
 
     async def _act(self, act: Act, snapshot: Snapshot) -> None:
         """Run an act's steps. Its task stays busy until a cut includes their result."""

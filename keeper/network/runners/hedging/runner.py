@@ -155,6 +155,9 @@ class Hedger(PolicyLoop):
         )
         outcome = await self._policy.decide(view)
         self._last_view, self._decisions = view, tuple(outcome.decisions)
+        is_wanted = any(isinstance(decision, Act) for decision in outcome.decisions)
+        if not is_wanted and not any(map(self._orders.any_on, self._chains)):
+            self._attempts.note_unwanted()
         for act in outcome.decisions:
             for step in _steps_of(act):
                 assert isinstance(act, Act)

@@ -4,10 +4,12 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from keeper.common.legs import Leg, LegKind
+from keeper.common.pending_work import READ_S
 from keeper.common.units import ChainId
 from keeper.network.runners import deleverage
 from keeper.network.runners.deleverage import MAX_TASKS, DeleverageRunner
@@ -116,3 +118,14 @@ async def test_a_failed_reduction_is_pending_work(monkeypatch, mode, status, cau
     rig = Rig(monkeypatch, status, mode)
     await rig.act(0)
     assert [work.cause for work in rig.runner.reductions.pending()] == causes
+
+
+async def test_a_failed_reduction_ends_when_the_policy_wants_none(monkeypatch, autojump_clock):
+    rig = Rig(monkeypatch, Status.REFUSED)
+    await rig.act(0)
+    rig.policy.decisions = ()
+    await complete_round(rig.runner, SNAPSHOT)
+    assert list(rig.runner.reductions.pending()), "a policy may skip a few views"
+    await trio.sleep(READ_S)
+    await complete_round(rig.runner, SNAPSHOT)
+    assert not list(rig.runner.reductions.pending())

@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 from keeper.chain.port import Call, Simulation
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
+from keeper.common.pending_work import READ_S
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call, topic
@@ -329,6 +330,20 @@ async def test_a_cancelled_order_shows_its_cause_and_is_replaced(autojump_clock,
     assert runner.status()["trades"][0]["state"] == "cancelled: perps: the house is full"
     await run_round(runner, nursery)
     assert orders(executor) == [SECOND, FIRST]
+
+
+async def test_a_failed_hedge_ends_when_the_policy_wants_none(autojump_clock, nursery):
+    runner, chains, _, policy = hedger()
+    await run_round(runner, nursery)
+    chains[SECOND].waiting = 0
+    chains[SECOND].cancels = b"perps: the house is full"
+    await trio.sleep(5)
+    policy.decide = ScriptedPolicy().decide
+    await run_round(runner, nursery)
+    assert [work.name for work in runner.pending()] == ["hedge"]
+    await trio.sleep(READ_S)
+    await run_round(runner, nursery)
+    assert not list(runner.pending())
 
 
 async def test_decisions_are_matched_to_assets_by_task_and_not_by_order(autojump_clock, nursery):
