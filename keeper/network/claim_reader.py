@@ -267,8 +267,10 @@ class _Reader:
             self._is_outdated = True
         logs: Sequence[Log] = ()
         if starts and vaults:
-            query = vaults, BlockNumber(min(starts)), head.ref, [GIVEN_TOPIC]
-            logs = await self._session.read(chain.id, lambda client: client.history(*query))
+            first = BlockNumber(min(starts))
+            logs = await self._at_head(
+                chain.id, lambda client, at: client.history(vaults, first, at, [GIVEN_TOPIC])
+            )
         for log in logs:
             if log.topics[:3:2] != (GIVEN_TOPIC, self._account):
                 continue

@@ -148,3 +148,18 @@ async def test_a_replaced_head_is_read_anew_but_not_at_an_older_block(
     contracts.calls = calls
     _, errors = await read()
     assert list(errors) == failed
+
+
+async def test_the_payments_are_searched_up_to_a_new_head_after_a_reorg(tmp_path, chains, read):
+    add_request(tmp_path, MarginRequest(A, NETWORK.chain(A).vault, TOKEN, 9 * USD, FILLER, 1, 1))
+    removed = SimpleNamespace(ref=SimpleNamespace(number=9, hash=b"removed"), timestamp=9)
+    new = SimpleNamespace(ref=SimpleNamespace(number=9, hash=b"new"), timestamp=9)
+
+    async def history(vaults, first, last, topics):
+        if last is removed.ref:
+            raise RemoteFault("endpoints", Reason.MISSING_BLOCK, "no such block")
+        return []
+
+    chains[A].head = AsyncMock(side_effect=[removed, new])
+    chains[A].history = history
+    assert await read() == ([], {})
