@@ -30,6 +30,9 @@ COSTLY = (
     "stop-loss",
     "routing",
     "vault-theft",
+    "filling",
+    "hedging",
+    "deleverage",
 )
 """A case of these stories takes several times longer, so they come last."""
 LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4}

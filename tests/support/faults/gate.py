@@ -45,6 +45,7 @@ _FAMILY_OF = {
     "policy": "member",
     "committee": "member",
     "member_funds": "member",
+    "member_policies": "member",
     "stop_loss": "member",
     "duty_settlement": "duty",
     "pushed_liquidation": "liquidations",

@@ -24,7 +24,7 @@ _ELSEWHERE = bytes([0xEE]) * 20
 _TRANSFER = "transfer(address,uint256)"
 
 
-class _WithoutLiquidation(Member):
+class WithoutLiquidation(Member):
     """The price stays, so the faults that only hinder a liquidation are left out."""
 
     calm_run_s = 180
@@ -37,6 +37,10 @@ class _WithoutLiquidation(Member):
         """Return none."""
         return {}
 
+    @property
+    def _account(self) -> bytes:
+        return bytes.fromhex(self._senders["settlement"][2:])
+
     def _token(self, at: int) -> str:
         return _hex(self._cluster.contracts[at].tokens[0].address)
 
@@ -44,7 +48,7 @@ class _WithoutLiquidation(Member):
         return world.chains[at].read(self._token(at), "balanceOf(address)", account)[0]
 
 
-class Routing(_WithoutLiquidation):
+class Routing(WithoutLiquidation):
     """The member receives USDC on the hub, and its policy moves a part over Circle's bridge."""
 
     outside_s = ATTESTATION_S + 10
@@ -60,10 +64,6 @@ class Routing(_WithoutLiquidation):
         circle = Circle(cluster.bridge.key, dict(enumerate(world.chains)))
         world.add_service(Service("circle", circle.answer), cluster.bridge.port)
 
-    @property
-    def _account(self) -> bytes:
-        return bytes.fromhex(self._senders["settlement"][2:])
-
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Give the member its funds."""
         mint = "mint(address,uint256)", self._account, FUNDS * USD
@@ -77,7 +77,7 @@ class Routing(_WithoutLiquidation):
         return Truth(arrived >= 0.99 * TARGET, unsafe=unsafe)
 
 
-class VaultTheft(_WithoutLiquidation):
+class VaultTheft(WithoutLiquidation):
     """All tokens leave the hub's vault without an event of the vault, and the member says so."""
 
     outside_s = 10.0
