@@ -43,7 +43,13 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         return Truth(is_done, "in danger" * (elapsed() >= 20 and not is_done), unsafe, in_transit)
 
     story = SimpleNamespace(
-        incident_at_s=20, outside_s=0, truth=truth, is_green=bool, audit=lambda *_: "", extra_runs=0
+        incident_at_s=20,
+        refused_s=0,
+        outside_s=0,
+        truth=truth,
+        is_green=bool,
+        audit=lambda *_: "",
+        extra_runs=0,
     )
     fields = {
         "elapsed": elapsed, "log": lambda _: None, "network": SimpleNamespace(get=get),
