@@ -165,14 +165,14 @@ class BridgeOrders(SignedOrders[RouteOrder]):
         super().follow(progress, reading)
         for key, entry in progress.items():
             if self.owns(entry.rescue):
-                progress[key] = followed = self._followed(entry, reading)
+                progress[key] = followed = self._followed(entry)
                 if followed.phase in (Phase.DONE, Phase.FAILED):
                     self._departures.forget(entry.rescue)
         live = (one.rescue for one in progress.values() if one.phase not in FAILED_PHASES)
         self._own[reading.chain] = set(filter(None, map(self._transfer, filter(self.owns, live))))
         self._add_foreign(progress, reading)
 
-    def _followed(self, entry: RescueProgress, reading: LendingReading) -> RescueProgress:
+    def _followed(self, entry: RescueProgress) -> RescueProgress:
         rescue, recorded = entry.rescue, self.book.recorded
         if entry.phase in FAILED_PHASES and not rescue.returned:
             recorded.discard((rescue.order, rescue.number))
@@ -188,10 +188,7 @@ class BridgeOrders(SignedOrders[RouteOrder]):
             detail = "a reorg has undone the other keeper's transfer"
             return RescueProgress(rescue, Phase.FAILED, detail=detail, superseded=True)
         failure = self._departures.failure(rescue)
-        loans = {
-            key: one for key, one in reading.loans.items() if (key, rescue.order) in self.latest
-        }
-        if (departure := rescue.departure or self._departures.find(rescue, current, loans)) is None:
+        if (departure := rescue.departure or self._departures.find(rescue, last)) is None:
             detail = failure or "the logs do not show its transaction"
             return RescueProgress(rescue, Phase.FAILED, detail=detail)
         found = rescue.changed(departure=departure)
@@ -219,7 +216,7 @@ class BridgeOrders(SignedOrders[RouteOrder]):
                 # Like the keeper's own transfer, it begins a rescue that continues to the target.
                 rescue = rescue.changed(partial=age_s < SEARCH_S)
                 self.book.recorded.add((rescue.order, rescue.number))
-                self._departures.find(rescue, one, {})
+                self._departures.find(rescue, last)
                 progress[rescue.id] = RescueProgress(rescue, Phase.IN_TRANSIT, debited=True)
 
     async def simulate(self, current: RouteOrder) -> OrderRehearsal:

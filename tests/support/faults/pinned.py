@@ -16,8 +16,6 @@ PINNED: dict[str, tuple[str, ...]] = {
     "standby": (
         "unknown-error@arbitrum@eth_getLogs:4faf5bdc@20+inf"
         "@guard/orders/funding/foreign.py:find_departure",
-        "unknown-error@arbitrum@eth_getLogs:4faf5bdc@20+inf"
-        " unknown-error@arbitrum@eth_getBlockReceipts@20+inf",
         "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60",
         "clock-behind@*@*@19+0",
     ),

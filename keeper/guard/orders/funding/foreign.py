@@ -1,32 +1,29 @@
 """Find the transactions of the transfers that other keepers have sent under a bridge order.
 
 The order's state proves that a transfer has left. Its delivery also needs its transaction, which is
-searched in the logs, and then in the receipts. A transfer that neither shows stays pending while
-its loan can wait for it, because the guard would otherwise send a second one.
+searched in the logs, and then in the receipts. A transfer that neither shows cannot be delivered,
+so the guard sends another. Both go to the owner, and a longer wait would risk the loan.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from keeper.chain.port import Chain, Log
 from keeper.common.clock import Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
-from keeper.common.units import PPM, BlockNumber, ceil_div
+from keeper.common.units import BlockNumber, ceil_div
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.orders import reads
 from keeper.guard.orders.calls import contract_address
-from keeper.guard.orders.funding.loan_order import LoanOrder
 from keeper.guard.orders.funding.transfers import RouteOrder
-from keeper.guard.planner import has_reached
 from keeper.guard.rescue import Rescue, RescueMethod
-from keeper.guard.sources.port import GuardedLoan
 
 SEARCH_S = 180
-"""A foreign transfer that is not found within this time is given up, unless its loan waits."""
+"""A foreign transfer that is not found within this time is given up."""
 _SEARCHES = Backoff(1, 10, share=1 / 2)
 """A search takes about seven calls, and twice as many with the receipts."""
 _NOT_FOUND = "neither the logs nor the receipts show its transaction"
@@ -34,6 +31,8 @@ MAX_BLOCKS_PER_S = 10
 """No supported chain makes more, so this bounds the blocks since a transfer."""
 LOG_BLOCKS = 10
 """The search by timestamp ends at this range, which even free plans allow in a log query."""
+MAX_LOG_BLOCKS = 60 * MAX_BLOCKS_PER_S
+"""The range of the log query if headers cannot be read. On a free plan, it takes 60 calls."""
 
 
 @dataclass(slots=True)
@@ -47,36 +46,6 @@ class _Departure:
     transaction: bytes = b""
     failure: str = ""
     """Why the last search has not found it."""
-    has_arrived: bool = False
-    first_funds: dict[bytes, int] = field(default_factory=dict)
-    """By receiving order, its owner's balance minus the rest of its limit, when first read."""
-
-    def observe(self, receiver: LoanOrder) -> None:
-        """Note whether most of the transfer's amount has reached the owner's wallet.
-
-        A repayment lowers the balance and the order's limit equally, so it hides no arrival.
-        """
-        if receiver.asset and not receiver.view.unusable:
-            funds = receiver.view.held - receiver.view.total_left
-            gain = funds - self.first_funds.setdefault(receiver.watched.digest, funds)
-            self.has_arrived = 2 * receiver.asset.value_of(gain) > self.rescue.amount
-
-
-def _is_needed(rescue: Rescue, loan: GuardedLoan | None) -> bool:
-    """Return whether a transfer's loan may still lack it. An unread loan is None."""
-    if loan is None or not rescue.partial:
-        return rescue.partial
-    _, target = loan.position.rule.trigger_and_target(loan.account.settings, rescue.seconds)
-    return not has_reached(loan.position, target)
-
-
-def _can_wait(rescue: Rescue, loan: GuardedLoan) -> bool:
-    """Return whether a loan has two thirds of the margin that a transfer's route calls for.
-
-    Below that, a second transfer is the smaller risk, because it goes to the owner.
-    """
-    margin = loan.position.rule.level(rescue.seconds) - PPM
-    return 3 * (loan.position.health_ppm - PPM) >= 2 * margin
 
 
 class Departures:
@@ -87,27 +56,17 @@ class Departures:
         self._clock = balances.clock
         self._searches: dict[bytes, _Departure] = {}
 
-    def find(
-        self, rescue: Rescue, bridged: RouteOrder | None, loans: Mapping[bytes, GuardedLoan]
-    ) -> bytes | None:
+    def find(self, rescue: Rescue, last: reads.LastTransfer | None) -> bytes | None:
         """Return a transfer's transaction: empty while it is searched, and None once given up.
 
-        `bridged` is its order, unless that was removed. `loans` are all that have this order, by
-        account key, because a late transfer pauses its route for each of them.
+        `last` is its owner's last transfer, which gives the time at which to search.
         """
         new = _Departure(rescue, self._clock.now(), Schedule(_SEARCHES, self._clock))
         search = self._searches.setdefault(rescue.id, new)
-        last = bridged.view.last_transfer if bridged else None
         if last is not None and last.count == rescue.number:
             search.sent_s = last.time
-        if bridged and bridged.receiver:
-            search.observe(bridged.receiver)
-        if search.transaction or self._clock.age_s(search.noticed) <= SEARCH_S:
-            return search.transaction
-        if bridged is None or not search.sent_s or search.has_arrived:
-            return None
-        can_wait = all(_can_wait(rescue, loan) for loan in loans.values())
-        return b"" if can_wait and _is_needed(rescue, loans.get(rescue.account)) else None
+        is_late = self._clock.age_s(search.noticed) > SEARCH_S
+        return search.transaction or (None if is_late else b"")
 
     def failure(self, rescue: Rescue) -> str:
         """Return why the last search for a transfer has failed, or an empty string."""
@@ -163,7 +122,13 @@ async def find_departure(chain: Chain, head: ChainFunds, rescue: Rescue, sent_s:
         RemoteFault: the chain cannot be read.
     """
     oldest = max(head.number - (max(head.timestamp - sent_s, 0) + 1) * MAX_BLOCKS_PER_S, 0)
-    low, high = await _narrow(chain, oldest, head.number, sent_s, LOG_BLOCKS)
+    try:
+        low, high = await _narrow(chain, oldest, head.number, sent_s, LOG_BLOCKS)
+    except RemoteFault:
+        if head.number - oldest > MAX_LOG_BLOCKS:
+            raise
+        low = oldest
+        high = head.number
     end = min(high + MAX_BLOCKS_PER_S, head.number)
 
     async def in_receipts() -> bytes:
