@@ -50,7 +50,7 @@ from keeper.transactions.profiles import HEDGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep
-from policies.hedging import task_of, underlying_of
+from policies.hedging import NO_VENUE, WITHIN_BAND, task_of, underlying_of
 from policies.views import DEFINITIONS
 
 log = structlog.get_logger(__name__)
@@ -119,11 +119,15 @@ class Hedger(PolicyLoop):
         self._attempts = FailedAttempts("hedge")
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the reads, the requests for credit and the trades that fail."""
+        """Yield the reads, the requests for credit and the trades that fail or have no venue."""
         for chain, error in self._reader.errors.items():
             yield pending_read("read of the venue for hedging", chain, error)
         for chain in self._chains_with_unknown_orders:
             yield PendingWork("hedge", chain, "paused", 2 * SEND_S, self._paused)
+        for decision in self._decisions if self._executor.mode is Mode.LIVE else ():
+            if NO_VENUE in decision.why:
+                hub = self._network.hub
+                yield PendingWork("hedge", hub, decision.task, 2 * SEND_S, decision.why)
         yield from self._renewals.pending()
         yield from self._attempts.pending()
 
@@ -155,8 +159,8 @@ class Hedger(PolicyLoop):
         )
         outcome = await self._policy.decide(view)
         self._last_view, self._decisions = view, tuple(outcome.decisions)
-        is_wanted = any(isinstance(decision, Act) for decision in outcome.decisions)
-        if not is_wanted and not any(map(self._orders.any_on, self._chains)):
+        is_hedged = all(WITHIN_BAND in decision.why for decision in outcome.decisions)
+        if is_hedged and not any(map(self._orders.any_on, self._chains)):
             self._attempts.note_unwanted()
         for act in outcome.decisions:
             for step in _steps_of(act):

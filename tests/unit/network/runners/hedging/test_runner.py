@@ -4,6 +4,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 import trio
 from eth_abi import encode
@@ -344,6 +345,21 @@ async def test_a_failed_hedge_ends_when_the_policy_wants_none(autojump_clock, nu
     await trio.sleep(READ_S)
     await run_round(runner, nursery)
     assert not list(runner.pending())
+
+
+async def test_a_hedge_without_a_usable_venue_is_pending(autojump_clock, nursery):
+    runner, chains, _, policy = hedger()
+    await run_round(runner, nursery)
+    chains[SECOND].waiting = 0
+    chains[SECOND].cancels = b"perps: the house is full"
+    decide = policy.decide
+    policy.decide = lambda view: decide(msgspec.structs.replace(view, gas=()))
+    for _ in range(3):
+        await trio.sleep(READ_S)
+        await run_round(runner, nursery)
+    blocked, failed = runner.pending()
+    assert "the price of gas is not known" in blocked.cause
+    assert "full" in failed.cause
 
 
 async def test_decisions_are_matched_to_assets_by_task_and_not_by_order(autojump_clock, nursery):
