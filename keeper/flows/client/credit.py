@@ -127,7 +127,9 @@ def _as_counted(
     The estimate assumes that no other account uses the allowance.
     """
     view, marks = inputs.view, inputs.engine.marks
-    final = replace(inputs, legs=tuple(view.final), least_credits=inputs.sealed.credits)
+    final = replace(
+        inputs, legs=tuple(view.final), least_credits=inputs.sealed.credits, payments=()
+    )
     yield final, waits.credit_s
     advances, confirmed_s = [], 0
     rooms = {terms.chain: terms.allowance for terms in marks.parameters.chains}
