@@ -109,8 +109,9 @@ def _network(record: Path, settings: Settings) -> list[str]:
     sentences = [
         f"The bond counts as {settings.bond // USD:,} USD, and each rival's as"
         f" {(settings.rival_bond or settings.bond) // USD:,} USD. A winner executes after"
-        f" {EXECUTION_MS // 1000} s, and its lock lasts {settings.finality_s / 60:g} minutes more."
-        " Rewards include gas refunds.",
+        f" {EXECUTION_MS // 1000} s, and its lock lasts {settings.finality_s:,} s more."
+        " Rewards include gas refunds. Where bonds nearly suffice, a few seconds more or less can"
+        " halve the profit of a low bid.",
         f"The backtest keeps the {count(len(start.accounts), 'account')} with a perp and no loan."
         f" Margins and bonuses are those of a new network with {FINALITY_S // 60} minutes to"
         " finality, without offsets for hedges. No trader answers a margin call.",

@@ -335,7 +335,7 @@ def check_bond(settings: Settings, kind: Kind) -> None:
         raise ValueError(f"the finality must not be negative, but is {settings.finality_s} s")
     if settings.funds or settings.delay != usual.delay:
         raise ValueError(
-            "with --bond, a winner needs no funds and executes at once; omit --funds and --delay"
+            "with --bond, a winner needs no funds and has a fixed delay; omit --funds and --delay"
         )
 
 

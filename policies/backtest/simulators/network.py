@@ -4,7 +4,7 @@
 
 In each round, a keeper bids only what its free bond covers if all its bids win, as a node does.
 Bids that do not fit enter the tick's next round. An award fixes the size and the price. The
-position closes `EXECUTION_MS` later, at the market's price of that moment.
+position closes `EXECUTION_MS` later, at a price on the line between the ticks around it.
 """
 
 from collections import Counter, deque
@@ -61,9 +61,7 @@ class NetworkSimulator(LiquidationSimulator):
         """Execute due awards, free ended locks, and return the policy's view at the new prices."""
         self._tick_ms = at_ms - self._market.now_ms
         self._waited_ms += self._unawarded * self._tick_ms
-        self._mine_until(at_ms - 1)
-        self._market.prices.update(prices)
-        self._mine_until(at_ms)
+        self._mine_until(at_ms, prices)
         for bond in self._bonds.values():
             bond.release(at_ms)
         return self._shown_to(0, super().view(at_ms, prices))
@@ -136,10 +134,11 @@ class NetworkSimulator(LiquidationSimulator):
             self._market.on_awarded(task, final_ms)
             self._unmined.append((mined_ms, award))
 
-    def _mine_until(self, until_ms: int) -> None:
-        """Execute the awards that are due, at the market's current prices."""
+    def _mine_until(self, until_ms: int, prices: tuple[tuple[bytes, int], ...] = ()) -> None:
+        """Execute the awards that are due while the market moves to the next prices."""
         while self._unmined and self._unmined[0][0] <= until_ms:
-            self._market.now_ms, award = self._unmined.popleft()
+            mined_ms, award = self._unmined.popleft()
+            self._market.move_towards(prices, until_ms, mined_ms)
             task = award.task
             bonus = self._market.bonus_of(task)
             self.score.bonuses += bonus

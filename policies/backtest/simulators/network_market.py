@@ -1,10 +1,12 @@
 """The simulated market of a network: perpetuals with its margins, task sizes and bonuses.
 
-An account gets no further task until its last liquidation is final. Positions do not offset each
-other, and the largest one is closed first.
+Until an account's liquidation is final, the account gets no further task, and views show it without
+that liquidation, as a node's do. Positions do not offset each other, and the largest one is closed
+first.
 """
 
 import hashlib
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -25,6 +27,7 @@ from policies.api import (
 )
 from policies.backtest import network_terms
 from policies.backtest.bonds import lock_of
+from policies.backtest.columns import NEAR_PPM
 from policies.backtest.costs import ChainCosts
 from policies.backtest.network_terms import TERMS, maintenance_ppm
 from policies.backtest.simulators.market import (
@@ -86,8 +89,8 @@ class NetworkMarket(MarketSimulator):
     def __init__(self, start: MarketView, costs: ChainCosts | None, largest_bond: int) -> None:
         super().__init__(start, costs)
         self._max_value = largest_bond * PPM // TERMS.lock_value_ppm
-        self._final_at_ms: dict[bytes, int] = {}
-        """By account: when its last liquidation is final."""
+        self._unfinal: dict[bytes, tuple[int, SimulatedAccount]] = {}
+        """By account: when its liquidation is final, and the account before it."""
 
     def _collateral_thresholds(self) -> dict[tuple[bytes, bytes], int]:
         return {
@@ -100,10 +103,48 @@ class NetworkMarket(MarketSimulator):
         """Return the µUSD that a size is worth now."""
         return sizing.value_floor(abs(size), self.prices[market], self.decimals[market])
 
+    def tick(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Move to the next prices, and return the view of the final positions."""
+        self._unfinal = {
+            account: (final_ms, before)
+            for account, (final_ms, before) in self._unfinal.items()
+            if at_ms < final_ms
+        }
+        view = super().tick(at_ms, prices)
+        accounts = [account for account in view.accounts if account.account not in self._unfinal]
+        for _, before in self._unfinal.values():
+            account = self._shown(before)
+            if account.health_ppm < PPM + NEAR_PPM:
+                accounts.append(account)
+        return replace(view, accounts=tuple(accounts))
+
+    def _shown(self, holder: SimulatedAccount) -> Account:
+        margin = self.margin(holder)
+        return Account(
+            account=holder.id,
+            equity=margin.equity,
+            imr=2 * margin.requirement,
+            mmr=margin.requirement,
+            requirement=margin.requirement,
+            health_ppm=margin.equity * PPM // margin.requirement,
+            legs=holder.packed,
+        )
+
+    def move_towards(self, prices: Iterable[tuple[bytes, int]], tick_ms: int, at_ms: int) -> None:
+        """Move to a moment before the next tick, on the line to its prices."""
+        passed_ms = at_ms - self.now_ms
+        span_ms = max(1, tick_ms - self.now_ms)
+        for market, price in prices:
+            current = self.prices.get(market, price)
+            self.prices[market] = current + (price - current) * passed_ms // span_ms
+        self.now_ms = at_ms
+
     def on_awarded(self, task: Task, final_at_ms: int) -> None:
         """End a task, and give its account no other until the execution is final."""
-        self.accounts[self._index[task.account]].tasks.clear()
-        self._final_at_ms[task.account] = final_at_ms
+        holder = self.accounts[self._index[task.account]]
+        holder.tasks.clear()
+        before = SimulatedAccount(holder.id, dict(holder.legs), holder.packed)
+        self._unfinal[holder.id] = final_at_ms, before
 
     def settle(self, task: Task, size: int) -> ExecutionResult | None:
         """Close the awarded size, even after a recovery. Return None if the position is gone."""
@@ -126,7 +167,7 @@ class NetworkMarket(MarketSimulator):
         return min(int(task.max_size), abs(leg.size))
 
     def _open_tasks(self, holder: SimulatedAccount, margin: Margin) -> None:
-        if self.now_ms < self._final_at_ms.get(holder.id, 0):
+        if holder.id in self._unfinal:
             return
         values = {
             leg: self.value_of(leg.market, leg.size)

@@ -89,7 +89,7 @@ def test_the_terms_are_those_of_a_new_network():
 
 
 def test_a_win_locks_its_price_and_its_account_until_finality(tmp_path):
-    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *[1_650] * 5])
+    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, 1_820, *[1_650] * 4])
     score, views = watched(record, finality_s=60)
     first, second = score.closes
     assert first.volume == pytest.approx(5_803 * USD, rel=0.005)
@@ -102,16 +102,30 @@ def test_a_win_locks_its_price_and_its_account_until_finality(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("later", "executed_at"),
-    [([], 1_820), ([1_800, 1_750, 1_700], 1_750), ([2_000, 2_000], 2_000)],
+    ("step_ms", "later", "executed_at"),
+    [
+        (5_000, [], 1_820),
+        (5_000, [1_800, 1_750, 1_700], 1_750),
+        (5_000, [2_000, 2_000], 2_000),
+        (60_000, [1_700], 1_800),
+    ],
 )
-def test_an_award_keeps_its_size_and_closes_at_the_price_of_its_block(tmp_path, later, executed_at):
-    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *later], step_ms=5_000)
+def test_an_award_keeps_its_size_and_closes_at_the_price_of_its_block(
+    tmp_path, step_ms, later, executed_at
+):
+    record = record_of(tmp_path / "one.fkrec", 1, [2_000, 1_820, *later], step_ms)
     score, _ = watched(record)
     (close,) = score.closes
-    assert close.at_ms == 5_000 + network_terms.EXECUTION_MS
+    assert close.at_ms == step_ms + network_terms.EXECUTION_MS
     assert close.volume == pytest.approx(5_803 * USD * executed_at / 1_820, rel=0.005)
     assert score.curves["profit"][-1] == score.net == close.profit
+
+
+def test_a_view_shows_a_liquidation_only_once_it_is_final(tmp_path):
+    _, views = watched(record_of(tmp_path / "one.fkrec", 1, [2_000, *[1_820] * 5]), finality_s=60)
+    awarded, *unfinal, final = (view.accounts for view in views[1:])
+    assert unfinal == [awarded] * 3
+    assert final[0].health_ppm == pytest.approx(TERMS.target_health_ppm, rel=0.001)
 
 
 def test_a_winner_pays_at_most_the_bonus_that_it_gets(tmp_path):
