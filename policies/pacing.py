@@ -4,11 +4,11 @@ A win locks its price until finality. In a crash, high bidders run out of bond, 
 tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in adaptive pacing
 (Balseiro and Gur, 2019). Bonds are public, so it computes μ from them instead of learning it:
 
-    demand = bonuses of the open tasks + bonuses that a further fall would add + own locks
+    demand = bonuses of the open tasks + forecast · the margin that unhealthy accounts lack
     μ      = 0 while the rivals' free bonds cover the demand, and otherwise
              the larger of a step and the μ at which the own free bond covers all bids
 
-Own locks count because they show recent demand, which the rivals did not have to cover.
+A liquidated account stays in the view until finality, so that margin measures the whole fall.
 The step is small, because a high losing bid raises the price that locks a rival's bond.
 """
 
@@ -30,8 +30,7 @@ from policies.lib.view_index import bonuses_of
 class Pacing(LiquidationPolicy):
     """Bids its whole profit while bonds are ample, and less as they run out."""
 
-    near_health_ppm = setting(1_100_000, "Health below which tasks are expected.", ge=0)
-    forecast_ppm = setting(75_000, "Expected bonus per dollar of equity below that.", ge=0)
+    forecast_ppm = setting(80_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
     step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
@@ -49,18 +48,11 @@ class Pacing(LiquidationPolicy):
         if view.bond is None or not view.tasks:
             return 0
         bonuses = _open_bonuses(view)
-        locked = view.bond.total - view.bond.free
-        demand = bonuses + self._expected_bonuses(view) + locked
+        lacking = sum(max(0, account.requirement - account.equity) for account in view.accounts)
+        demand = bonuses + lacking * self.forecast_ppm // PPM
         if demand <= sum(rival.free for rival in _active_rivals(view)):
             return 0
         return max(self.step_ppm, bonuses * PPM // max(1, view.bond.free) - PPM)
-
-    def _expected_bonuses(self, view: MarketView) -> int:
-        lacking = sum(
-            max(0, account.requirement * self.near_health_ppm // PPM - account.equity)
-            for account in view.accounts
-        )
-        return lacking * self.forecast_ppm // PPM
 
 
 def _open_bonuses(view: MarketView) -> int:

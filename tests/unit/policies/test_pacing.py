@@ -30,16 +30,11 @@ def test_the_bid_falls_from_the_profit_to_the_reserve():
     assert act_with(free=0, own_free=0).price == TASK.reserve
 
 
-def test_own_locks_count_as_demand():
-    act = act_with(free=TOTAL // 2, own_free=TOTAL // 2)
-    assert act.price < act_with(free=TOTAL // 2).price == act.profit
-
-
-def test_accounts_near_liquidation_lower_the_bid_before_they_have_tasks():
+def test_the_margin_that_accounts_lack_lowers_the_bid_before_the_bonds_run_out():
     own = Bond(b"own", TOTAL, TOTAL)
     rival = Bond(b"rival", 2_500 * USD, 2_500 * USD)
     view = make_view({"ETH-USD": 2_000}, tasks=[TASK], bond=own, rival_bonds=(rival,))
-    for health_ppm, is_paced in ((1_100_000, False), (1_050_000, True)):
+    for health_ppm, is_paced in ((990_000, False), (950_000, True)):
         large = Account(b"large", health_ppm * USD, 0, 0, PPM * USD, health_ppm)
         (act,) = decide(Pacing, replace(view, accounts=(*view.accounts, large)))
         assert (act.price < act.profit) == is_paced
