@@ -2,9 +2,10 @@
 
 It counts the clicks to an open position, lends, and withdraws to another chain. It then lowers the
 price in steps of 0.5 % from 1.25 % above the chart's line until keepers liquidate. `--pictures`
-opens the position on the arena instead, and renews docs/images/trade.png.
+sets stops on the position instead, and renews docs/images/trade.png.
 """
 
+import random
 import re
 import sys
 import tempfile
@@ -57,7 +58,7 @@ def liquidation_error_percent(user: PageUser, devnet: Path) -> float:
 
 def main(folder: Path, pictures: bool) -> None:
     """Print the figures."""
-    devnet = f"devnet up --scenario {'arena' if pictures else 'idle'} --keep -n 2 --dir net"
+    devnet = "devnet up --scenario idle --keep -n 2 --dir net"
     page = f"trade page --devnet net --no-open --port {free_port()}"
     with (
         running(folder, devnet, "running in"),
@@ -69,13 +70,18 @@ def main(folder: Path, pictures: bool) -> None:
         at_most("trader_page.clicks", user.clicks, "clicks", 5)
         if pictures:
             price = float(re.sub("[$,]", "", browser.text("#price")))
-            user.fill("stops", stop=round(price * 0.96), take=round(price * 1.08))
+            user.fill("stops", stop=round(price * 0.98), take=round(price * 1.03))
             user.complete("Set the stop loss")
             user.sees("#chart .stop", "keepers")
-            time.sleep(STEP_S)
+            moves = random.Random(1)
+            for step in range(40):  # the price stays between the two stops
+                factor = 1 + step / 3_000 + moves.uniform(-0.003, 0.003)
+                control.request_price(folder / "net", "ETH-USD", int(price * factor * 10**8))
+                time.sleep(2)
             user.fill("trade", size="0.5")
-            browser.look(1_280, 1_000, dark=True)
+            browser.look(1_280, 1_080, dark=True)
             user.sees("#confirm", "Open a long")
+            browser.run("scrollTo(0, 0)")
             browser.picture(PICTURE)
             return
         lend_and_withdraw(user)

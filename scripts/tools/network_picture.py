@@ -15,7 +15,9 @@ from keeper.devnet import control
 from tests.support.browser import chromium
 
 PICTURE = Path(__file__).resolve().parents[2] / "docs" / "images" / "network.png"
-WIDTH, HEIGHT, WAIT_S = 1280, 980, 300
+WIDTH = 1280
+HEIGHT = 1125
+WAIT_S = 300
 PARTS = (
     "body[data-state=live]",
     ".rows > :nth-child(6)",
@@ -23,6 +25,14 @@ PARTS = (
     "[data-kind=liquidation][data-stage=paid]",
     "[data-step=running]",
 )
+STOP_IF_SHOWN = """
+if (!arguments[0].every((part) => document.querySelector(part))) return false;
+window.stop();
+const now = Date.now();
+Date.now = () => now;
+return true;
+"""
+"""Ends the stream and stops the page's clock, so that a slow capture still shows that moment."""
 SLIDE_S = 0.6
 """The time in which new rows move to their places."""
 
@@ -35,11 +45,10 @@ def main(folder: str) -> None:
         browser.open(f"http://127.0.0.1:{port}/network")
         time.sleep(5)  # the rates of messages need a few events
         end = time.monotonic() + WAIT_S
-        while not browser.run("return arguments[0].every((s) => document.querySelector(s))", PARTS):
+        while not browser.run(STOP_IF_SHOWN, PARTS):
             if time.monotonic() > end:
                 raise SystemExit(f"the page did not show enough auctions in {WAIT_S} s")
             time.sleep(0.2)
-        browser.run("window.stop()")  # ends the stream, so that no further event moves the rows
         time.sleep(SLIDE_S)
         browser.picture(PICTURE)
 
