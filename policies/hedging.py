@@ -40,9 +40,8 @@ from policies.lib.view_index import INCREASE, REDUCE, ViewIndex
 
 USD = 10**6
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
-WITHIN_BAND = "within its band of"
-NO_VENUE = "no venue can be used:"
-"""A `Skip` has only its text, so the node tells its causes apart by these phrases."""
+_BLOCKED = "no venue can be used:", "no price for ", " ms old"
+"""A `Skip` has only its text, so these phrases mark one that may leave an exposure open."""
 MAX_BASIS_RATIO = 4
 """A long and a short form a basis trade if neither exceeds the other by more than this factor."""
 MAX_TRADES = 4
@@ -170,6 +169,11 @@ def underlying_of(price: Price) -> bytes:
     return price.coin or price.market
 
 
+def is_blocked(decision: Decision) -> bool:
+    """Return whether a decision says that a hedge lacks a usable venue or price."""
+    return isinstance(decision, Skip) and any(phrase in decision.why for phrase in _BLOCKED)
+
+
 def task_of(asset: bytes) -> bytes:
     """Return the task id of an asset's trades. Only one decision is open at a time."""
     return hashlib.blake2b(b"hedging" + asset, digest_size=32).digest()
@@ -221,7 +225,7 @@ class Hedging:
         net = exposure.net.get(asset, 0)
         summary = f"{name} is {_usd(net)} USD {'short' if net < 0 else 'long'}"
         if abs(net) * PPM <= config.band * config.start_ppm:
-            return Skip(task, f"{summary}, {WITHIN_BAND} {_usd(config.band)}")
+            return Skip(task, f"{summary}, within its band of {_usd(config.band)}")
         side, excess_uusd = (
             (1 if net < 0 else -1),
             abs(net) - config.band * config.target_ppm // PPM,
@@ -239,7 +243,7 @@ class Hedging:
             if excess_uusd <= 0:
                 break
         if not steps:
-            return Skip(task, f"{summary}, and {NO_VENUE} {'; '.join(refusals)}")
+            return Skip(task, f"{summary}, and no venue can be used: {'; '.join(refusals)}")
         size = sum(abs(int(step.numbers[0][1])) for step in steps)
         reason = f"{summary} of at most {_usd(config.band)}: {', '.join(descriptions)}"
         return Act(task, price=0, size=Wide(size), ttl_ms=60_000, why=reason, steps=tuple(steps))

@@ -19,6 +19,7 @@ import structlog
 import trio
 
 from keeper.chain.port import Chain
+from keeper.common.condition import Remedy
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
@@ -50,7 +51,7 @@ from keeper.transactions.profiles import HEDGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep
-from policies.hedging import NO_VENUE, WITHIN_BAND, task_of, underlying_of
+from policies.hedging import is_blocked, task_of, underlying_of
 from policies.views import DEFINITIONS
 
 log = structlog.get_logger(__name__)
@@ -62,6 +63,7 @@ RENEW_S = 90
 """Credit that expires this soon is renewed at the same amount, so that it outlasts an order."""
 CREDIT_RETRY_S = 30.0
 """The shortest time between two requests for the same credit."""
+_SHOW = Remedy("See the exposure and the venues:", "keeper network hedge show")
 MAX_RECENT_TRADES = 32
 """Recent trades kept for `keeper network hedge explain`."""
 
@@ -119,15 +121,15 @@ class Hedger(PolicyLoop):
         self._attempts = FailedAttempts("hedge")
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the reads, the requests for credit and the trades that fail or have no venue."""
+        """Yield the reads, the requests for credit and the trades that fail or are blocked."""
         for chain, error in self._reader.errors.items():
             yield pending_read("read of the venue for hedging", chain, error)
         for chain in self._chains_with_unknown_orders:
             yield PendingWork("hedge", chain, "paused", 2 * SEND_S, self._paused)
-        for decision in self._decisions if self._executor.mode is Mode.LIVE else ():
-            if NO_VENUE in decision.why:
-                hub = self._network.hub
-                yield PendingWork("hedge", hub, decision.task, 2 * SEND_S, decision.why)
+        if self._executor.mode is Mode.LIVE and not self._paused:
+            for skip in filter(is_blocked, self._decisions):
+                hub = self._network.hub  # an exposure belongs to no single chain
+                yield PendingWork("hedge", hub, skip.task, 2 * SEND_S, skip.why, remedy=_SHOW)
         yield from self._renewals.pending()
         yield from self._attempts.pending()
 
@@ -159,8 +161,8 @@ class Hedger(PolicyLoop):
         )
         outcome = await self._policy.decide(view)
         self._last_view, self._decisions = view, tuple(outcome.decisions)
-        is_hedged = all(WITHIN_BAND in decision.why for decision in outcome.decisions)
-        if is_hedged and not any(map(self._orders.any_on, self._chains)):
+        is_wanted = any(isinstance(one, Act) or is_blocked(one) for one in outcome.decisions)
+        if not is_wanted and not any(map(self._orders.any_on, self._chains)):
             self._attempts.note_unwanted()
         for act in outcome.decisions:
             for step in _steps_of(act):

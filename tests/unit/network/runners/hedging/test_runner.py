@@ -347,18 +347,19 @@ async def test_a_failed_hedge_ends_when_the_policy_wants_none(autojump_clock, nu
     assert not list(runner.pending())
 
 
-async def test_a_hedge_without_a_usable_venue_is_pending(autojump_clock, nursery):
+@pytest.mark.parametrize(("lacks", "cause"), [("gas", "gas is not known"), ("prices", "no price")])
+async def test_a_hedge_without_a_venue_or_a_price_is_pending(autojump_clock, nursery, lacks, cause):
     runner, chains, _, policy = hedger()
     await run_round(runner, nursery)
     chains[SECOND].waiting = 0
     chains[SECOND].cancels = b"perps: the house is full"
     decide = policy.decide
-    policy.decide = lambda view: decide(msgspec.structs.replace(view, gas=()))
+    policy.decide = lambda view: decide(msgspec.structs.replace(view, **{lacks: ()}))
     for _ in range(3):
         await trio.sleep(READ_S)
         await run_round(runner, nursery)
     blocked, failed = runner.pending()
-    assert "the price of gas is not known" in blocked.cause
+    assert cause in blocked.cause
     assert "full" in failed.cause
 
 
