@@ -15,6 +15,7 @@ from keeper.bridges.known import chain_name
 from keeper.bridges.port import LaneTerms, amount_after_fees, build_lane
 from keeper.chain.concurrent import gather
 from keeper.chain.gas_estimates import CallKind
+from keeper.common.condition import Condition
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.guard.background import repeat
 from keeper.guard.history import DAY_S
@@ -66,6 +67,10 @@ class BridgeOrders(SignedOrders[RouteOrder]):
     def owns(self, rescue: Rescue) -> bool:
         """Return whether a rescue uses a bridge order."""
         return bool(rescue.order) and rescue.method is RescueMethod.TRANSFER
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report the foreign transfers that were given up."""
+        return self.book.unfound.conditions(self.balances.clock.unix_s())
 
     def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
         """Yield an offer for each of a loan's orders, and keep their routes checked."""
@@ -190,6 +195,8 @@ class BridgeOrders(SignedOrders[RouteOrder]):
         failure = self._departures.failure(rescue)
         if (departure := rescue.departure or self._departures.find(rescue, last)) is None:
             detail = failure or "the logs do not show its transaction"
+            now_s = self.balances.clock.unix_s()
+            self.book.unfound.note(rescue.ended(RescueState.FAILED, now_s, detail))
             return RescueProgress(rescue, Phase.FAILED, detail=detail)
         found = rescue.changed(departure=departure)
         return replace(entry, rescue=found, detail=failure or entry.detail)

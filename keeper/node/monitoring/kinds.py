@@ -157,6 +157,11 @@ _GUARD = {
         "A reorg has undone the cancellation of a protection order or a bridge order.",
         "Repeat the command that renewed, removed or revoked the order.",
     ),
+    "unfound_transfer": AlertKind(
+        SOON, NOTE, "unfound_transfer", "A transfer was not found.", "A day has passed",
+        "The guard has not found the transaction of another keeper's bridge transfer.",
+        "Check the owner's wallet. Start that keeper, or complete the transfer at its bridge.",
+    ),
     "guard_gas": _note(
         "guard",
         "An account's protection is reduced by gas, which has its own alert.",

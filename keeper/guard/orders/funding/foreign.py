@@ -143,7 +143,7 @@ async def find_departure(chain: Chain, head: ChainFunds, rescue: Rescue, sent_s:
         return b""
 
     try:
-        (last,) = await chain.by_number([end])
+        last = await chain.head() if end == head.number else (await chain.by_number([end]))[0]
         logs = await chain.history(
             [contract_address()], BlockNumber(low), last.ref, [reads.BRIDGED]
         )

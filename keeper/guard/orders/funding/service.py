@@ -1,6 +1,6 @@
 """Keep the accounts' protection orders and bridge orders in the chains' readings."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -16,6 +16,7 @@ from keeper.guard.orders.ended import EndedOrder
 from keeper.guard.orders.funding.cancellations import CancellationWatch
 from keeper.guard.orders.funding.loan_order import LoanOrder, loan_order
 from keeper.guard.orders.funding.transfers import RouteOrder
+from keeper.guard.orders.funding.unfound import UnfoundTransfers
 from keeper.guard.orders.funding.watched import OrderView, WatchedOrder
 from keeper.guard.orders.model import (
     BridgeOrder,
@@ -36,7 +37,7 @@ SUPERSEDED = "another keeper or the owner acted first"
 class OrderFunding:
     """The orders of one guard. `past` are the stored rescues, whose transfers are not foreign."""
 
-    def __init__(self, balances: Balances, past: Iterable[Rescue]) -> None:
+    def __init__(self, balances: Balances, past: Collection[Rescue]) -> None:
         self._balances, self.cancellations = balances, CancellationWatch()
         self._watched: dict[bytes, list[WatchedOrder[Any]]] = {}
         self.loan_orders: dict[OrderKey, LoanOrder] = {}
@@ -48,6 +49,9 @@ class OrderFunding:
             if rescue.state is RescueState.DONE or rescue.returned or rescue.missing
         }
         """The transfers that have a record, so that they are not recorded again."""
+        self.unfound = UnfoundTransfers()
+        for rescue in past:
+            self.unfound.note(rescue)
 
     def replace_orders(
         self,

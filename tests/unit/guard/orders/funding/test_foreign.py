@@ -9,11 +9,13 @@ from keeper.bridges.port import Crossing
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.guard.history import DAY_S
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.orders.calls import contract_address
 from keeper.guard.orders.funding.foreign import SEARCH_S, Departures
+from keeper.guard.orders.funding.service import OrderFunding
 from keeper.guard.orders.reads import BRIDGED, LastTransfer
-from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from tests.support.manual_clock import ManualClock
 
 AMOUNT = 1_000
@@ -67,7 +69,8 @@ async def test_the_receipts_show_a_transfer_in_any_block_of_its_second(logs, off
 async def test_a_recent_transfer_is_found_without_old_headers():
     origin = Origin(SENT_S * BLOCKS_PER_S)
     (sent, head) = await origin.by_number([origin.block, 1_000])
-    origin.by_number = AsyncMock(side_effect=[REFUSAL, [head]])
+    origin.by_number = AsyncMock(side_effect=REFUSAL)
+    origin.head = AsyncMock(return_value=head)
     origin.history.side_effect = [await origin.receipt_logs(sent.ref)]
     await origin.departures.search()
     _, first, last, _ = origin.history.call_args.args
@@ -83,3 +86,14 @@ async def test_a_transfer_that_is_not_found_is_given_up_with_the_cause():
     origin.clock.elapsed_s += SEARCH_S + 1
     assert origin.find() is None
     assert "no logs here" in origin.departures.failure(TRANSFER)
+
+
+def test_a_transfer_that_was_given_up_is_reported_for_a_day_also_after_a_restart():
+    given_up = TRANSFER.ended(RescueState.FAILED, SEARCH_S, "no logs here")
+    unfound = OrderFunding(None, [given_up]).unfound
+    (condition,) = unfound.conditions(DAY_S)
+    assert condition.state == "bad"
+    assert "no logs here" in condition.cause
+    assert [one.state for one in unfound.conditions(SEARCH_S + DAY_S)] == ["ok"]
+    others = [TRANSFER, given_up.changed(foreign=False), given_up.changed(departure=TRANSACTION)]
+    assert not list(OrderFunding(None, others).unfound.conditions(DAY_S))
