@@ -9,6 +9,7 @@ All but `pacing` run whole keepers on virtual time, for about five CPU minutes e
 """
 
 import argparse
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -30,7 +31,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with TemporaryDirectory() as temporary:
         crashes = Crashes(arguments.runs or Path(temporary))
-        parts = {
+        parts: dict[str, Callable[[], object]] = {
             "joiner": _competition_joiner.figures,
             "backtest": crashes.compare_backtests,
             "pacing": partial(_competition_pacing.run, arguments.days),
