@@ -403,6 +403,7 @@ class VenueRunner:
         problems = [*errors.values(), self.acts.overdue, self.acts.obstacle, self.venue.refused]
         problems += self.coverage.problem(scan_ended=indexer.is_settled), indexer.backlog_problem
         problems.append(NO_BORROWERS if indexer.found_nothing else "")
+        problems.append(self._indexed.sale_problem() if self._indexed else "")
         idle_s = trio.current_time() - self._examined_at
         if idle_s > self._heads.interval_s + MAX_UNEXAMINED_S and "block" not in errors:
             problems.append(f"no block was examined for {idle_s:.0f} s")

@@ -83,6 +83,8 @@ class _PairRoutes:
         failures: by `_identity` of a route, its failed sales in a row.
         failed_block: the block on which the last failed sale was decided.
         resting: by `_identity` of a route, the time until which other routes are preferred.
+        search_failure: why the last search could not read the chain.
+        lacks_quote: the last sale that was due had no good quote.
     """
 
     found: RouteQuotes | None = None
@@ -93,6 +95,8 @@ class _PairRoutes:
     failures: dict[object, int] = field(default_factory=dict)
     failed_block: int = -1
     resting: dict[object, int] = field(default_factory=dict)
+    search_failure: str = ""
+    lacks_quote: bool = False
 
     @property
     def pause_s(self) -> int:
@@ -296,7 +300,10 @@ class Sales:
                     known.curves, known.prepared = curves, known.prepared if needed else curves
                     self._report(pair, curves)
             best = curves.best(size, lambda _: True)
-            if best and best[0] < HIGH_IMPACT_PPM:
+            is_good = best is not None and best[0] < HIGH_IMPACT_PPM
+            if needed and keep:
+                known.lacks_quote = not is_good
+            if is_good:
                 known.repeats = known.repeats if known.resting else 0
             elif needed and keep:
                 self._request(pair, pair_assets, size, known.pause_s)
@@ -350,6 +357,15 @@ class Sales:
         except RemoteFault as fault:
             self._pairs[pair].searched_s = self._now_s
             self.problems[_subject(pair)] = f"the search for routes failed: {fault}"
+            self._pairs[pair].search_failure = str(fault)
+
+    def failed_searches(self) -> dict[Pair, str]:
+        """Return a clause for each pair that lacks a good quote, and whose search has failed."""
+        return {
+            pair: f"the search for routes for the {_subject(pair)} fails: {known.search_failure}"
+            for pair, known in self._pairs.items()
+            if known.search_failure and known.lacks_quote
+        }
 
     async def _search_pair(self, pair: Pair, reader: BlockReader, *, keep: bool = True) -> None:
         """Quote the likely routes of a requested pair at every size, and store them."""
@@ -375,6 +391,7 @@ class Sales:
         if known.found is not None:
             known.repeats += 1
         known.found, known.searched_s = found, head.timestamp
+        known.search_failure = ""
         known.resting = {name: end for name, end in known.resting.items() if end > head.timestamp}
         if not keep:
             return

@@ -493,6 +493,14 @@ class IndexedVenue(ABC):
             positions.append(LeftPosition(key, int(health[row] * PPM), bonus, reason))
         return positions, len(rows)
 
+    def sale_problem(self) -> str:
+        """Return the failed search that leaves a liquidatable position without a sale, if any."""
+        if self._sales is None or not (failed := self._sales.failed_searches()):
+            return ""
+        positions, _ = self.left(MAX_AT_RISK)
+        needed, _ = self._needed_sales([position.key for position in positions])
+        return next((cause for pair, cause in failed.items() if pair in needed), "")
+
     def skipped(self) -> dict[str, str]:
         """Return everything that is not being liquidated, with the reason."""
         reasons = dict(self._sales.problems) if self._sales is not None else {}

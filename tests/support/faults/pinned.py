@@ -144,6 +144,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-429@base@eth_call:many-500f@0+60",
         "http-429@base@eth_call:many-bdf0@0+60",
         "alternating-nodes@base@handshake@0+60",
+        "unknown-error@base@eth_call:many-5f38@20+inf@venues/uniswap_pools.py:read_pools",
     ),
     "profit-group": (
         # A restart must repeat no withdrawal.
