@@ -126,7 +126,8 @@ class DashboardFixture:
             )
             for m in members[1:]
         ]
-        self.work = Mock(spec=MemberWork, due_calls=Mock(head_logs={}), routing=None)
+        due_calls = Mock(head_logs={}, orders_problem=lambda _: "")
+        self.work = Mock(spec=MemberWork, due_calls=due_calls, routing=None)
         conservation = SimpleNamespace(conditions=lambda: [ok("conservation")])
         self.work.risk, self.work.hedger = (
             SimpleNamespace(tick=None, report=None, conservation=conservation),

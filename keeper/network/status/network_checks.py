@@ -12,6 +12,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
 from keeper.common.formatting import chain_name
+from keeper.common.pending_work import CHECK_ENDPOINTS
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
@@ -108,6 +109,7 @@ class NetworkConditions:
                     yield (ok if read.state is State.OK else unknown)(kind, subject)
             yield read
             yield self._head_logs(chain, read)
+            yield self._orders(chain, read)
             yield unmined_condition(chain, stalls, read)
             if watcher.waiting:
                 yield bad("chain_waits", subject, f"{name}: {watcher.waiting}")
@@ -120,6 +122,15 @@ class NetworkConditions:
             return unknown("head_logs", str(chain))
         logs = work.due_calls.head_logs.get(chain) if isinstance(work, MemberWork) else None
         return head_logs_condition(chain, logs) if logs else ok("head_logs", str(chain))
+
+    def _orders(self, chain: ChainId, read: Condition) -> Condition:
+        work = self._epochs.work
+        if work is None or read.state is not State.OK:
+            return unknown("orders_unread", str(chain))
+        if isinstance(work, MemberWork) and (problem := work.due_calls.orders_problem(chain)):
+            cause = f"{chain_name(chain)}: it cannot execute traders' stops and orders: {problem}"
+            return bad("orders_unread", str(chain), cause, CHECK_ENDPOINTS)
+        return ok("orders_unread", str(chain))
 
     def _latency_problem(self, chain: EvmChain) -> str:
         latency_s = chain.endpoints.quorum_latency_s

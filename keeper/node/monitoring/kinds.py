@@ -389,6 +389,12 @@ _NETWORK = {
         " accounts can be liquidated although they have answered their margin calls.",
         "Tell traders near liquidation to reduce their positions instead of depositing.",
     ),
+    "orders_unread": AlertKind(
+        ACT, FAILS, "orders_unread", "Orders cannot be executed.", "No read for orders fails",
+        "For 20 s, a member has failed to read or simulate traders' stops or waiting orders.",
+        "`keeper doctor` tests each endpoint. Other members take over meanwhile.",
+        raise_after_s=3.0,
+    ),
     "head_logs": AlertKind(
         SOON, NOTE, "head_logs", "New logs cannot be read.", "New logs are read again",
         "This member cannot read a chain's unfinalized logs. It fills no new orders there, and"

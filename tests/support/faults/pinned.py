@@ -23,6 +23,10 @@ PINNED: dict[str, tuple[str, ...]] = {
         "sequencer-outage@venue@eth_call:many-88ed@0+60",
         "empty-list@venue@eth_getLogs:3e1615f1@20+60",
     ),
+    "stop-loss": (
+        "unknown-error@venue@eth_getLogs:fe903668@20+inf@network/duties/head_logs.py:_read_checked",
+        "unknown-error@venue@eth_call:eff4b60d@20+inf@network/duties/due_calls/sender.py:_simulate",
+    ),
     "member": (
         "too-many-logs@*@*@19+0",
         "clock-ahead@*@*@5+60",

@@ -39,6 +39,8 @@ log = structlog.get_logger(__name__)
 POLL_S = 2.0
 SEARCH_S = 600.0
 """A reserved credit that no known leg explains for this long starts a search of the logs."""
+ORDERS_UNREAD_S = 20.0
+"""A member is not ready once the reads for orders have failed this long."""
 _SEARCH = "search for flows' openings"
 _UNPAID = "unpaid"
 """The name of the schedule of unpaid orders. The others are named after their function."""
@@ -62,6 +64,8 @@ class _ChainCalls:
     """The last simulated result of each listed call."""
     unread: dict[str, str] = field(default_factory=dict)
     """The name of each read that has failed at its last attempt → the cause."""
+    order_reads: Schedule = field(default_factory=Schedule)
+    """The polls in a row in which a read for known triggers or paid orders has failed."""
     fees: Fees | None = None
     fees_at: BlockRef | None = None
     """The head at which `fees` were read."""
@@ -126,6 +130,13 @@ class DueCallSender:
             for schedule in chain.schedules.values():
                 yield from schedule.pending()
 
+    def orders_problem(self, chain: ChainId) -> str:
+        """Return the lasting failure of a read that triggers or orders need, or no text."""
+        if chain not in self._chains:
+            return ""
+        reads = self._chains[chain].order_reads
+        return reads.failure if reads.failing_s >= ORDERS_UNREAD_S else ""
+
     def triggers(self) -> list[TriggerRow]:
         """Return the state of the duty on each chain whose venue has triggers."""
         now = trio.current_time()
@@ -172,9 +183,12 @@ class DueCallSender:
     async def _follow(self, chain: _ChainCalls, nursery: trio.Nursery) -> None:
         while True:
             now, listed = trio.current_time(), defaultdict[str, list[DueCall]](list)
+            order_failure = ""
             try:
                 await chain.orders.read(now)
             except RemoteFault as fault:
+                if chain.orders.venue.triggers or chain.orders.venue.queues:
+                    order_failure = str(fault)
                 log.warning("orders_not_read", chain=chain.spec.id, error=str(fault))
             if chain.orders.venue.triggers and not chain.watcher.is_priced:
                 # The next observation would make the same read, up to a tick later.
@@ -196,10 +210,16 @@ class DueCallSender:
                     chain.unread.pop(simulation, None)
                 except RemoteFault as fault:
                     chain.unread[simulation] = str(fault)
+                    if name in ("trigger", "fill"):
+                        order_failure = str(fault)
                     log.warning("due_calls_not_read", chain=chain.spec.id, error=str(fault))
                 for call in await self._start(chain, name, now):
                     cap = chain.venue.cap(call)
                     nursery.start_soon(self._send, chain, name, call, cap, chain.outputs[call])
+            if order_failure:
+                chain.order_reads.fail(order_failure)
+            else:
+                chain.order_reads.succeed()
             await aligned_sleep(POLL_S)
 
     def _listed(self, chain: _ChainCalls) -> Iterator[DueCall]:
