@@ -280,6 +280,18 @@
      }
     },
     {
+     "alert": "KeeperUnfoundTransfer",
+     "expr": "keeper_trouble{kind=\"unfound_transfer\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A transfer was not found.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the owner's wallet. Start that keeper, or complete the transfer at its bridge. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperChain",
      "expr": "keeper_trouble{kind=\"chain\"} > 0",
      "for": "0s",
@@ -625,6 +637,18 @@
      "annotations": {
       "summary": "Answers are left out.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Tell traders near liquidation to reduce their positions instead of depositing. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperOrdersUnread",
+     "expr": "keeper_trouble{kind=\"orders_unread\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Orders cannot be executed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. `keeper doctor` tests each endpoint. Other members take over meanwhile. The keeper's dashboard shows the cause."
      }
     },
     {
