@@ -29,7 +29,7 @@ from keeper.margin.positions import Ints
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import MarginParameters
 from keeper.settings.rules import Rules
-from keeper.settings.venue_gaps import gap_ppm
+from keeper.settings.venue_gaps import ASSUMED_GAP_PPM, gap_ppm
 
 WARNING_PPM, TARGET_PPM = 2_000_000, 1_500_000
 RESERVED_PPM = 2_500_000
@@ -125,12 +125,38 @@ def move_ppm(parameters: MarginParameters, spec: ChainSpec, market: bytes) -> in
 
 
 def pool_requirement(
-    parameters: MarginParameters, spec: ChainSpec, exposures: Mapping[bytes, int]
+    parameters: MarginParameters,
+    spec: ChainSpec,
+    exposures: Mapping[bytes, int],
+    tokens: Mapping[bytes, int],
 ) -> int:
-    """Return a pool's requirement, given the traders' net value in each market."""
-    return sum(
-        ppm_ceil(abs(net), move_ppm(parameters, spec, market)) for market, net in exposures.items()
-    )
+    """Return a pool's requirement, given the traders' net value in each market.
+
+    `tokens` are the values of its volatile tokens, which lose while shorts of the same underlying
+    gain. They count up to those shorts' value, so closing all positions leaves no requirement.
+    """
+    held = Counter[bytes]()
+    for asset, value in tokens.items():
+        held[parameters.asset_of[asset].underlying] += value
+    requirement = 0
+    for market, net in sorted(exposures.items()):
+        underlying = parameters.market_of[market].underlying
+        falling = min(held[underlying], max(0, -net))
+        held[underlying] -= falling
+        requirement += ppm_ceil(abs(net) + falling, move_ppm(parameters, spec, market))
+    return requirement
+
+
+def is_notable(volatile: int, pool_value: int) -> bool:
+    """Return whether a pool's volatile tokens are over 1 % of its value. Anyone can add a few."""
+    return 100 * volatile > max(0, pool_value)
+
+
+def token_gap_ppm(parameters: MarginParameters, spec: ChainSpec, asset: bytes) -> int:
+    """Return the fall of a volatile token that a pool must withstand: that of its markets."""
+    underlying = parameters.asset_of[asset].underlying
+    gaps = (gap_ppm(spec, at.symbol) for at in parameters.markets if at.underlying == underlying)
+    return min(PPM, max(gaps, default=ASSUMED_GAP_PPM))
 
 
 def gap_risks(book: Book, spec: ChainSpec) -> Counter[tuple[bytes, bool]]:

@@ -251,6 +251,7 @@ class PoolStatus(ApiObject):
     cover_ppm: int | None = None  # that value over its requirement; null without net positions
     payable_ppm: int | None = None  # the share of each gain that it can pay
     target_rate_ppm: int | None = None  # the rate towards which it is rising, if it is
+    volatile_uusd: dict[str, int] | None = None  # its tokens other than dollars, by symbol
     yours_uusd: int | UnsetType = UNSET  # with `?id=`, that account's part of the value
     leaving_uusd: int | UnsetType = UNSET  # the part of it that waits to be withdrawn
     joining_uusd: int | UnsetType = UNSET  # its deposits that have no shares yet

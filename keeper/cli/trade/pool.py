@@ -50,6 +50,7 @@ from keeper.flows.client.account_plans import (
     sent_request,
 )
 from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.rates import volatile_text, volatile_warning
 from keeper.flows.client.statement import read_statement
 from keeper.flows.client.steps import PoolAction
 from keeper.margin.book import Book
@@ -57,7 +58,7 @@ from keeper.margin.cover import cover_text
 from keeper.network.status.pools import pool_status
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.account_basis import lender_share
-from keeper.snapshot.clearing.pool_value import pool_holdings, pool_value
+from keeper.snapshot.clearing.pool_value import pool_holdings, pool_value, volatile_values
 from keeper.snapshot.clearing.share_price import book_at, share_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import PoolStatus
@@ -128,8 +129,9 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 **lender_share(shares, account, of_shares.low if of_shares else 0),
             }
         )
+    volatile = partial(volatile_values, state.spec, state.parameters, book)
     pools = [
-        pool_status(chain, ledger, state.parameters, state.covers.get(chain))
+        pool_status(chain, ledger, state.parameters, state.covers.get(chain), volatile(chain))
         for chain in holdings_by_chain
     ]
     if as_json:
@@ -180,6 +182,8 @@ def _print_rates(pools: list[PoolStatus]) -> None:
             typer.echo(
                 f"The rate on chain {pool.chain} is rising to {rate_text(pool.target_rate_ppm)}."
             )
+        if text := volatile_text(pool):
+            typer.echo(f"warning: {text}")
     covers = [
         (pool.chain, pool.level, cover_text(pool.cover_ppm), rate_text(pool.payable_ppm or 0))
         for pool in pools
@@ -235,8 +239,8 @@ def _warn_of_refusal(
                 warning = "; ".join(loan_dangers(statement, venue, amount))
         except RefusedError as error:
             warning = f"keepers will probably refuse this: {error.what}"
-        if warning:
-            typer.echo(f"warning: {warning}", err=True)
+        for text in filter(None, (warning, volatile_warning(connection, venue.id))):
+            typer.echo(f"warning: {text}", err=True)
 
 
 def _request(

@@ -11,6 +11,7 @@ from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.figures import with_result
 from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.planning import Planner
+from keeper.flows.client.rates import volatile_warning
 from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.flows.client.steps import (
     DepositTerms,
@@ -145,6 +146,7 @@ class AccountPlanner(Planner):
             waits_on(self.connection, other.id).decision_s for other in self.connection.chains
         )
         self.steps.append(step)
+        self.warn(volatile_warning(self.connection, chain.id))
 
 
 def _with(goal: str, triggers: TriggerPrices) -> str:

@@ -12,7 +12,7 @@ import msgspec
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
-from keeper.common.formatting import rate_text
+from keeper.common.formatting import chain_name, rate_text
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.standby import DAY_S
@@ -21,6 +21,7 @@ from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.perps import Market
 from keeper.flows.client.standby_orders import MAX_KEEPERS, STALE_S
 from keeper.margin.borrowing import YEAR_S, RateCurve, borrowing_fee, utilization_ppm
+from keeper.margin.cover import is_notable
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import PoolStatus
@@ -94,6 +95,26 @@ def read_pools(network: bytes, urls: Sequence[str], lender: bytes = b"") -> list
         else:
             return answer.pools
     return "; ".join(errors) or 'network.json lists no keeper under "api"'
+
+
+def volatile_text(pool: PoolStatus) -> str:
+    """Tell a lender which volatile tokens a pool holds, or return no text if they are few."""
+    held = pool.volatile_uusd or {}
+    if not is_notable(sum(held.values()), pool.value_uusd or 0):
+        return ""
+    tokens = " and ".join(f"{dollars(value)} of {name}" for name, value in held.items())
+    return (
+        f"the pool on {chain_name(pool.chain)} holds {tokens}: its lenders bear that price risk,"
+        " and can be paid in those tokens"
+    )
+
+
+def volatile_warning(connection: Connection, chain: ChainId) -> str:
+    """Ask a keeper for the `volatile_text` of a chain's pool."""
+    pools = read_pools(connection.spec.id, connection.api)
+    if isinstance(pools, str):
+        return ""
+    return "".join(volatile_text(pool) for pool in pools if pool.chain == chain)
 
 
 def _is_possible(pool: PoolStatus) -> bool:

@@ -1,5 +1,7 @@
 """Describe each venue's liquidity pool, for the API, the dashboard and `keeper trade pool show`."""
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from keeper.common.units import ChainId
@@ -10,6 +12,7 @@ from keeper.margin.borrowing import utilization_ppm
 from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.account_basis import lender_share
+from keeper.snapshot.clearing.pool_value import volatile_values
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import PoolStatus
@@ -21,8 +24,10 @@ def pool_statuses(
     """Return the pools of a snapshot, with an account's share of those whose value is known."""
     ledger = decode(snapshot.state.rules.get(LEDGER_STATE, b""))
     covers = covers_in(snapshot.state.rules)
+    parameters = snapshot.parameters(setting)
+    volatile = partial(volatile_values, setting.network, parameters, snapshot.book)
     pools = [
-        pool_status(spec.id, ledger, snapshot.parameters(setting), covers.get(spec.id))
+        pool_status(spec.id, ledger, parameters, covers.get(spec.id), volatile(spec.id))
         for spec in setting.network.chains
         if spec.contract("Perps") is not None
     ]
@@ -34,7 +39,11 @@ def pool_statuses(
 
 
 def pool_status(
-    chain: ChainId, ledger: LossLedger, parameters: Parameters, cover: PoolCover | None
+    chain: ChainId,
+    ledger: LossLedger,
+    parameters: Parameters,
+    cover: PoolCover | None,
+    volatile: dict[str, int],
 ) -> PoolStatus:
     """Return one pool. Its rates are 0 under rules without a borrowing fee."""
     index, clearing = ledger.borrowing.get(chain), parameters.clearing
@@ -52,4 +61,5 @@ def pool_status(
         cover_ppm=cover.cover_ppm if cover else None,
         payable_ppm=cover.payable_ppm if cover else None,
         target_rate_ppm=index.target_ppm if index and index.target_ppm else None,
+        volatile_uusd=volatile,
     )

@@ -36,6 +36,7 @@ from keeper.snapshot.objects import (
 )
 from keeper.snapshot.outcomes import RecentOutcomes, RequestState
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
+from keeper.snapshot.token_warnings import token_warnings
 from keeper.snapshot.watch_tree import watched
 
 MAX_UNSEALED = 8
@@ -116,6 +117,8 @@ class SnapshotRoutes:
             waiting = (row for row in basis["requests"] if row["state"] is RequestState.WAITING)
             if any(row["servable"] is not None for row in waiting):
                 self._searched[account] = basis
+        if texts := list(token_warnings(sealed.cache.context, sealed.state.rules, account)):
+            value |= {"warnings": [*value.get("warnings", ()), *texts]}
         duties = AccountDuties(self._watched_chains()).json()
         return value | basis | duties | self._changed_parameters(sealed)
 

@@ -101,11 +101,7 @@ class VaultBalances:
         preferred = (
             {source.chain for source in self._load(receiver)} if receiver else set[ChainId]()
         )
-        balances = []
-        for source in self._load(account):
-            remaining = self._remaining[source.chain, source.vault, source.account, source.token]
-            if remaining:
-                balances.append(replace(source, amount=remaining))
+        balances = [rest for rest in map(self.rest_of, self._load(account)) if rest.amount]
         balances.sort(
             key=lambda p: (
                 p.rank,
@@ -117,6 +113,11 @@ class VaultBalances:
             )
         )
         return balances
+
+    def rest_of(self, source: VaultBalance) -> VaultBalance:
+        """Return a balance with the amount that is left of it."""
+        key = (source.chain, source.vault, source.account, source.token)
+        return replace(source, amount=self._remaining[key])
 
     def deduct(self, source: VaultBalance, amount: int) -> None:
         """Deduct an amount and its fee from a balance."""

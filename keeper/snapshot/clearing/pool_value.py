@@ -16,12 +16,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, LEG_EQUITY, LEG_NOTIONAL, LEG_VALUE
+from keeper.margin.cover import pool_requirement
 from keeper.margin.marks import Marks
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -63,7 +64,7 @@ class PoolHoldings:
         assets: tokens, plus what is owed to the pool, minus what it owes.
         unrealised_gain: the traders' gain on open positions; negative for a loss.
         bad_debt: what accounts with a position or unsettled PnL at the venue owe and cannot pay.
-        asset_values: asset → value of the pool's holding.
+        asset_values: volatile asset → value of the pool's holding.
         held_back: market → amount to hold back if its price is stale.
         has_unpriced: whether a position has no price at all.
         gains, exposures: market → its part of `unrealised_gain`, and longs less shorts in it.
@@ -179,10 +180,27 @@ def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:
     )
 
 
+def requirement_of(context: Context, chain: ChainId, exposures: Mapping[bytes, int]) -> int:
+    """Return the requirement of a chain's pool with these net positions."""
+    tokens = holdings_at(context)[chain].asset_values if context.rules.stresses_pool_tokens else {}
+    spec = context.network.chain(chain)
+    return pool_requirement(context.parameters.margin, spec, exposures, tokens)
+
+
 def is_insolvent(context: Context, chain: ChainId) -> bool:
     """Return whether a chain's pool cannot pay all of its traders' gains."""
     pool = holdings_at(context).get(chain)
     return pool is not None and pool.assets - pool.bad_debt < pool.unrealised_gain
+
+
+def volatile_values(
+    network: NetworkSpec, parameters: Parameters, book: Book, chain: ChainId
+) -> dict[str, int]:
+    """Return the µUSD of each volatile token of a chain's pool, by name."""
+    holdings = PoolHoldings(chain)
+    for leg in book.legs.get(pool_account(network, chain), ()):
+        _add_own_leg(holdings, parameters, book.marks, leg)
+    return {symbol_text(asset): value for asset, value in sorted(holdings.asset_values.items())}
 
 
 def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, marks: Marks, leg: Leg) -> None:

@@ -30,11 +30,10 @@ from keeper.margin.cover import (
     PoolCover,
     net_gains,
     payable_shares,
-    pool_requirement,
 )
 from keeper.margin.engine import Engine
 from keeper.margin.positions import Bools
-from keeper.snapshot.clearing.pool_value import holdings_at, pool_value
+from keeper.snapshot.clearing.pool_value import holdings_at, pool_value, requirement_of
 from keeper.snapshot.decisions import Context
 
 COVER_KEY = "cover"
@@ -74,9 +73,7 @@ def _covers(context: Context) -> Covers:
         pool, account = holdings[chain], pool_account(network, chain)
         insured = pool.bad_debt * min(fund, bad_debt) // max(1, bad_debt)
         value = pool_value(pool, ledger, account).low + insured
-        cover = PoolCover(
-            value, pool_requirement(context.parameters.margin, network.chain(chain), pool.exposures)
-        )
+        cover = PoolCover(value, requirement_of(context, chain, pool.exposures))
         if value < 0:
             gains = sum(net_gains(book, chain)[book.without([account])].tolist())
             since = covers_in(context.previous_states).get(chain, cover).insolvent_since

@@ -31,10 +31,9 @@ from keeper.margin.cover import (
     deleveraging_queue,
     gain_ratios_bps,
     move_ppm,
-    pool_requirement,
 )
 from keeper.snapshot import clock
-from keeper.snapshot.clearing.pool_value import holdings_at
+from keeper.snapshot.clearing.pool_value import holdings_at, requirement_of
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
 from keeper.snapshot.competition.deleveraging_shares import Excess, RankedPosition, share_excesses
 from keeper.snapshot.competition.selection import liquidatable_markets
@@ -170,9 +169,7 @@ class Deleveraging:
             if position[0] == chain and position[3] in nets and (leg := _leg(context, *position)):
                 closed = notional_of(self._engine, leg, min(size, abs(leg.size)))
                 nets[leg.market] -= closed if leg.size > 0 else -closed
-        requirement = pool_requirement(
-            context.parameters.margin, context.network.chain(chain), nets
-        )
+        requirement = requirement_of(context, chain, nets)
         if not requirement or value >= requirement:
             return
         for market, net in sorted(nets.items()):

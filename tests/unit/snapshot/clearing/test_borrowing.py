@@ -180,7 +180,7 @@ def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once():
         (2, 60, None),
     ):
         run(env, hours * HOUR_S, views=4)
-        pool = pool_status(B, ledger(env), BASE, None)
+        pool = pool_status(B, ledger(env), BASE, None, {})
         assert (pool.borrowing_rate_ppm // 10_000, pool.target_rate_ppm) == (percent, target)
         book, states = env.snapshot.book, env.snapshot.state.rules
         warnings = account_cover(book, states, ALICE, 0, rules=RULES[5])["warnings"]

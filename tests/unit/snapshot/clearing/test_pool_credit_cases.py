@@ -35,7 +35,8 @@ from tests.support.clearing_scene import (
 
 def serve(scene):
     context = scene.context()
-    return serve_pools(context, scene.ledger, available_balances(context, {}))
+    pools = serve_pools(context, scene.ledger, available_balances(context, {}))
+    return pools.credits, pools.ledger, pools.values
 
 
 def limits(scene):

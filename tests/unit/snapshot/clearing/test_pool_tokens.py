@@ -1,0 +1,198 @@
+"""A pool that has collected losses in WETH does not treat that WETH as dollars."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.contracts.records.ledger import decode
+from keeper.network.status.pools import pool_statuses
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.account_basis import account_basis
+from keeper.snapshot.clearing.valuation import covers_in
+from keeper.snapshot.outcomes import RecentOutcomes
+from keeper.snapshot.token_warnings import token_warnings
+from tests.support.clearing_model import (
+    CREDIT_LIFE_S,
+    ETH,
+    HOUSE,
+    UNIT,
+    USD,
+    WETH,
+    A,
+    B,
+    ClearingEnv,
+    fields,
+    trader,
+)
+
+ALICE, LENA, LEO = trader(1), trader(2), trader(3)
+ALL, COIN = 10**6, 10**18
+
+
+def run_views(env, views=12, *, undelivered=""):
+    for _ in range(views):
+        for decision in env.view().decisions:
+            if decision.kind != undelivered:
+                env.bring(decision)
+
+
+def set_price(env, dollars):
+    env.prices[ETH] = env.prices[WETH] = dollars * 10**8
+
+
+def last_credit(env, account):
+    granted = [fields(one) for one in env.sealed if one.kind == "Credit"]
+    return [limit for owner, limit, *_ in granted if owner == account][-1]
+
+
+def warnings(env, account):
+    return list(token_warnings(env.snapshot.cache.context, env.snapshot.state.rules, account))
+
+
+def lent_pool(rule_set, coins):
+    """Lena has two thirds of a pool of 30,000 USDC and some WETH, and Leo has the rest."""
+    env = ClearingEnv(rule_set=rule_set)
+    for lender, amount in ((LENA, 20_000 * USD), (LEO, 10_000 * USD)):
+        env.deposit(lender, A, amount)
+        env.request_pool(lender, lend=amount)
+    run_views(env, 20)
+    env.deposit(HOUSE, A, coins, WETH)
+    run_views(env)
+    return env
+
+
+@pytest.mark.parametrize(("rule_set", "dollars", "coins"), [(5, 28_000, 0), (6, 20_000, 4)])
+def test_the_first_lender_to_leave_takes_its_share_of_each_token(rule_set, dollars, coins):
+    env = lent_pool(rule_set, 6 * COIN)
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 30)
+    assert env.balance(LENA, A) / USD == pytest.approx(dollars, abs=0.1)
+    assert env.balance(LENA, A, WETH) / COIN == pytest.approx(coins, abs=1e-4)
+
+
+def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool():
+    env = lent_pool(6, 6 * COIN)
+    for lender in (LENA, LEO):
+        env.request_pool(lender, part=ALL)
+    run_views(env, 40)
+    held = [(env.balance(at, A) / USD, env.balance(at, A, WETH) / COIN) for at in (LENA, LEO)]
+    assert held == [pytest.approx(mix, rel=1e-4) for mix in ((20_000, 4), (10_000, 2))]
+
+
+def test_a_little_weth_in_the_pool_causes_no_second_payment_and_no_warning():
+    env = lent_pool(6, COIN // 100)
+    assert warnings(env, LENA) == []
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 30)
+    assert (env.balance(LENA, A) // USD, env.balance(LENA, A, WETH)) == (20_013, 0)
+
+
+@pytest.mark.parametrize("rule_set", [5, 6])
+def test_a_lender_is_told_its_part_of_the_pools_weth(rule_set):
+    env = lent_pool(rule_set, 6 * COIN)
+    (text,) = warnings(env, LEO)
+    assert "$3,999.99" in text
+    assert "WETH" in text
+    assert warnings(env, ALICE) == []
+    pools = {pool.chain: pool for pool in pool_statuses(env.setting, env.snapshot)}
+    assert pools[B].volatile_uusd == {"WETH": 12_000 * USD}
+
+
+def short_against_weth(rule_set=6):
+    """Alice is short $20,000 against a pool of $100,000 in WETH, whose haircut is 25 %."""
+    base = Parameters.devnet([A, B])
+    assets = [
+        replace(at, haircut_ppm=250_000) if at.symbol == WETH else at for at in base.margin.assets
+    ]
+    parameters = replace(base, margin=replace(base.margin, assets=tuple(assets)))
+    env = ClearingEnv(rule_set=rule_set, parameters=parameters)
+    env.deposit(HOUSE, A, 50 * COIN, WETH)
+    env.deposit(ALICE, A, 3_000 * USD)
+    env.request_credit(ALICE, 1_000 * USD)
+    run_views(env)
+    env.increase(ALICE, -10 * UNIT)
+    run_views(env)
+    return env
+
+
+@pytest.mark.parametrize(("rule_set", "limit"), [(5, 90_000), (6, 45_000)])
+def test_the_pools_limit_is_what_it_has_after_the_price_gap(rule_set, limit):
+    env = short_against_weth(rule_set)
+    assert last_credit(env, HOUSE) == limit * USD
+    assert decode(env.snapshot.state.rules["transfer"]).borrowing[B].capacity == pytest.approx(
+        limit * USD, rel=1e-4
+    )
+
+
+def test_the_pools_weth_raises_its_requirement_against_shorts_only():
+    def requirements(rule_set):
+        env = short_against_weth(rule_set)
+        short = covers_in(env.snapshot.state.rules)[B].requirement
+        env.close(ALICE)
+        env.increase(ALICE, 10 * UNIT)
+        run_views(env)
+        return short, covers_in(env.snapshot.state.rules)[B].requirement
+
+    short, long = requirements(5)
+    assert requirements(6) == (2 * short, long)
+
+
+def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
+    env = lent_pool(6, 15 * COIN)
+    env.deposit(ALICE, A, 9_000 * USD)
+    env.request_credit(ALICE, 2_000 * USD)
+    run_views(env)
+    env.increase(ALICE, -15 * UNIT)
+    for lender in (LENA, LEO):
+        env.request_pool(lender, part=ALL)
+    run_views(env, 60)
+    after_gap = env.balance(HOUSE, A) / USD + env.balance(HOUSE, A, WETH) / COIN * 1_000
+    assert after_gap == pytest.approx(15_000, abs=1)
+
+
+def winner(rule_set, delay):
+    """Alice has 3,000 USDC, and realises $10,000 some views after a netting."""
+    env = short_against_weth(rule_set)
+    set_price(env, 1_000)
+    run_views(env, 4 + delay)
+    env.close(ALICE)
+    return env
+
+
+def test_under_rule_set_5_a_credit_and_a_payment_in_weth_overdraw_the_budget():
+    env = winner(5, 0)
+    env.request_credit(ALICE, 6_400 * USD)
+    run_views(env)
+    assert basis(env)["free_uusd"] < -1_000 * USD
+
+
+def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():
+    outcomes = set()
+    for delay in range(4):
+        env = winner(6, delay)
+        env.request_credit(ALICE, 6_400 * USD)
+        run_views(env)
+        assert basis(env)["free_uusd"] >= 0
+        is_paid = env.balance(ALICE, A, WETH) > 0
+        outcomes.add((is_paid, last_credit(env, ALICE) // USD))
+        assert is_paid or "waits" in warnings(env, ALICE)[0]
+
+        env.pause(CREDIT_LIFE_S + 60)
+        run_views(env)
+        assert env.balance(ALICE, A, WETH) / COIN == pytest.approx(10, abs=0.01)
+    assert outcomes == {(True, 1_000), (False, 6_400)}
+
+
+def basis(env):
+    context, states = env.snapshot.cache.context, env.snapshot.state.rules
+    return account_basis(context, states, ALICE, RecentOutcomes())
+
+
+def test_a_payment_in_flight_counts_as_the_weth_that_will_arrive():
+    env = winner(6, 0)
+    run_views(env, 5, undelivered="Transfer")
+    in_flight = basis(env)["free_uusd"]
+    env.bring([one for one in env.sealed if one.kind == "Transfer"][-1])
+    run_views(env, 2)
+    assert env.balance(ALICE, A, WETH)
+    assert basis(env)["free_uusd"] == pytest.approx(in_flight, abs=USD)
