@@ -51,8 +51,9 @@ FOLLOW_PAUSE_S = 5.0
 """The first pause between two readings of an exit that is followed."""
 _CHALLENGED = (
     "the exit has ended unpaid. Keepers challenge the exit of an account with a position, a credit"
-    " or an unsettled loss on any chain, and any payment from the account also ends it. Keepers are"
-    " therefore running and can pay a withdrawal. A new exit waits the whole delay again"
+    " or an unsettled loss on any chain, and any payment from the account also ends it. No new exit"
+    " has started. Withdraw if keepers still run, or request the exit again now, which waits the"
+    " whole delay again"
 )
 _SCOPE = (
     "an exit pays the vault's balances, but no unsettled profit and no share of a pool. Keepers"
