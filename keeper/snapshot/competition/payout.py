@@ -4,16 +4,23 @@
     consistency account ─▶ keepers by executions as rank 0 against no-shows, over all time
     protocol account    ─▶ winners, for the gas of their executions and half of the gas saved
                         ─▶ members, a fixed amount for every decision that they relayed
+                        ─▶ members, what exceeds a reserve for these refunds (rule set 6)
 
 Payouts happen every `reward_ticks` time steps, as `Transfer` decisions from the pool's own vault
-balances, in settlement assets (which count as one dollar) only. Amounts left over by rounding or
-the minimum stay in the pool. A gas refund is a debt of the protocol account, so an unpaid part
-carries over to the next payout.
+balances. Amounts left over by rounding or the minimum stay in the pool. A gas refund is a debt of
+the protocol account, so an unpaid part carries over to the next payout.
+
+From rule set 6 on, a payout fixes the shares of every token (reward_shares.py). A share then waits
+until its transfer has a place and its token a sound price. The next payout divides the unpaid ones
+anew. Earlier rule sets pay in one view, in settlement assets only, and forget the members' views
+when the committee changes.
 """
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
+from itertools import product
 
 from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.rewards import consistency, gas_refund, participation, pool_shares
@@ -21,11 +28,16 @@ from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import STANDBY_CLAIM, TRANSFER_LEAF
 from keeper.contracts.records.awards import executions, no_shows
+from keeper.contracts.records.committee import installed
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
+from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import Queues
-from keeper.snapshot.clearing.balances import min_transfer
+from keeper.snapshot.bitcoin import stranded_balance
+from keeper.snapshot.bounds import Queues, shuffled
+from keeper.snapshot.clearing.balances import VaultBalance, available_balances, min_transfer
+from keeper.snapshot.clearing.outstanding import Holding, reserved_tokens
+from keeper.snapshot.competition.reward_shares import REWARD_POOLS, Earnings, RewardFunds, Share
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -33,6 +45,16 @@ MAX_PER_VIEW = 48
 """Maximum payments per view: one and a half pools at 31 members. The rest wait."""
 MAX_WEIGHT = 100_000 * PPM
 """The most µUSD that one award counts, so that a wrong price cannot decide all later rewards."""
+MAX_WAITING = 1_024
+"""Maximum shares of one payout: 33 balances at 31 members. The rest stay in their pools."""
+MAX_FORMER_MEMBERS = 128
+"""Maximum replaced members whose views await a payout: four whole committees."""
+RESERVED_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 4
+"""The places of a chain's queue that rewards leave for traders' profits and losses."""
+RESERVE_PERIODS = 7
+"""The protocol account keeps this many times the last period's new refunds, by default a week's.
+Only auctions fund it, but members relay every day. It is well below the 20 refunds that a transfer
+must be worth, so the payouts' own transfers do not sustain a reserve."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +78,15 @@ class PayoutState:
 
     Args:
         epoch: the epoch to whose members `counts` refers.
-        counts: views per member since the last payment.
+        counts: views per member since the last payment, before rule set 6.
         window: the last period that was paid for.
         nonce: the number of the next payment.
         refunded: keeper → µUSD of gas refunded over all time, sorted.
         track_records: keepers' records from chains whose tables drop old events; other chains keep
             them.
+        views: from rule set 6 on, present or former member → its views since the last payment.
+        gas: µUSD of all refunds that were earned up to the last payout.
+        waiting: the last payout's shares that have no transfer yet, in the order of service.
     """
 
     epoch: int = 0
@@ -70,6 +95,9 @@ class PayoutState:
     nonce: int = 0
     refunded: tuple[tuple[bytes, BigInt], ...] = ()
     track_records: OmitDefault[Mapping[bytes, Inline[TrackRecord]]] = field(default_factory=dict)
+    views: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
+    gas: OmitDefault[BigInt] = 0
+    waiting: OmitDefault[tuple[Share, ...]] = ()
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
@@ -108,31 +136,33 @@ class PayoutRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the counts after this view, and the payments when their time has come."""
         before = _CODEC.decode(state)
+        track_records = _add_executions(context, before.track_records, pruning_chains=True)
+        if context.rules.refunds_relaying:
+            _add_relaying(context, track_records)
+        period = context.tick // context.parameters.competition.reward_ticks
+        if context.rules.pays_all_rewards:
+            after = _count_view(context, replace(before, track_records=track_records))
+            if period > before.window:
+                after = _fix_shares(context, replace(after, window=period))
+            after, transfers = _pay_waiting(context, after)
+            return after.encode(), transfers
         size = len(context.members)
         bitmap = sum(1 << observation.member for observation in context.observed)
         same_committee = before.epoch == context.epoch and len(before.counts) == size
         counts = before.counts if same_committee else (0,) * size
         participated = participation((bitmap,), size)
         total_counts = tuple(a + b for a, b in zip(counts, participated, strict=True))
-        track_records = _add_executions(context, before.track_records, pruning_chains=True)
-        if context.rules.refunds_relaying:
-            _add_relaying(context, track_records)
-        period = context.tick // context.parameters.competition.reward_ticks
         if period <= before.window:
             after = replace(
                 before, epoch=context.epoch, counts=total_counts, track_records=track_records
             )
             return after.encode(), ()
         refunded = dict(before.refunded)
-        records = sorted(_add_executions(context, track_records, pruning_chains=False).items())
-        owed = {keeper: max(0, record.gas - refunded.get(keeper, 0)) for keeper, record in records}
-        reliability = {
-            keeper: consistency(record.executed, record.missed) for keeper, record in records
-        }
+        earnings = _earnings(before, _add_executions(context, track_records, pruning_chains=False))
         pools = (
             (SystemAccount.COMMITTEE, dict(zip(context.members, total_counts, strict=True)), False),
-            (SystemAccount.PROTOCOL, owed, True),
-            (SystemAccount.CONSISTENCY, reliability, False),
+            (SystemAccount.PROTOCOL, earnings.refunds, True),
+            (SystemAccount.CONSISTENCY, earnings.reliability, False),
         )
         queues = Queues(context, "Transfer", MAX_PER_VIEW)
         all_payments: list[Payment] = []
@@ -152,6 +182,103 @@ class PayoutRule(DecisionRule):
             (payment.decision for payment in all_payments), key=lambda decision: decision.order
         )
         return after.encode(), tuple(decisions)
+
+
+def _views(state: PayoutState, members: Sequence[bytes]) -> Counter[bytes]:
+    """Return the views by address, given the members of the state's epoch."""
+    views = Counter(state.views)
+    if len(members) == len(state.counts):
+        views.update(dict(zip(members, state.counts, strict=True)))
+    return views
+
+
+def _count_view(context: Context, state: PayoutState) -> PayoutState:
+    """Add this view to the members' views, and take over the counts of an earlier rule set."""
+    members, hub = context.members, context.network.chain(context.network.hub)
+    if state.counts and state.epoch != context.epoch:
+        records = context.tables.get(hub.id)
+        epoch = None if records is None else installed(hub, records, state.epoch)
+        members = epoch.members if epoch else ()
+    views = _views(state, members)
+    views.update({context.members[observation.member] for observation in context.observed})
+    former = sorted(views.keys() - context.members, key=lambda keeper: (-views[keeper], keeper))
+    for keeper in former[MAX_FORMER_MEMBERS:]:
+        del views[keeper]
+    return replace(state, epoch=context.epoch, counts=(), views=dict(sorted(views.items())))
+
+
+def _earnings(state: PayoutState, records: Mapping[bytes, TrackRecord]) -> Earnings:
+    refunded, rows = dict(state.refunded), sorted(records.items())
+    return Earnings(
+        state.views,
+        {keeper: consistency(record.executed, record.missed) for keeper, record in rows},
+        {keeper: max(0, record.gas - refunded.get(keeper, 0)) for keeper, record in rows},
+        RESERVE_PERIODS * max(0, sum(record.gas for _, record in rows) - state.gas),
+    )
+
+
+def _funds(context: Context) -> RewardFunds:
+    reserved, free = reserved_tokens(context, context.outstanding), dict[Holding, int]()
+    for (spec, records), pool in product(context.vaults_at_cut(), REWARD_POOLS):
+        account = system_account(context.network, pool)
+        for token in spec.tokens:
+            holding = spec.id, spec.vault, account, token.address
+            taken = reserved.get(holding, 0) + stranded_balance(context, spec, account)
+            free[holding] = balance(spec, records, account, token.address) - taken
+    prices = {
+        asset: replace(price, in_doubt=context.is_disputed(asset))
+        for asset, price in context.prices.items()
+    }
+    return RewardFunds(context.network, context.parameters, prices, free)
+
+
+def _fix_shares(context: Context, state: PayoutState) -> PayoutState:
+    """Divide the pools. The shares are shuffled, so that no address is always served first."""
+    records = _add_executions(context, state.track_records, pruning_chains=False)
+    shares = _funds(context).divide(_earnings(state, records))
+    waiting = shuffled(context, shares, lambda share: share.account + share.token + share.keeper)
+    committee = system_account(context.network, SystemAccount.COMMITTEE)
+    return replace(
+        state,
+        views={} if any(share.account == committee for share in waiting) else state.views,
+        gas=sum(record.gas for record in records.values()),
+        waiting=tuple(waiting[:MAX_WAITING]),
+    )
+
+
+def _pay_waiting(context: Context, state: PayoutState) -> tuple[PayoutState, tuple[Decision, ...]]:
+    """Return the next state, and the transfers of the shares that can be paid in this view."""
+    if not state.waiting:
+        return state, ()
+    queues = Queues(context, "Transfer", MAX_PER_VIEW, RESERVED_TRANSFERS)
+    balances = available_balances(context, reserved_tokens(context, context.outstanding))
+
+    @cache
+    def spendable(account: bytes) -> dict[Holding, VaultBalance]:
+        sources = balances.spendable(account, context.network.hub)
+        return {(at.chain, at.vault, account, at.token): at for at in sources}
+
+    paid, waiting, refunded = list[Share](), list[Share](), Counter(dict(state.refunded))
+    for share in state.waiting:
+        source = spendable(share.account).get(share.holding)
+        if source is not None and source.amount >= share.amount and queues.take(share.chain):
+            balances.deduct(source, share.amount)
+            spendable.cache_clear()
+            refunded[share.keeper] += share.refund
+            paid.append(share)
+        else:
+            waiting.append(share)
+    decisions = []
+    for nonce, share in enumerate(sorted(paid), state.nonce):
+        place, to = (share.chain, share.vault, share.token), context.network.account(share.keeper)
+        decisions.append(_transfer(context, place, share.account, to, share.amount, nonce))
+    after = replace(
+        state,
+        nonce=state.nonce + len(paid),
+        refunded=tuple(sorted((+refunded).items())),
+        waiting=tuple(waiting),
+    )
+    return after, tuple(decisions)
 
 
 def _add_executions(
@@ -217,7 +344,7 @@ def _pay(
     nonce: int,
     capped: bool,
 ) -> list[Payment]:
-    """Return payments of one pool by weight, from every vault that holds some of it.
+    """Return payments of one pool by weight, from every vault, before rule set 6.
 
     Args:
         context: the view's inputs.

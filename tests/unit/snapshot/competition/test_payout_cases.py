@@ -68,10 +68,13 @@ def present(*indices):
         ({A: 14_999}, []),
     ],
 )
-def test_each_vault_pays_members_by_their_views_rounded_down(balances, paid):
-    state, transfers = pay(funded(SystemAccount.COMMITTEE, balances), counts=(2, 1, 0, 0), nonce=7)
+@pytest.mark.parametrize("rule_set", [5, 6])
+def test_each_vault_pays_members_by_their_views_rounded_down(balances, paid, rule_set):
+    context = funded(SystemAccount.COMMITTEE, balances, rule_set=rule_set)
+    state, transfers = pay(context, counts=(2, 1, 0, 0), nonce=7)
     assert transfers == [(amount, nonce) for nonce, amount in enumerate(paid, 7)]
-    assert (state.counts, state.nonce) == ((0,) * 4 if paid else (2, 1, 0, 0), 7 + len(paid))
+    counts = state.counts or tuple(state.views.get(member, 0) for member in MEMBERS)
+    assert (counts, state.nonce) == ((0,) * 4 if paid else (2, 1, 0, 0), 7 + len(paid))
 
 
 @pytest.mark.parametrize(("tick", "transfers"), [(119, []), (120, [(50_000, 0)])])
@@ -92,10 +95,9 @@ def test_the_first_payout_follows_a_whole_period(tick, transfers):
         (1, 5, (1, 0, 1, 0)),
     ],
 )
-def test_views_are_counted_anew_for_another_committee(epoch, members, counts):
-    assert (
-        pay(view_of(observed=present(0, 2)), epoch=epoch, counts=(3,) * members)[0].counts == counts
-    )
+def test_rule_set_5_counts_views_anew_for_another_committee(epoch, members, counts):
+    context = view_of(observed=present(0, 2), rule_set=5)
+    assert pay(context, epoch=epoch, counts=(3,) * members)[0].counts == counts
 
 
 @pytest.mark.parametrize("payer", list(SystemAccount))
@@ -116,11 +118,16 @@ def test_only_a_pools_own_transfers_in_flight_reduce_its_payout(payer):
         (95_000, {A: 10**6}, [], 0),
     ],
 )
-def test_gas_is_refunded_once_as_far_as_the_vaults_can_pay(refunded, balances, paid, owed):
+@pytest.mark.parametrize("rule_set", [5, 6])
+def test_gas_is_refunded_once_as_far_as_the_vaults_can_pay(
+    refunded, balances, paid, owed, rule_set
+):
     records = {WINNER: TrackRecord(gas=90_000), RUNNER_UP: TrackRecord()}
     earlier = ((WINNER, refunded),) if refunded else ()
     state, transfers = pay(
-        funded(SystemAccount.PROTOCOL, balances), track_records=records, refunded=earlier
+        funded(SystemAccount.PROTOCOL, balances, rule_set=rule_set),
+        track_records=records,
+        refunded=earlier,
     )
     assert [amount for amount, _ in transfers] == paid
     assert (refunds_owed(state.encode(), WINNER), refunds_owed(b"", WINNER)) == (owed, 0)
@@ -179,10 +186,14 @@ def test_a_keeper_without_weight_has_no_share():
     }
 
 
-def test_one_payout_makes_at_most_48_transfers_and_the_other_refunds_stay_owed():
+@pytest.mark.parametrize("rule_set", [5, 6])
+def test_one_view_makes_at_most_48_transfers_and_the_other_refunds_stay_owed(rule_set):
     records = {account[:20]: TrackRecord(gas=10_000) for account in ACCOUNTS[:50]}
-    state, _ = pay(funded(SystemAccount.PROTOCOL, {A: usd(1)}), track_records=records)
-    assert [refunds_owed(state.encode(), keeper) for keeper in records] == [0] * 48 + [10_000] * 2
+    state, _ = pay(
+        funded(SystemAccount.PROTOCOL, {A: usd(1)}, rule_set=rule_set), track_records=records
+    )
+    owed = sorted(refunds_owed(state.encode(), keeper) for keeper in records)
+    assert owed == [0] * 48 + [10_000] * 2
 
 
 @pytest.mark.parametrize(
@@ -190,7 +201,7 @@ def test_one_payout_makes_at_most_48_transfers_and_the_other_refunds_stay_owed()
 )
 def test_each_settlement_asset_pays_whole_microdollars_while_the_other_is_empty(token, held, paid):
     parameters = changed("clearing", settlement_assets=(USDC, WETH))
-    context = view_of(parameters=parameters, observed=present(0))
+    context = view_of(parameters=parameters, observed=present(0), rule_set=5)
     topics = system_account(NETWORK, SystemAccount.COMMITTEE), address(A, token)
     context = with_event(context, A, "Vault.Balance(bytes32,address,uint256)", topics, held)
     assert pay(context)[1] == [(paid, 0)]

@@ -1,0 +1,237 @@
+"""From rule set 6 on, every reward reaches the keeper that has earned it."""
+
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from keeper.chain.index.observation import ObservationBody
+from keeper.common.codec import Codec
+from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.contracts.records.vault import balance
+from keeper.margin.breaker import RestrictedAction
+from keeper.snapshot.bitcoin import fee_reserve
+from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord, refunds_owed
+from keeper.snapshot.decisions import AttachedObservation
+from tests.support.clearing_model import E8, NETWORK, USD, USDC, WETH, A, B
+from tests.support.clearing_scene import BITCOIN, WBTC, Scene, token
+
+CODEC = Codec[PayoutState](PayoutState)
+KEEPERS = tuple(number.to_bytes(20) for number in range(100, 1_300))
+COMMITTEE, CONSISTENCY, PROTOCOL = POOLS = [
+    system_account(NETWORK, SystemAccount[name])
+    for name in ("COMMITTEE", "CONSISTENCY", "PROTOCOL")
+]
+WINNER, ETHER = KEEPERS[-1], 10**18
+
+
+class Payouts(Scene):
+    """Runs the payout rule alone. Ether costs $2,000."""
+
+    def __init__(self, size=4, **state):
+        super().__init__()
+        self.members, self.epoch, self.tick = KEEPERS[:size], 1, 0
+        self.state, self.paid, self.executed = PayoutState(**state), Counter(), ()
+
+    def view(self, **changes):
+        self.tick += 1
+        observed = tuple(
+            AttachedObservation(index, member, ObservationBody(self.tick))
+            for index, member in enumerate(self.members)
+        )
+        changes |= {name: getattr(self, name) for name in ("members", "epoch", "tick", "executed")}
+        context = self.context(observed=observed, view=self.tick, **changes)
+        state, decisions = PayoutRule().derive(context, self.state.encode())
+        self.state, self.executed = CODEC.decode(state), ()
+        self.outstanding += decisions
+        return decisions
+
+    def deliver(self):
+        for decision in self.outstanding:
+            pool, to, coin, amount = decision.fields[:4]
+            fee = fee_reserve(self.network.chain(decision.chain))
+            left = self.held(pool, decision.chain, coin) - amount - fee
+            assert left >= 0
+            self.chains[decision.chain].set_balance(pool, coin, left)
+            self.paid[to, coin] += amount
+        self.executed, self.outstanding = tuple(self.outstanding), []
+
+    def end_period(self):
+        ticks = self.parameters.competition.reward_ticks
+        self.tick += ticks - self.tick % ticks
+
+    def settle(self, **changes):
+        while self.view(**changes) or self.outstanding:
+            self.deliver()
+
+    def pay(self, **changes):
+        self.end_period()
+        self.settle(**changes)
+
+    def held(self, pool, chain, coin):
+        return balance(self.network.chain(chain), self.chains[chain].table, pool, coin)
+
+    def got(self, keepers, asset=USDC, chain=A):
+        return [self.paid[NETWORK.account(keeper), token(chain, asset)] for keeper in keepers]
+
+    def replace_first_member(self):
+        self.members = KEEPERS[self.epoch : self.epoch + len(self.members)]
+        self.epoch += 1
+
+
+@pytest.mark.parametrize(("rule_set", "usd"), [(5, [0, 4, 4, 4, 4]), (6, [3, 4, 4, 4, 1])])
+def test_a_replaced_member_is_paid_once_for_its_views(rule_set, usd):
+    net = Payouts()
+    net.rule_set = rule_set
+    for _ in range(3):
+        net.view()
+    net.replace_first_member()
+    net.hold(COMMITTEE, 16 * USD, chain=A)
+    net.pay()
+    assert net.got(KEEPERS[:5]) == [amount * USD for amount in usd]
+    net.hold(COMMITTEE, 16 * USD, chain=A)
+    net.pay()
+    assert net.got(KEEPERS[:1]) == [usd[0] * USD]
+
+
+def test_rule_set_6_continues_from_the_state_of_rule_set_5():
+    net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
+    net.rule_set = 5
+    net.hold(PROTOCOL, 3 * USD, chain=A)
+    net.hold(COMMITTEE, 12 * ETHER, WETH, A)
+    net.pay()
+    assert net.got(net.members, WETH) == [0] * 4
+    net.rule_set = 6
+    event, types = (
+        "EpochInstalled(uint32,uint256,bytes32,address[])",
+        ["uint256", "bytes32", "address[]"],
+    )
+    net.chains[A].log("Committee", event, [(1).to_bytes(32)], types, 1, bytes(32), net.members)
+    assert net.state.counts == (2,) * 4
+    net.replace_first_member()
+    net.hold(PROTOCOL, 3 * USD, chain=A)
+    net.pay()
+    assert net.got(KEEPERS[:5], WETH) == [views * ETHER for views in (2, 3, 3, 3, 1)]
+    assert (net.got([WINNER]), net.state.nonce) == ([5 * USD], 7)
+
+
+@pytest.mark.parametrize("fault", ["stale", "in_doubt", "tripped"])
+def test_a_token_waits_for_a_sound_price_and_its_shares_stay_fixed(fault):
+    net = Payouts(track_records={WINNER: TrackRecord(gas=20 * USD)})
+    net.hold(COMMITTEE, 4 * ETHER, WETH, A)
+    net.hold(PROTOCOL, ETHER, WETH, A)
+    net.price(WETH, 20 * E8, stale=fault == "stale", in_doubt=fault == "in_doubt")
+    tripped = {NETWORK.hub: {(WETH, RestrictedAction.WITHDRAW): 1}}
+    net.pay(tripped=tripped if fault == "tripped" else {})
+    assert not net.paid
+    net.replace_first_member()
+    net.price(WETH, 2_000 * E8)
+    net.settle()
+    assert net.got([*KEEPERS[:5], WINNER], WETH) == [ETHER] * 4 + [0, 0]
+    net.pay()
+    assert net.got([WINNER], WETH) == [ETHER // 100]
+
+
+@pytest.mark.parametrize(("held", "paid"), [(4 * ETHER, ETHER), (4 * ETHER - 1, 0)])
+def test_a_share_of_another_token_must_be_worth_the_chains_minimum(held, paid):
+    net = Payouts()
+    net.tune_chain(transfer_minimum=2_000 * USD)
+    net.hold(COMMITTEE, held, WETH)
+    net.pay()
+    assert net.got(net.members, WETH, net.here) == [paid] * 4
+
+
+def test_bitcoin_pays_four_members_at_a_time_and_each_bears_its_fee():
+    net = Payouts(10)
+    net.add_bitcoin()
+    net.hold(COMMITTEE, 10 * E8, WBTC, BITCOIN)
+    net.end_period()
+    assert [len(net.view()), len(net.view())] == [4, 0]
+    net.settle()
+    fee = fee_reserve(net.network.chain(BITCOIN))
+    assert net.got(net.members, WBTC, BITCOIN) == [E8 - fee] * 10
+
+
+def test_a_large_committee_gets_equal_shares_over_several_views():
+    net = Payouts(31, track_records={WINNER: TrackRecord(1)})
+    for chain in (A, B):
+        net.hold(COMMITTEE, 31 * USD, chain=chain)
+    net.hold(CONSISTENCY, USD, chain=A)
+    net.end_period()
+    assert [len(net.view()) for _ in range(3)] == [48, 15, 0]
+    net.deliver()
+    assert {*net.got([*net.members, WINNER]), *net.got(net.members, chain=B)} == {USD}
+
+
+def test_a_waiting_share_is_not_paid_from_a_balance_that_has_fallen():
+    net = Payouts()
+    net.hold(COMMITTEE, 4 * ETHER, WETH, A)
+    net.price(WETH, stale=True)
+    net.pay()
+    net.hold(COMMITTEE, ETHER // 2, WETH, A)
+    net.price(WETH)
+    assert not net.view()
+    net.pay()
+    assert net.got(net.members, WETH) == [ETHER // 8] * 4
+
+
+def test_members_share_the_surplus_above_a_reserve_for_refunds():
+    net = Payouts(track_records={WINNER: TrackRecord(gas=50 * USD)})
+    net.hold(PROTOCOL, 10_000 * USD, chain=A)
+    net.pay()
+    assert net.got([WINNER, *net.members]) == [50 * USD] + [2_400 * USD] * 4
+    for day in range(2, 5):
+        net.state = replace(net.state, track_records={WINNER: TrackRecord(gas=day * 50 * USD)})
+        net.pay()
+        assert net.got([WINNER, KEEPERS[0]]) == [day * 50 * USD, 2_400 * USD]
+    net.pay()
+    assert net.got(net.members) == [2_450 * USD] * 4
+
+
+def test_a_share_of_the_surplus_does_not_count_against_later_refunds():
+    net = Payouts(track_records={KEEPERS[0]: TrackRecord(gas=USD)})
+    net.hold(PROTOCOL, 100 * USD, chain=A)
+    net.pay()
+    assert net.got(KEEPERS[:2]) == [24 * USD, 23 * USD]
+    later = replace(net.state, track_records={KEEPERS[0]: TrackRecord(gas=3 * USD)})
+    assert refunds_owed(later.encode(), KEEPERS[0]) == 2 * USD
+
+
+def test_the_state_is_bounded():
+    net = Payouts()
+    for _ in range(200):
+        net.replace_first_member()
+        net.view()
+    assert len(net.state.views) == 4 + 128
+    assert set(net.members) <= set(net.state.views)
+    net = Payouts(track_records=dict.fromkeys(KEEPERS, TrackRecord(1)))
+    net.hold(CONSISTENCY, 10_000 * USD)
+    net.end_period()
+    assert len(net.view()) + len(net.state.waiting) == 1_024
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_after_all_activity_no_share_that_is_worth_a_transfer_is_left(seed):
+    random = Random(seed)
+    size = random.choice((4, 7, 31))
+    records = {
+        keeper: TrackRecord(random.randrange(1, 99), 3, random.randrange(50 * USD))
+        for keeper in (KEEPERS[0], KEEPERS[2], WINNER)
+    }
+    net = Payouts(size, track_records=records)
+    for net.here in (A, B):
+        net.tune_chain(transaction_cost=USD // 20, transfer_minimum=USD)
+    dollars = [(A, USDC, USD), (B, USDC, USD), (A, WETH, ETHER // 2_000)]
+    for _ in range(3):
+        for pool in POOLS:
+            for chain, asset, dollar in dollars:
+                net.hold(pool, random.randrange(5_000 * dollar), asset, chain)
+        net.replace_first_member()
+        net.pay()
+    for _ in range(4):
+        net.pay()
+    for pool in POOLS:
+        for chain, asset, dollar in dollars:
+            assert net.held(pool, chain, token(chain, asset)) < size * dollar
+    assert all(refunds_owed(net.state.encode(), keeper) < 3 * USD for keeper in records)
