@@ -21,6 +21,8 @@ from keeper.contracts.records.events import (
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot import governance
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from policies.api import Kind
@@ -70,6 +72,26 @@ def delivery_entry(order: bytes, origin: int, spread: int, rebate: int) -> Incom
     """Return the income of a delivered order."""
     kind = IncomeKind.DELIVERIES
     return IncomeEntry(kind, order, spread - rebate, Kind.FILLING, origin, price=rebate)
+
+
+def parameters_at(network: NetworkSpec, snapshot: Snapshot) -> Parameters:
+    """Return the parameters that were in force in a view."""
+    governed = snapshot.state.rules.get(governance.STATE_KEY, b"")
+    initial = Parameters.decode(network.parameters) if network.parameters else Parameters.devnet()
+    return governance.in_force(initial, governed)
+
+
+def payment_value(
+    network: NetworkSpec, snapshot: Snapshot, chain: ChainId, token: bytes, amount: int
+) -> int:
+    """Return a payment's µUSD, rounded down: at par in a settlement asset, else at its price."""
+    listed = next((spec for spec in network.chain(chain).tokens if spec.address == token), None)
+    if listed is None:
+        return 0
+    if listed.asset in parameters_at(network, snapshot).clearing.settlement_assets:
+        return int(amount * PPM // 10**listed.decimals)
+    price = snapshot.state.prices.get(listed.asset)
+    return 0 if price is None else int(amount * price.price_e8 // 10 ** (listed.decimals + 2))
 
 
 class PublicIncome:
@@ -147,10 +169,9 @@ class PublicIncome:
         bonded = (self._me, *bonds.bonds(hub, tables[hub.id]))
         keepers = {self._network.account(keeper): keeper for keeper in bonded}
         for chain, _, leaf, pool, account, token, amount in paid:
-            listed = self._network.chain(chain).tokens
-            decimals = next((spec.decimals for spec in listed if spec.address == token), None)
-            if account in keepers and decimals is not None:
-                kind, uusd = self._pools[pool], amount * PPM // 10**decimals
+            if account in keepers:
+                kind = self._pools[pool]
+                uusd = payment_value(self._network, snapshot, chain, token, amount)
                 policy = Kind.LIQUIDATION if kind is IncomeKind.AWARD_REWARDS else ""
                 self.add(keepers[account], IncomeEntry(kind, leaf, uusd, policy, chain))
 

@@ -23,6 +23,8 @@ from tests.support.clearing_model import (
     NETWORK,
     UNIT,
     USD,
+    USDC,
+    WETH,
     A,
     B,
     ClearingEnv,
@@ -247,7 +249,8 @@ def test_a_penalty_that_was_taken_while_the_keeper_was_stopped_is_booked(env):
     assert penalty.gwei == (env.chains[A].stakes[FIRST] - BOND) // 10**9
 
 
-def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires():
+@pytest.mark.parametrize(("asset", "amount"), [(USDC, 40 * USD), (WETH, 10**18 // 50)])
+def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires(asset, amount):
     env, income = ClearingEnv(rules=(PayoutRule(),)), IncomeLedger(Store(":memory:"))
     public = PublicIncome(NETWORK, income, env.addresses[0], IncomeProgress())
 
@@ -256,7 +259,8 @@ def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires():
         public.finish(snapshot, {block.chain: env.at(block) for block in snapshot.header.cut})
         return snapshot
 
-    env.deposit(system_account(NETWORK, SystemAccount.COMMITTEE), A, 40 * USD)
+    pool = system_account(NETWORK, SystemAccount.COMMITTEE)
+    env.chains[A].set_balance(pool, env.token(A, asset), amount)
     ticks = env.parameters.competition.reward_ticks
     view(ticks)
     env.chains[A].elapse(2 * env.parameters.clearing.transfer_blocks)
