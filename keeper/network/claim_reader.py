@@ -5,6 +5,7 @@ agreed state says how much of a keeper's bonuses and rewards is paid. That comes
 last final view, and the vaults' logs give the payments since.
 """
 
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -23,7 +24,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.formatting import title, utc_time
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.common.units import PPM, BlockNumber, ChainId, symbol, symbol_text
+from keeper.common.units import BlockNumber, ChainId, symbol, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records import ledger
 from keeper.contracts.records.bonds import BondStatus
@@ -38,7 +39,7 @@ from keeper.flows.client.account import MAX_VAULTS
 from keeper.flows.vault_limits import DUST, read_limits, too_large_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.network.claims import ClaimKind, KeeperClaim
-from keeper.network.live.income import POOLS
+from keeper.network.live.income import POOLS, parameters_at, payment_value
 from keeper.network.margin_requests import MarginRequest, read_requests
 from keeper.network.runners.deleverage import OWN_ACCOUNTS
 from keeper.network.runners.standby.payouts import served_orders
@@ -48,12 +49,15 @@ from keeper.node.withdrawal import NATIVE
 from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.settings.network import ChainSpec
-from keeper.settings.parameters import Parameters
+from keeper.settings.rules import rules_of
 from keeper.settings.waits import expected_waits
 from keeper.snapshot import dust
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.competition.payout import refunds_owed
+from keeper.snapshot.clearing.outstanding import Holding
+from keeper.snapshot.competition.payout import expected_shares, refunds_owed
+from keeper.snapshot.competition.reward_shares import RewardFunds, Share
 from keeper.snapshot.decision_fields import TransferFields, fields_of
+from keeper.snapshot.derive import Snapshot
 from keeper.transactions.session import Session
 from keeper.venues.port import outputs
 from policies.records.income import IncomeKind
@@ -66,6 +70,7 @@ MAX_LOG_AGE_S = 3 * 86_400
 """Older logs are not read, because that takes a fast chain hundreds of requests."""
 _LATER_FUNCTIONS = {"successor", "queued", "owed"}
 """The first contracts may lack these. Any other read that fails must not count as zero."""
+_MAY_BE_PAID = " It may have done so: start the keeper for a recent view."
 EXPORT = "Export the key with `keeper wallet export FILE --account operator`"
 WITHDRAW = "`keeper wallet withdraw ADDRESS`"
 WITHDRAW_MARGIN = "`keeper wallet withdraw ADDRESS --account margin`"
@@ -108,6 +113,9 @@ class _Reader:
         self._heads: dict[ChainId, Header] = {}
         self._paid: dict[bytes, tuple[bytes, int]] = {}
         """The payer and the µUSD of each payment since the last final view, by its leaf."""
+        self._executed: set[bytes] = set()
+        """The leaves of the recent payments to any account."""
+        self._reward_funds: dict[Holding, int] = {}
         self._standby_earned = dict.fromkeys(self._standby_orders, 0)
         self._is_outdated = False
 
@@ -163,6 +171,12 @@ class _Reader:
         ):
             async for claim in source:
                 yield claim
+        pools = [system_account(self._network, pool) for pool in POOLS]
+        calls = list(product(pools, (token.address for token in chain.tokens)))
+        for vault in vaults:
+            balances = await self._views(chain, "Vault.balance_of", calls, vault)
+            for (pool, token), balance in zip(calls, balances, strict=True):
+                self._reward_funds[chain.id, vault, pool, token] = sum(balance)
         for order in self._standby_orders:
             self._standby_earned[order] += await self._view(
                 chain, "Standby.earned", order, self._filler
@@ -271,13 +285,14 @@ class _Reader:
             logs = await self._at_head(
                 chain.id, lambda client, at: client.history(vaults, first, at, [GIVEN_TOPIC])
             )
+        self._executed.update(leaf for log in logs for leaf in log.topics[1:2])
         for log in logs:
             if log.topics[:3:2] != (GIVEN_TOPIC, self._account):
                 continue
             leaf, payer = log.topics[1], log.data[32:64]
             token, units = _token(chain, address_at(log.data, 2)), unsigned(log.data, 3)
             if cut is not None and log.block.number > cut.number:
-                self._paid[leaf] = payer, self._uusd(token, units)
+                self._paid[leaf] = payer, self._uusd(chain.id, token.address, units)
             elif any(payer):  # the final view accounts for it; a withdrawal has no payer
                 continue
             queued = await self._view(chain, "Vault.queued", leaf, to=log.address)
@@ -322,17 +337,16 @@ class _Reader:
         """Yield what the network owes for work on a chain."""
         remedy = f"The network pays this into the margin account. Then run {WITHDRAW_MARGIN}."
         if self._is_outdated:
-            remedy += " It may have done so: start the keeper for a recent view."
+            remedy += _MAY_BE_PAID
         if venue := chain.contract("Perps"):
             losses, key = ledger.decode(self._rule(LEDGER_STATE)), (chain.id, venue, self._account)
             settled = losses.settled.get(key, 0) - losses.in_transit().get(key, 0)
             settled += self._paid_by(pool_account(self._network, chain.id))
             uusd = await self._view(chain, "Perps.realised", self._account) - settled
             yield KeeperClaim(ClaimKind.BONUSES, "operator", chain.id, DOLLAR, uusd, remedy)
-        if chain.id == self._network.hub:
-            yield KeeperClaim(
-                ClaimKind.REWARDS, "operator", chain.id, DOLLAR, self._rewards(), remedy
-            )
+        if chain.id == self._network.hub and self._snapshot is not None:
+            async for claim in self._rewards(chain, self._snapshot, remedy):
+                yield claim
         for order, funding_chain in self._standby_orders.items():
             if funding_chain == chain.id and (
                 lock := await self._view(chain, "Standby.locks", order)
@@ -356,22 +370,45 @@ class _Reader:
             for claim in claims
         ]
 
-    def _rewards(self) -> int:
-        """Return the µUSD of the decided payouts and the owed gas refunds that have not arrived."""
-        if self._snapshot is None:
-            return 0
+    async def _rewards(
+        self, hub: ChainSpec, snapshot: Snapshot, remedy: str
+    ) -> AsyncIterator[KeeperClaim]:
+        """Yield the keeper's share of the next payout, and its other rewards that are unpaid."""
         due = {system_account(self._network, pool): 0 for pool in POOLS}
+        free = Counter(self._reward_funds)
+        for decision in snapshot.state.outstanding:
+            if decision.kind != "Transfer":
+                continue
+            payout, chain = fields_of(decision, TransferFields), decision.chain
+            if payout.account in due and decision.leaf not in self._executed:
+                free[chain, decision.contract, payout.account, payout.token] -= payout.amount
+            if payout.account in due and payout.to == self._account:
+                due[payout.account] += self._uusd(chain, payout.token, payout.amount)
+        parameters = parameters_at(self._network, snapshot)
+        funds = RewardFunds(self._network, parameters, snapshot.state.prices, free)
+        # An old view's shares have been paid, and the accounts now hold other keepers' rewards.
+        shares = [] if self._is_outdated else await self._own_shares(hub, snapshot, funds)
         refunds = refunds_owed(self._rule("payout"), self._operator)
-        due[system_account(self._network, SystemAccount.PROTOCOL)] = refunds
-        for decision in self._snapshot.state.outstanding:
-            if decision.kind == "Transfer":
-                payout, chain = (
-                    fields_of(decision, TransferFields),
-                    self._network.chain(decision.chain),
-                )
-                if payout.account in due and payout.to == self._account:
-                    due[payout.account] += self._uusd(_token(chain, payout.token), payout.amount)
-        return sum(max(0, uusd - self._paid_by(pool)) for pool, uusd in due.items())
+        refunds -= sum(share.refund for share in shares)
+        due[system_account(self._network, SystemAccount.PROTOCOL)] += refunds
+        uusd = sum(max(0, uusd - self._paid_by(pool)) for pool, uusd in due.items())
+        yield KeeperClaim(ClaimKind.REWARDS, "operator", hub.id, DOLLAR, uusd, remedy)
+        ticks = parameters.competition.reward_ticks
+        tick = (snapshot.header.tick // ticks + 1) * ticks
+        due_s = (self._network.genesis_time_ms + tick * self._network.tick_ms) // 1000
+        remedy = f"This is an estimate for {utc_time(due_s)}, if the members still run. {remedy}"
+        remedy += _MAY_BE_PAID * (due_s < self._heads[hub.id].timestamp)
+        uusd = sum(self._uusd(share.chain, share.token, share.amount) for share in shares)
+        yield KeeperClaim(ClaimKind.NEXT_PAYOUT, "operator", hub.id, DOLLAR, uusd, remedy)
+
+    async def _own_shares(
+        self, hub: ChainSpec, snapshot: Snapshot, funds: RewardFunds
+    ) -> list[Share]:
+        listed = await self._view(hub, "Committee.members", snapshot.header.epoch)
+        members = [bytes.fromhex(member[2:]) for member in listed or ()]
+        rules = rules_of(snapshot.state.rule_set)
+        shares = expected_shares(self._rule("payout"), funds, rules, members)
+        return [share for share in shares if share.keeper == self._operator]
 
     def _rule(self, name: str) -> bytes:
         return b"" if self._snapshot is None else self._snapshot.state.rules.get(name, b"")
@@ -379,13 +416,9 @@ class _Reader:
     def _paid_by(self, account: bytes) -> int:
         return sum(uusd for payer, uusd in self._paid.values() if payer == account)
 
-    def _uusd(self, token: WalletToken, units: int) -> int:
-        """Value a payment as the network does: at par in a settlement asset, else at its price."""
-        asset, price_e8 = symbol(token.symbol), 100 * PPM
-        if asset not in Parameters.decode(self._network.parameters).clearing.settlement_assets:
-            price = None if self._snapshot is None else self._snapshot.state.prices.get(asset)
-            price_e8 = 0 if price is None else price.price_e8
-        return int(units * price_e8 // 10 ** (token.decimals + 2))
+    def _uusd(self, chain: ChainId, token: bytes, units: int) -> int:
+        snapshot = self._snapshot
+        return payment_value(self._network, snapshot, chain, token, units) if snapshot else 0
 
     def transfers(self) -> list[KeeperClaim]:
         """Return the routing policy's transfers that were not seen to arrive."""

@@ -16,6 +16,7 @@ class ClaimKind(StrEnum):
     QUEUED = "queued_payment"
     BONUSES = "unpaid_bonuses"
     REWARDS = "unpaid_rewards"
+    NEXT_PAYOUT = "next_payout"
     DELIVERIES = "unpaid_deliveries"
     REFUSED = "refused_payment"
     STANDBY = "unpaid_standby_fills"

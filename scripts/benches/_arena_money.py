@@ -60,7 +60,7 @@ MAX_FEES_USD = 20
 ROUTING = "\n[policy.routing]\nfloor = 120_000_000_000\nmax_security = 3\n"
 """Only the hub has more than this floor."""
 REQUIRED = "liquidations", "deliveries", "routing_bridge_fees", "penalties", "award_rewards"
-NAMED = re.compile(r"^  (?!unpaid rewards).* on .*: ([\d,.]+) (\w+)$", re.MULTILINE)
+NAMED = re.compile(r"^  (?!unpaid rewards|next payout).* on .*: ([\d,.]+) (\w+)$", re.MULTILINE)
 """An item that `withdraw` names as left. No chain shows the rewards that the network owes."""
 
 

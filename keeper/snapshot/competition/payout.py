@@ -32,6 +32,7 @@ from keeper.contracts.records.committee import installed
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
+from keeper.settings.rules import Rules
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import stranded_balance
 from keeper.snapshot.bounds import Queues, shuffled
@@ -112,6 +113,27 @@ def refunds_owed(state: bytes, keeper: bytes) -> int:
     payouts = _CODEC.decode(state) if state else PayoutState()
     due = payouts.track_records.get(keeper, _EMPTY_RECORD).gas
     return max(0, due - dict(payouts.refunded).get(keeper, 0))
+
+
+def expected_shares(
+    state: bytes, funds: RewardFunds, rules: Rules, members: Sequence[bytes]
+) -> list[Share]:
+    """Return the shares that wait for a transfer, and those that a payout of the rest would add.
+
+    No rule reads this estimate. `members` are those of the state's epoch.
+    """
+    payouts = _CODEC.decode(state) if state else PayoutState()
+    earnings = _earnings(payouts, payouts.track_records)
+    free, refunds, waiting = Counter(funds.free), Counter(earnings.refunds), []
+    for share in payouts.waiting:
+        if free[share.holding] >= share.amount:
+            free[share.holding] -= share.amount
+            refunds[share.keeper] -= share.refund
+            waiting.append(share)
+    earnings = replace(earnings, views=_views(payouts, members), refunds=+refunds)
+    if not rules.pays_all_rewards:  # only settlement assets pay, and no surplus
+        funds, earnings = replace(funds, prices={}), replace(earnings, reserve=2**256)
+    return [*waiting, *replace(funds, free=free).divide(earnings)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from dataclasses import replace
+from itertools import product
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -12,10 +13,12 @@ from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import utc_time
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import GIVEN_TOPIC
+from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.network.claim_reader import read_claims
 from keeper.network.claims import ClaimKind
 from keeper.network.live.income import delivery_entry
@@ -23,23 +26,28 @@ from keeper.network.margin_requests import MarginRequest, add_request
 from keeper.network.runners.standby.payouts import StandbyPayouts
 from keeper.node.income.ledger import IncomeLedger
 from keeper.settings import network
-from tests.support.clearing_model import NETWORK, USD, A, B, address
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord
+from keeper.snapshot.competition.reward_shares import Share
+from tests.support.clearing_model import NETWORK, USD, USDC, WETH, A, B, ClearingEnv, address
 
 OPERATOR, FILLER, ORDER = b"o" * 20, b"f" * 20, b"r" * 32
 ACCOUNT, TOKEN = NETWORK.account(OPERATOR), NETWORK.chain(A).tokens[0].address
+COMMITTEE = system_account(NETWORK, SystemAccount.COMMITTEE)
+PROTOCOL = system_account(NETWORK, SystemAccount.PROTOCOL)
 
 
 class Contracts:
     """One chain, on which every view function returns zeros unless it is given an answer."""
 
     def __init__(self) -> None:
-        self.answers, self.logs = dict[bytes, bytes](), []
+        self.answers, self.logs, self.now_s = dict[bytes, bytes](), [], 9
 
     def answer(self, function: str, arguments: tuple, *results: int | bytes) -> None:
         self.answers[encode_call(*function.split("."), *arguments)] = words(*results)
 
     async def head(self):
-        return SimpleNamespace(ref=SimpleNamespace(number=9), timestamp=9)
+        return SimpleNamespace(ref=SimpleNamespace(number=9), timestamp=self.now_s)
 
     async def calls(self, reads, block):
         outputs = (self.answers.get(read.data, bytes(512)) for read in reads)
@@ -71,11 +79,11 @@ def read(tmp_path, monkeypatch, chains):
     settings = SimpleNamespace(home=tmp_path, store_file=tmp_path / "keeper.db", network_file=None)
     session = SimpleNamespace(read=lambda chain, work: work(chains[chain]))
 
-    async def read():
+    async def read(operator=OPERATOR, row=lambda claim: (claim.kind, claim.chain, claim.units)):
         claims, errors = await read_claims(
-            session, settings, {"operator": OPERATOR, "guard": FILLER}
+            session, settings, {"operator": operator, "guard": FILLER}
         )
-        return [(claim.kind, claim.chain, claim.units) for claim in claims], errors
+        return [row(claim) for claim in claims], errors
 
     return read
 
@@ -163,3 +171,72 @@ async def test_the_payments_are_searched_up_to_a_new_head_after_a_reorg(tmp_path
     chains[A].head = AsyncMock(side_effect=[removed, new])
     chains[A].history = history
     assert await read() == ([], {})
+
+
+def earning_member(rule_set=6):
+    """Return a network whose reward accounts hold $40, one ether and a surplus of $8."""
+    env = ClearingEnv(rules=(PayoutRule(),), rule_set=rule_set)
+    env.deposit(COMMITTEE, A, 40 * USD)
+    env.chains[B].set_balance(COMMITTEE, env.token(B, WETH), 10**18)
+    env.deposit(PROTOCOL, A, 8 * USD)
+    env.view()
+    return env
+
+
+@pytest.fixture
+def rewards(tmp_path, chains, read):
+    """Return a function that lists the first member's claims at a model's last view."""
+
+    async def rewards(env, later_s=0):
+        with closing(Store(tmp_path / "keeper.db")) as store:
+            Archive(store).add(env.snapshot.root, env.snapshot, 0)
+        for chain, contracts in chains.items():
+            contracts.now_s = env.snapshot.cut[chain].timestamp + later_s
+            contracts.answer(
+                "Committee.members", (env.snapshot.header.epoch,), 32, 4, *env.addresses
+            )
+            for pool, asset in product((COMMITTEE, PROTOCOL), (USDC, WETH)):
+                held = env.balance(pool, chain, asset)
+                contracts.answer("Vault.balance_of", (pool, env.token(chain, asset)), held)
+        claims, errors = await read(env.addresses[0], lambda claim: (claim.kind, claim))
+        assert not errors
+        return dict(claims)
+
+    return rewards
+
+
+@pytest.mark.parametrize(("rule_set", "usd"), [(5, 10), (6, 512)])
+async def test_a_reward_is_listed_before_its_payout_and_until_it_arrives(rewards, rule_set, usd):
+    env = earning_member(rule_set)
+    (claim,) = (await rewards(env)).values()
+    assert (claim.kind, claim.units) == ("next_payout", usd * USD)
+    assert utc_time(NETWORK.genesis_time_ms // 1000 + 60) in claim.remedy
+    decisions = env.view(skip=env.parameters.competition.reward_ticks).decisions
+    for _ in range(2):
+        (claim,) = (await rewards(env)).values()
+        assert (claim.kind, claim.units) == ("unpaid_rewards", usd * USD)
+        env.view()
+    for decision in decisions:
+        env.bring(decision)
+    env.view()
+    assert not await rewards(env)
+
+
+async def test_a_stopped_keeper_does_not_expect_a_past_payout_for_ever(rewards):
+    env = earning_member()
+    assert "start the keeper" in (await rewards(env, 86_400))["next_payout"].remedy
+    assert not await rewards(env, 14 * 86_400)
+
+
+async def test_a_refund_and_a_waiting_share_are_each_listed_once(rewards):
+    env = earning_member()
+    me, place = env.addresses[0], (A, NETWORK.chain(A).vault, PROTOCOL, env.token(A))
+    payouts = PayoutState(
+        track_records={me: TrackRecord(gas=11 * USD)}, waiting=(Share(*place, me, USD, USD),)
+    )
+    state = env.snapshot.state
+    state = replace(state, rules={**state.rules, "payout": payouts.encode()})
+    header = replace(env.snapshot.header, book_hash=state.hash())
+    env.snapshot = replace(env.snapshot, state=state, header=header)
+    units = {kind: claim.units for kind, claim in (await rewards(env)).items()}
+    assert units == {"next_payout": 8 * USD, "unpaid_rewards": 3 * USD}
