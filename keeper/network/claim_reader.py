@@ -55,7 +55,7 @@ from keeper.snapshot import dust
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.outstanding import Holding
 from keeper.snapshot.competition.payout import expected_shares, refunds_owed
-from keeper.snapshot.competition.reward_shares import RewardFunds, Share
+from keeper.snapshot.competition.reward_shares import RewardFunds, RewardShare
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.session import Session
@@ -403,7 +403,7 @@ class _Reader:
 
     async def _own_shares(
         self, hub: ChainSpec, snapshot: Snapshot, funds: RewardFunds
-    ) -> list[Share]:
+    ) -> list[RewardShare]:
         listed = await self._view(hub, "Committee.members", snapshot.header.epoch)
         members = [bytes.fromhex(member[2:]) for member in listed or ()]
         rules = rules_of(snapshot.state.rule_set)

@@ -38,7 +38,12 @@ from keeper.snapshot.bitcoin import stranded_balance
 from keeper.snapshot.bounds import Queues, shuffled
 from keeper.snapshot.clearing.balances import VaultBalance, available_balances, min_transfer
 from keeper.snapshot.clearing.outstanding import Holding, reserved_tokens
-from keeper.snapshot.competition.reward_shares import REWARD_POOLS, Earnings, RewardFunds, Share
+from keeper.snapshot.competition.reward_shares import (
+    REWARD_POOLS,
+    Entitlements,
+    RewardFunds,
+    RewardShare,
+)
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -98,7 +103,7 @@ class PayoutState:
     track_records: OmitDefault[Mapping[bytes, Inline[TrackRecord]]] = field(default_factory=dict)
     views: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
     gas: OmitDefault[BigInt] = 0
-    waiting: OmitDefault[tuple[Share, ...]] = ()
+    waiting: OmitDefault[tuple[RewardShare, ...]] = ()
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
@@ -117,7 +122,7 @@ def refunds_owed(state: bytes, keeper: bytes) -> int:
 
 def expected_shares(
     state: bytes, funds: RewardFunds, rules: Rules, members: Sequence[bytes]
-) -> list[Share]:
+) -> list[RewardShare]:
     """Return the shares that wait for a transfer, and those that a payout of the rest would add.
 
     No rule reads this estimate. `members` are those of the state's epoch.
@@ -229,9 +234,9 @@ def _count_view(context: Context, state: PayoutState) -> PayoutState:
     return replace(state, epoch=context.epoch, counts=(), views=dict(sorted(views.items())))
 
 
-def _earnings(state: PayoutState, records: Mapping[bytes, TrackRecord]) -> Earnings:
+def _earnings(state: PayoutState, records: Mapping[bytes, TrackRecord]) -> Entitlements:
     refunded, rows = dict(state.refunded), sorted(records.items())
-    return Earnings(
+    return Entitlements(
         state.views,
         {keeper: consistency(record.executed, record.missed) for keeper, record in rows},
         {keeper: max(0, record.gas - refunded.get(keeper, 0)) for keeper, record in rows},
@@ -280,7 +285,11 @@ def _pay_waiting(context: Context, state: PayoutState) -> tuple[PayoutState, tup
         sources = balances.spendable(account, context.network.hub)
         return {(at.chain, at.vault, account, at.token): at for at in sources}
 
-    paid, waiting, refunded = list[Share](), list[Share](), Counter(dict(state.refunded))
+    paid, waiting, refunded = (
+        list[RewardShare](),
+        list[RewardShare](),
+        Counter(dict(state.refunded)),
+    )
     for share in state.waiting:
         source = spendable(share.account).get(share.holding)
         if source is not None and source.amount >= share.amount and queues.take(share.chain):

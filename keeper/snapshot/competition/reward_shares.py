@@ -27,7 +27,7 @@ REWARD_POOLS = SystemAccount.COMMITTEE, SystemAccount.CONSISTENCY, SystemAccount
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Share:
+class RewardShare:
     """A keeper's tokens from one balance. `refund` is the µUSD of gas that they repay."""
 
     chain: ChainId
@@ -45,7 +45,7 @@ class Share:
 
 
 @dataclass(frozen=True, slots=True)
-class Earnings:
+class Entitlements:
     """What decides the keepers' shares.
 
     Args:
@@ -62,7 +62,7 @@ class Earnings:
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class _PricedBalance:
     """A balance with a price. `minimum` and `fee` are the tokens that one transfer needs."""
 
     holding: Holding
@@ -81,12 +81,14 @@ class _Source:
         """Return the tokens for some µUSD, rounded down."""
         return value * self.divisor // self.price_e8
 
-    def shares(self, amounts: Mapping[bytes, int], refunds: Mapping[bytes, int]) -> Iterator[Share]:
+    def shares(
+        self, amounts: Mapping[bytes, int], refunds: Mapping[bytes, int]
+    ) -> Iterator[RewardShare]:
         """Yield the amounts that are worth a transfer, each less its fee."""
         for keeper, amount in sorted(amounts.items()):
             if (paid := amount - self.fee) >= self.minimum:
                 refund = min(refunds.get(keeper, 0), self.value(paid))
-                yield Share(*self.holding, keeper, paid, refund)
+                yield RewardShare(*self.holding, keeper, paid, refund)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +100,7 @@ class RewardFunds:
     prices: Mapping[bytes, AgreedPrice]
     free: Mapping[Holding, int]
 
-    def divide(self, earnings: Earnings) -> Iterator[Share]:
+    def divide(self, earnings: Entitlements) -> Iterator[RewardShare]:
         """Yield the shares of one payout."""
         for pool, weights in (
             (SystemAccount.COMMITTEE, earnings.views),
@@ -119,10 +121,10 @@ class RewardFunds:
                 owed[share.keeper] -= share.refund
                 yield share
 
-    def _sources(self, pool: SystemAccount) -> list[_Source]:
+    def _sources(self, pool: SystemAccount) -> list[_PricedBalance]:
         """Return an account's balances: the lowest minimum first, and then settlement assets."""
         clearing, account = self.parameters.clearing, system_account(self.network, pool)
-        sources: dict[tuple[bool, int, bool, Holding], _Source] = {}
+        sources: dict[tuple[bool, int, bool, Holding], _PricedBalance] = {}
         for holding, amount in self.free.items():
             chain, _, owner, address = holding
             if owner != account or amount <= 0:
@@ -136,7 +138,7 @@ class RewardFunds:
                 continue
             divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
             least = max(1, clearing.transfer_minimum, costs.transfer_minimum if costs else 0)
-            sources[bool(spec.ledger), least, not is_par, holding] = _Source(
+            sources[bool(spec.ledger), least, not is_par, holding] = _PricedBalance(
                 holding,
                 amount,
                 price.price_e8,

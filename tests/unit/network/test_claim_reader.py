@@ -28,7 +28,7 @@ from keeper.node.income.ledger import IncomeLedger
 from keeper.settings import network
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord
-from keeper.snapshot.competition.reward_shares import Share
+from keeper.snapshot.competition.reward_shares import RewardShare
 from tests.support.clearing_model import NETWORK, USD, USDC, WETH, A, B, ClearingEnv, address
 
 OPERATOR, FILLER, ORDER = b"o" * 20, b"f" * 20, b"r" * 32
@@ -232,7 +232,7 @@ async def test_a_refund_and_a_waiting_share_are_each_listed_once(rewards):
     env = earning_member()
     me, place = env.addresses[0], (A, NETWORK.chain(A).vault, PROTOCOL, env.token(A))
     payouts = PayoutState(
-        track_records={me: TrackRecord(gas=11 * USD)}, waiting=(Share(*place, me, USD, USD),)
+        track_records={me: TrackRecord(gas=11 * USD)}, waiting=(RewardShare(*place, me, USD, USD),)
     )
     state = env.snapshot.state
     state = replace(state, rules={**state.rules, "payout": payouts.encode()})
