@@ -45,7 +45,8 @@ async def check_accounts(
             name = role.value
         checksummed = to_checksum_address(address)
         balance = int(await call("eth_getBalance", checksummed, "latest"), 16)
-        findings.append(grade_gas(chain.id, name, address, balance, price, live, gas_units))
+        sends = live and role is not SenderRole.HOUSEKEEPING
+        findings.append(grade_gas(chain.id, name, address, balance, price, sends, gas_units))
         mined, pending = [
             int(await call("eth_getTransactionCount", checksummed, tag), 16)
             for tag in ("latest", "pending")
