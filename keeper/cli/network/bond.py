@@ -45,7 +45,8 @@ app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub 
 AdminKey = Annotated[Path, typer.Option(help="File with the admin's private key in hex.")]
 KEEP_RUNNING = (
     "This keeper is still in the committee, which needs its votes until a successor takes over."
-    " Keep it running until `keeper status` no longer shows the phase `member`."
+    " Keep it running until `keeper status` no longer shows the phase `member`, or until all"
+    " members end the network."
 )
 
 
