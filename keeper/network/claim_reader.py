@@ -39,6 +39,7 @@ from keeper.flows.client.account import MAX_VAULTS
 from keeper.flows.vault_limits import DUST, read_limits, too_large_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.network.claims import ClaimKind, KeeperClaim
+from keeper.network.duties.due_calls.call import worth_gas_uusd
 from keeper.network.live.income import POOLS, parameters_at, payment_value
 from keeper.network.margin_requests import MarginRequest, read_requests
 from keeper.network.runners.deleverage import OWN_ACCOUNTS
@@ -343,7 +344,7 @@ class _Reader:
             settled = losses.settled.get(key, 0) - losses.in_transit().get(key, 0)
             settled += self._paid_by(pool_account(self._network, chain.id))
             uusd = await self._view(chain, "Perps.realised", self._account) - settled
-            yield KeeperClaim(ClaimKind.BONUSES, "operator", chain.id, DOLLAR, uusd, remedy)
+            yield self._owed(ClaimKind.BONUSES, chain.id, uusd, remedy)
         if chain.id == self._network.hub and self._snapshot is not None:
             async for claim in self._rewards(chain, self._snapshot, remedy):
                 yield claim
@@ -357,6 +358,17 @@ class _Reader:
                 token = _token(chain, bytes.fromhex(lock[1][2:]))
                 remedy = f"`keeper run` collects it once the fill is final. Then run {WITHDRAW}."
                 yield KeeperClaim(ClaimKind.STANDBY, "guard", chain.id, token, units, remedy)
+
+    def _owed(self, kind: ClaimKind, chain: ChainId, uusd: int, remedy: str) -> KeeperClaim:
+        """Return a debt of the network, and say so if it is too small for every vault."""
+        if self._snapshot is not None:
+            parameters = parameters_at(self._network, self._snapshot)
+            least = min(worth_gas_uusd(parameters, at.id) for at in self.chains if at.vault)
+            if uusd < least:
+                remedy = (
+                    f"The network pays no amount below {amount_text(least, DOLLAR.decimals)} USD."
+                )
+        return KeeperClaim(kind, "operator", chain, DOLLAR, uusd, remedy)
 
     def with_dust_named(self, claims: list[KeeperClaim]) -> list[KeeperClaim]:
         """Return the claims. If the margin account holds only dust, none of it can be requested."""
@@ -392,7 +404,7 @@ class _Reader:
         refunds -= sum(share.refund for share in shares)
         due[system_account(self._network, SystemAccount.PROTOCOL)] += refunds
         uusd = sum(max(0, uusd - self._paid_by(pool)) for pool, uusd in due.items())
-        yield KeeperClaim(ClaimKind.REWARDS, "operator", hub.id, DOLLAR, uusd, remedy)
+        yield self._owed(ClaimKind.REWARDS, hub.id, uusd, remedy)
         ticks = parameters.competition.reward_ticks
         tick = (snapshot.header.tick // ticks + 1) * ticks
         due_s = (self._network.genesis_time_ms + tick * self._network.tick_ms) // 1000

@@ -240,3 +240,11 @@ async def test_a_refund_and_a_waiting_share_are_each_listed_once(rewards):
     env.snapshot = replace(env.snapshot, state=state, header=header)
     units = {kind: claim.units for kind, claim in (await rewards(env)).items()}
     assert units == {"next_payout": 8 * USD, "unpaid_rewards": 3 * USD}
+
+
+@pytest.mark.parametrize(("uusd", "is_paid"), [(9_999, False), (10_000, True)])
+async def test_an_amount_below_every_minimum_is_not_promised(chains, rewards, uusd, is_paid):
+    env = earning_member()
+    chains[B].answer("Perps.realised", (NETWORK.account(env.addresses[0]),), uusd)
+    remedy = (await rewards(env))["unpaid_bonuses"].remedy
+    assert ("pays this" in remedy, "below 0.01 USD" in remedy) == (is_paid, not is_paid)
