@@ -51,7 +51,13 @@ from keeper.snapshot.header import PAYLOAD_CODEC, VERSION, SnapshotHeader, Total
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import FIXED_LATENCY_KEY, marks_of
 from keeper.snapshot.outcomes import PoolOutcome
-from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
+from keeper.snapshot.outstanding import (
+    decisions_to_repeat,
+    has_lost_request,
+    is_expired,
+    is_used,
+    still_outstanding,
+)
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
 from keeper.snapshot.registry import Registry, StateTree, register
 from keeper.snapshot.reports import facts
@@ -434,6 +440,8 @@ def _leg_sources(
     if rules.deducts_unmined_releases:
         releases = concatenate.from_iterable(deducted_releases(network, in_flight).values())
         unused = (decision for decision in releases if not is_used(decision, tables))
+        if rules.drops_ended_releases:
+            unused = (one for one in unused if not has_lost_request(network, one, tables))
         sources = replace(sources, releases=deducted_releases(network, unused))
     return sources
 
@@ -476,7 +484,12 @@ def _with_open_decisions(
     context: Context, in_flight: tuple[Decision, ...], checked: Mapping[ChainId, int]
 ) -> Context:
     """Add the decisions that are still in flight at the cut, and those that were executed."""
-    outstanding = still_outstanding(in_flight, context.tables, context.clocks, checked)
+    drops = context.rules.drops_ended_releases
+
+    def is_dropped(decision: Decision) -> bool:
+        return drops and has_lost_request(context.network, decision, context.tables)
+
+    outstanding = still_outstanding(in_flight, context.tables, context.clocks, checked, is_dropped)
     if len(outstanding) == len(in_flight):
         return replace(context, outstanding=outstanding)
     still_open = {decision.leaf for decision in outstanding}

@@ -1,15 +1,17 @@
 """Track which decisions the committee has signed (sealed) and no contract has executed yet.
 
     sealed ──▶ outstanding ──▶ used (its contract's events show it)
-                           └─▶ expired (its chain's clock is past it at the cut)
+                           ├─▶ expired (its chain's clock is past it at the cut)
+                           └─▶ dropped (its request is cancelled or replaced at the cut)
 
 An outstanding decision counts against its account, so nothing can be spent twice between sealing
 and execution.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from keeper.chain.index.table import Table
+from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import (
     BREAKER_CHANGE,
@@ -24,11 +26,17 @@ from keeper.contracts.leaves import (
 )
 from keeper.contracts.records.awards import alive_until
 from keeper.contracts.records.events import LEAF_USED_TOPIC, unsigned
-from keeper.contracts.records.perps import CREDIT_SET_TOPIC, credit_limit
+from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC, CREDIT_SET_TOPIC, credit_limit
 from keeper.contracts.records.positions import pool_account
-from keeper.contracts.records.vault import EXIT_TOPIC
+from keeper.contracts.records.vault import EXIT_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.breaker import BreakerLevel
-from keeper.snapshot.decision_fields import BreakerChangeFields, CreditFields, fields_of
+from keeper.settings.network import NetworkSpec
+from keeper.snapshot.decision_fields import (
+    BreakerChangeFields,
+    CreditFields,
+    ReleaseFields,
+    fields_of,
+)
 from keeper.snapshot.decisions import Context, Decision
 
 KINDS_NEEDING_VOTES = {
@@ -71,13 +79,36 @@ def is_expired(decision: Decision, clocks: Mapping[ChainId, int]) -> bool:
     return 0 < decision.expiry < clocks.get(decision.chain, 0)
 
 
+def has_lost_request(
+    network: NetworkSpec, decision: Decision, tables: Mapping[ChainId, Table]
+) -> bool:
+    """Return whether the request of a release or a credit has ended at the cut.
+
+    Nonces only rise, so its contract then refuses the decision for ever. A credit of 0 needs no
+    request, and a signed Bitcoin payment can be mined without one.
+    """
+    table = tables.get(decision.chain)
+    if table is None:
+        return False
+    if decision.kind == "Release" and not network.chain(decision.chain).ledger:
+        release = fields_of(decision, ReleaseFields)
+        topics = WITHDRAW_REQUESTED_TOPIC, release.account, word(release.token)
+        data = table.get(decision.contract, *topics)  # the amount, the receiver and the nonce
+        return data is not None and (not unsigned(data, 0) or unsigned(data, 2) > release.nonce)
+    if decision.kind == "Credit" and (credit := fields_of(decision, CreditFields)).limit:
+        data = table.get(decision.contract, CREDIT_REQUESTED_TOPIC, credit.account)
+        return data is not None and unsigned(data, 1) > credit.nonce
+    return False
+
+
 def still_outstanding(
     decisions: Sequence[Decision],
     tables: Mapping[ChainId, Table],
     clocks: Mapping[ChainId, int],
     checked: Mapping[ChainId, int],
+    is_dropped: Callable[[Decision], bool] = lambda _: False,
 ) -> tuple[Decision, ...]:
-    """Return the decisions that are neither used nor expired, in their order.
+    """Return the decisions that are not used, expired or dropped, in their order.
 
     A chain's newest heartbeat replaces its older ones, which a stalled cut never shows as used.
     `checked` says how many of the first decisions were outstanding at the same block of a chain.
@@ -90,6 +121,7 @@ def still_outstanding(
         or (
             not is_used(decision, tables)
             and not is_expired(decision, clocks)
+            and not is_dropped(decision)
             and (decision.kind != HEARTBEAT_LEAF.name or decision is newest[decision.chain])
         )
     )

@@ -23,6 +23,7 @@ USDC = WORLDS["usdc"]
 def assert_is_safe(outcome):
     assert outcome.violations == {}
     assert outcome.insurance_usd == 0
+    assert not outcome.needless_holds
 
 
 @pytest.mark.parametrize(
@@ -41,6 +42,22 @@ def test_rule_set_6_ends_a_fault_of_lending(world, case):
     after = check(WORLDS[world], [case])
     assert_is_safe(after)
     assert after.served == {case[0].action: 1}
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        (Move("cancel withdrawal", 0), Move("lend A", 4)),
+        (Move("withdraw USDC", 0), Move("withdraw USDC", 1)),
+    ],
+    ids=["cancelled", "replaced"],
+)
+def test_an_ended_request_holds_no_funds(case):
+    world = replace(USDC, delay=1)
+    assert check(world, [case], rule_set=5).needless_holds == {"Release"}
+    outcome = check(world, [case])
+    assert_is_safe(outcome)
+    assert not outcome.unserved
 
 
 def test_a_deposit_that_an_earlier_release_takes_backs_no_credit():

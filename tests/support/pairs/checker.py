@@ -53,6 +53,7 @@ class Outcome:
         violations: case → its largest shortfall, in dollars.
         insurance_usd: what insurance has paid. No world contains a risk for which it may pay.
         served, unserved: how often each action has had its effect, and how often not.
+        needless_holds: the kinds of decisions that held funds when they could never be executed.
         liquidations: the executed awards.
         breakers: those that have tripped.
         called: each (contract, function) that has accepted a transaction.
@@ -62,6 +63,7 @@ class Outcome:
     insurance_usd: float = 0
     served: Counter[str] = field(default_factory=Counter)
     unserved: Counter[str] = field(default_factory=Counter)
+    needless_holds: set[str] = field(default_factory=set)
     liquidations: int = 0
     breakers: set[str] = field(default_factory=set)
     called: set[tuple[str, str]] = field(default_factory=set)
@@ -145,6 +147,7 @@ class _Batch:
         self.outcome.insurance_usd += max(0, insurance_usd - net.tokens(net.insurance))
         self.outcome.liquidations += len(net.awards)
         self.outcome.breakers |= net.trips
+        self.outcome.needless_holds |= net.needless_holds
         self.outcome.called |= net.called
 
     def _wait_for_exits(self) -> None:

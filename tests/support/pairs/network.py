@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from typing import Any
 
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.leaves import TRANSFER_LEAF
@@ -37,6 +38,8 @@ DIP = 0.81
 FALL = 0.94
 HAND_OVER_S = 14 * 24 * HOUR
 SMALLEST_DEPOSIT_USD = 150
+LASTING_REFUSALS = ("no such request", "a newer request is open", "decision used")
+"""A contract that gives one of these reasons never accepts the decision."""
 
 
 def _parameters_of(world: World) -> Parameters:
@@ -81,6 +84,10 @@ class PairNetwork(Economy):
         """(venue, owner) → the µUSD that its position lost in `fall`."""
         self.called: set[tuple[str, str]] = set()
         """Each (contract, function) that has accepted a transaction of `send`."""
+        self._refusal = ""
+        self._refused_since: dict[bytes, int] = {}
+        self.needless_holds: set[str] = set()
+        """The kinds of decisions that were still in flight after a lasting refusal was final."""
         parameters = _parameters_of(world)
         ratio_ppm = parameters.margin.market_of[ETH_USD].credit_ppm
         self.venue_ratio = ratio_ppm / PPM
@@ -119,7 +126,17 @@ class PairNetwork(Economy):
     def _deliver(self, decision: Decision) -> None:
         (_, view, *_), _ = self.sealed[decision.leaf]
         if self.view_number >= view + self.delay and view not in self.lost_views:
+            self._refusal = ""
             super()._deliver(decision)
+            since = self._refused_since.pop(decision.leaf, self.now)
+            if any(reason in self._refusal for reason in LASTING_REFUSALS):
+                self._refused_since[decision.leaf] = since
+                if self.snapshot.cut[decision.chain].timestamp > since:
+                    self.needless_holds.add(decision.kind)
+
+    def submit(self, *args: Any, **named: Any) -> str:
+        self._refusal = super().submit(*args, **named)
+        return self._refusal
 
     def send(self, at: int, name: str, function: str, *args: object, sender: str = "anyone") -> str:
         refused = super().send(at, name, function, *args, sender=sender)
