@@ -29,6 +29,17 @@ class NetOutflow:
             state = replace(self, began=now, before=self.left)
         return replace(state, left=state.left + amount)
 
+    def excusing(self, amount: int) -> "NetOutflow":
+        """Return the state in which the last outflow of this amount lowers no share that is left.
+
+        It first takes back the window's net inflow, so moving funds in and out makes no room. The
+        opening balance is rounded down, so that the rounding trips nothing.
+        """
+        if not amount:
+            return self
+        scaled = self.before * self.left // (self.left + amount)
+        return replace(self, before=min(self.before, max(self.left, scaled)))
+
     def reading(self, limits: BreakerParameters) -> OutflowReading:
         """Return the reading for the outflow breaker."""
         ends = self.began + limits.outflow_window_s

@@ -46,6 +46,9 @@ STOPPED_TOPIC = type_hash("Stopped(bytes32)")
 EXIT_TOPIC = type_hash("Exit(bytes32,uint64)")
 SUCCESSOR_TOPIC = type_hash("Successor(address,uint64)")
 SUCCEEDED_TOPIC = type_hash("Succeeded(address)")
+_BOUND_TOPIC = type_hash("Bound(address)")
+_GUARD_SET_TOPIC = type_hash("GuardSet(address,bool)")
+_OUTFLOW_SET_TOPIC = type_hash("OutflowSet(bytes32,uint64,uint256,uint256)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +185,25 @@ def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, by
         if all(record is None for record in ended):
             queued[leaf] = (account, address_at(data, 0), unsigned(data, 1))
     return queued
+
+
+def finished_payments(records: Records, vault: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+    """Yield (leaf, token, amount) of the decisions that the queue has paid."""
+    for (leaf, _), data in rows(records, vault, QUEUED_TOPIC, topics=2, words=3):
+        if records.get(vault, FINISHED_TOPIC, leaf) is not None:
+            yield leaf, address_at(data, 0), unsigned(data, 1)
+
+
+def has_outflow_limit(spec: ChainSpec, records: Records, token: bytes) -> bool:
+    """Return whether the Breaker contract limits a token's outflow from all of a chain's vaults."""
+    breaker = spec.contract("Breaker")
+    if breaker is None or records.get(breaker, _OUTFLOW_SET_TOPIC, word(token)) is None:
+        return False
+    return all(
+        records.get(vault.vault, _BOUND_TOPIC, word(breaker)) is not None
+        and unsigned(records.get(breaker, _GUARD_SET_TOPIC, word(vault.vault)) or b"", 0)
+        for vault in vaults(spec, records)
+    )
 
 
 def finishable_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:

@@ -8,6 +8,10 @@ contract counts only the payments that it is asked to allow. This module sees ev
 including exits, the withdrawals that need no keeper. Queued tokens belong to large payments that
 wait out a delay in the vault.
 
+The contract's window begins at another time, so a release can fit there and exceed this one. From
+rule set 6 on, the keepers' own releases therefore do not count where the contract limits them.
+Exits and forged releases count everywhere.
+
 `BigInt` (an int of any size) and `Inline[T]` (a T without a list of its own) only set the encoding.
 """
 
@@ -18,6 +22,9 @@ from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records import vault
 from keeper.margin.rate_limits import NetOutflow
 from keeper.margin.readings import OutflowReading
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.clearing.veto import legitimate_leaves
+from keeper.snapshot.decision_fields import ReleaseFields, fields_of
 from keeper.snapshot.decisions import Context
 
 Place = tuple[ChainId, bytes]
@@ -42,8 +49,35 @@ def advance(context: Context, windows: Windows, now: int) -> dict[Place, Window]
             previous = NetOutflow(token.address, *windows.get(place, (now, total, total)))
             # `left` is the last balance. `flow` adds a change, in a new window if the old ended.
             updated = previous.flow(total - previous.left, now, context.parameters.breakers)
+            if context.rules.releases_fit_outflow and (fall := previous.left - total) > 0:
+                updated = updated.excusing(min(fall, _released(context, spec, token.address)))
             after[place] = updated.began, updated.before, updated.left
     return after
+
+
+def _released(context: Context, spec: ChainSpec, token: bytes) -> int:
+    """Return what agreed releases have paid under the contract's limit since the parent's cut.
+
+    A queue's events do not tell a transfer from a release, so both count when they leave it.
+    """
+    records = context.tables[spec.id]
+    if not vault.has_outflow_limit(spec, records, token):
+        return 0
+    paid_at_once = sum(
+        release.amount
+        for decision in context.executed
+        if (decision.kind, decision.chain) == ("Release", spec.id)
+        and (release := fields_of(decision, ReleaseFields)).token == token
+        and not records.get(decision.contract, vault.QUEUED_TOPIC, decision.leaf, release.account)
+    )
+    finished = {
+        leaf: amount
+        for at in vault.vaults(spec, records)
+        for leaf, paid_token, amount in vault.finished_payments(records, at.vault)
+        if paid_token == token
+    }
+    agreed = legitimate_leaves(context.previous_states) if finished else frozenset()
+    return paid_at_once + sum(amount for leaf, amount in finished.items() if leaf in agreed)
 
 
 def readings(context: Context, windows: Windows) -> Iterable[OutflowReading]:
