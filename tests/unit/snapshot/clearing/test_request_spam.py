@@ -10,7 +10,6 @@ from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
-from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
     FOURTH_NETWORK,
     HOUSE,
@@ -105,14 +104,14 @@ def test_a_request_for_zero_is_answered_only_before_contract_version_5(network, 
     assert [fields(credit)[1] for credit in env.view().decisions] == limits
 
 
-def test_answers_in_flight_per_account_are_bounded() -> None:
-    env = ClearingEnv()
+@pytest.mark.parametrize(("rule_set", "count"), [(5, MAX_PER_ACCOUNT), (6, 1)])
+def test_answers_in_flight_per_account_are_bounded(rule_set: int, count: int) -> None:
+    env = ClearingEnv(rule_set=rule_set)
     env.deposit(ALICE, A, 1_000 * USD)
-    decided: list[Decision] = []
     for _ in range(3 * MAX_PER_ACCOUNT):
         env.request_credit(ALICE, USD)
-        decided += env.view().decisions
-    assert len(decided) == MAX_PER_ACCOUNT
+        env.view()
+    assert len(env.snapshot.state.outstanding) == count
 
 
 def test_a_busy_account_does_not_starve_the_settlement_of_others(

@@ -98,7 +98,8 @@ def test_a_balance_in_flight_is_not_released_twice() -> None:
     env.request_withdraw(ALICE, A, 800 * USD)
     (first,) = env.view().decisions
     env.request_withdraw(ALICE, A, 700 * USD)
-    assert env.view().decisions == ()
+    env.view()
+    assert kinds(env.snapshot.state.outstanding) == ["Release"]
     with pytest.raises(Refused, match="no such request"):
         env.bring(first)
     env.chains[A].elapse(env.parameters.clearing.release_blocks + 1)
