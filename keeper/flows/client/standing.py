@@ -25,6 +25,7 @@ from keeper.flows.client.account import (
     UnpaidWithdrawal,
     token_balance,
 )
+from keeper.flows.client.cancelled_withdrawals import cancelled_withdrawals
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.feed_checks import doubt_text
 from keeper.flows.client.final_state import FinalValues
@@ -48,6 +49,9 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
     """Return the state that `Client.show` gives. A part that cannot be read gets its cause."""
     connection = history.logs.connection
     state = statement.state
+    deducted, warning = cancelled_withdrawals(connection, statement)
+    if warning:
+        state = replace(state, warnings=(warning, *state.warnings))
     if doubt := doubt_text(statement):
         state = replace(state, warnings=(f"{doubt}; these figures may be wrong", *state.warnings))
     if isinstance(margin := statement.keepers_margin(), str):
@@ -78,7 +82,7 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
         balances=tuple(_with_withdrawable(statement, balance) for balance in state.balances),
         coins=tuple(_with_withdrawable(statement, row) for row in _coins(connection, statement)),
         lendable_uusd=statement.lendable_uusd,
-        positions=tuple(_priced(history, statement, position) for position in state.positions),
+        positions=tuple(_priced(history, deducted, position) for position in state.positions),
         in_flight=tuple(sorted(events, key=lambda event: event.final_in_s)),
         in_flight_unknown="; ".join(unknown),
     )

@@ -5,6 +5,7 @@ accounts, and `connection.index` is the number of the one in use.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -12,10 +13,12 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
+from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import vaults
+from keeper.flows.client.cancelled_withdrawals import cancelled_withdrawals
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.credit import lower_credit, without_unused
 from keeper.flows.client.errors import RefusedError
@@ -285,4 +288,8 @@ def cancel_withdrawal(
         is_open = partial(has_open_request, connection, chain, token=token)
         vault = next(filter(is_open, reversed(successors)), first)
     call = _cancellation(connection, vault, token)
-    return connection.send(chain.id, [call], "cancel the withdrawal").transaction
+    receipt = connection.send(chain.id, [call], "cancel the withdrawal")
+    with suppress(FlowkeeperError):  # the cancellation has succeeded, and `show` warns too
+        if warning := cancelled_withdrawals(connection, read_statement(connection))[1]:
+            connection.progress(f"warning: {warning}")
+    return receipt.transaction
