@@ -26,6 +26,7 @@ from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.formatting import utc_time
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import CertifiedState
+from keeper.network.deploy.contract_parameters import contract_warnings
 from keeper.network.governor import Governor
 from keeper.settings import config
 from keeper.settings.network import NetworkSpec
@@ -157,13 +158,16 @@ async def propose(
     if refused is not None:
         raise ConfigError(f"keepers would refuse it: {refused}", where=str(file))
     changes = list(differences(state.parameters, new))
+    warnings = contract_warnings(field for field, _, _ in changes)
+    for warning in warnings:
+        typer.echo(f"warning: {warning}", err=True)
     settings = config.load(home.resolve())
     if call_format is not None:
         await _print_proposal(settings, state.spec, new.encode(), call_format)
         return
     sent = [] if dry else await _propose(settings, state.spec, key, new.encode())
     if as_json:
-        print_json({"digest": new.digest, "changes": changes, "sent": sent})
+        print_json({"digest": new.digest, "changes": changes, "sent": sent, "warnings": warnings})
         return
     print_table(("field", "now", "proposed"), changes, "Changes")
     delay = state.parameters.breakers.step_delay_s
