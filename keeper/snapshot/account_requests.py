@@ -95,7 +95,7 @@ def _waiting(
 ) -> AccountRequest:
     """Return an open request with its reason. `refusal` judges the request with another amount."""
     row = with_fields(row, state=RequestState.WAITING, reason=refusal(row.amount))
-    if not search or row.reason not in (Refusal.NOT_FREE, Refusal.NOT_HELD):
+    if not search or row.reason not in (Refusal.NOT_FREE, Refusal.NOT_HELD, Refusal.BREAKER):
         return row
     served = 0
     refused = row.amount

@@ -14,7 +14,7 @@ action is unrestricted. `context.tables` hold each chain's latest contract event
 returns those of one kind, in chunks. `context.outstanding` are the decisions in flight.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from keeper.common.hashing import type_hash
@@ -33,7 +33,7 @@ from keeper.margin.breaker import (
 )
 from keeper.margin.engine import Engine
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
-from keeper.snapshot.clearing.outstanding import without_gain
+from keeper.snapshot.clearing.outstanding import Limits, free_collateral, without_gain
 from keeper.snapshot.clearing.pool_value import is_insolvent
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
@@ -103,12 +103,7 @@ def reliable_legs(
     counts only as far as the members can spend it and their bonds cover it. Under rule set 3, a
     gain at an insolvent pool secures nothing either. Later, the engine counts its payable share.
     """
-    hard_age_s = context.parameters.breakers.state_hard_age_s
-    unreliable = {
-        chain
-        for chain in context.cut
-        if age_s(context, chain) > hard_age_s or finality_broken(context, chain)
-    }
+    unreliable = _unreliable_chains(context)
     reliable, drops_gains = [], context.rules.discounts_unpayable_gains and not context.covers
     for leg in legs:
         if drops_gains and _has_unpayable_gain(context, engine, leg):
@@ -120,6 +115,28 @@ def reliable_legs(
         elif leg.kind is LegKind.DEBT:
             reliable.append(leg)
     return tuple(reliable)
+
+
+def is_free_without_breakers(
+    context: Context, account: bytes, legs: Sequence[Leg], limits: Limits, needed: int = 0
+) -> bool:
+    """Return whether `needed` µUSD would be free if all prices and chains counted."""
+    unreliable = _unreliable_chains(context)
+    restored = [leg for leg in legs if leg.chain in unreliable]
+    others = (leg for leg in legs if leg.chain not in unreliable)
+    restored += reliable_legs(context, context.engine, account, others)
+    restored.sort(key=lambda leg: leg.key)
+    free = free_collateral(context.engine, restored, limits, rules=context.rules)
+    return free is not None and free >= needed
+
+
+def _unreliable_chains(context: Context) -> set[ChainId]:
+    hard_age_s = context.parameters.breakers.state_hard_age_s
+    return {
+        chain
+        for chain in context.cut
+        if age_s(context, chain) > hard_age_s or finality_broken(context, chain)
+    }
 
 
 def _has_unpayable_gain(context: Context, engine: Engine, leg: Leg) -> bool:

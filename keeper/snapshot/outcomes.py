@@ -67,7 +67,7 @@ _TEXTS = {
     Refusal.EXITING: "the account is exiting a vault",
     Refusal.OPEN_REQUEST: "a request for credit or a withdrawal was open",
     Refusal.STALE_PRICE: "a price is missing, stale or in doubt",
-    Refusal.BREAKER: "a circuit breaker has stopped such requests",
+    Refusal.BREAKER: "a circuit breaker has stopped such requests, or holds back collateral",
     Refusal.BAD_DEBT: "the pool's value depends on bad debts",
     Refusal.POOL_UNCOVERED: "the pool does not cover its positions",
     Refusal.NO_SHARES: "the account has no share of the pool",

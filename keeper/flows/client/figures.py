@@ -19,7 +19,7 @@ from keeper.settings.parameters import RiskGroup
 from keeper.settings.rules import Rules
 from keeper.snapshot.clearing.outstanding import Place, free_collateral
 from keeper.snapshot.objects import AccountLoan, AccountRequest
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.snapshot.reports.answers import is_priced
 
 RESERVE_MOVE_PPM = 10_000
@@ -258,6 +258,15 @@ class Statement:
 
     def withdrawable(self, chain: ChainId, asset: bytes, move_ppm: int = RESERVE_MOVE_PPM) -> int:
         """Return the most tokens that one request can take, once unused credit is given back."""
+        key = chain, symbol_text(asset), Refusal.BREAKER
+        servable = [
+            max(0, at.servable or 0)
+            for at in self.requests
+            if (at.chain, at.token, at.reason) == key
+        ]
+        return min([self._free_tokens(chain, asset, move_ppm), *servable])
+
+    def _free_tokens(self, chain: ChainId, asset: bytes, move_ppm: int) -> int:
         name = symbol_text(asset)
         others = tuple(  # a new request replaces the open one
             request for request in self.requests if (request.chain, request.token) != (chain, name)

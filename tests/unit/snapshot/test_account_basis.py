@@ -178,3 +178,30 @@ def test_only_the_last_outcomes_are_remembered_and_none_for_a_later_request(monk
     memory.add(PoolOutcome(1, request) for request in requests)
     assert [memory.of(1, request) is not None for request in requests] == [False, True, True]
     assert memory.of(1, replace(requests[2], at=NOW + 86_401)) is None
+
+
+@pytest.mark.parametrize("kind", ["withdraw", "credit"])
+@pytest.mark.parametrize(
+    ("cause", "size", "reason", "servable"),
+    [
+        ("oracle", 4, "breaker", 600),
+        ("lag", 4, "breaker", 600),
+        ("stale", 4, "stale_price", None),
+        ("oracle", 25, "not_free", 0),  # the ether would not suffice either
+    ],
+)
+def test_collateral_that_is_left_out_is_not_called_needed(
+    scene, kind, cause, size, reason, servable
+):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.hold(ALICE, ETHER, WETH, chain=scene.other)
+    scene.position(ALICE, size * UNIT, chain=scene.other)
+    (scene.request_release if kind == "withdraw" else scene.request_credit)(ALICE, 900 * USD)
+    if cause == "oracle":
+        scene.restrict(RestrictedAction.WITHDRAW, scope=WETH)
+        scene.restrict(RestrictedAction.INCREASE, scope=WETH)
+    elif cause == "lag":
+        scene.cut_times[scene.other] -= scene.parameters.breakers.state_hard_age_s + 1
+    else:
+        scene.price(WETH, stale=True)
+    assert last(scene) == ("waiting", reason, servable and pytest.approx(servable * USD, abs=USD))

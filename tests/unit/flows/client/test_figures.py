@@ -12,6 +12,8 @@ from keeper.flows.client import cash_out
 from keeper.flows.client.account_logs import ChainLogs
 from keeper.flows.client.reader import Head
 from keeper.flows.client.sealed import Missing
+from keeper.snapshot.objects import AccountRequest
+from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from tests.support.clearing_model import USD, USDC, WETH, A, B, address
 from tests.support.statements import cash, connection_to, ether, position, statement_of, unsettled
 from tests.support.stub_lenders import words
@@ -114,6 +116,13 @@ def test_the_withdrawable_amount_leaves_nothing_missing_and_little_free(collater
     most = statement.withdrawable(A, collateral.market, move_ppm=0)
     assert 0 <= statement.without(A, collateral.venue, collateral.market, most).free_uusd < USD
     assert 0.9 * most < statement.withdrawable(A, collateral.market) < most
+
+
+def test_no_more_is_withdrawable_than_keepers_serve_during_a_breaker():
+    waiting = RequestState.WAITING, Refusal.BREAKER, 30 * USD
+    request = AccountRequest(RequestKind.WITHDRAW, A, 1, 900 * USD, *waiting, token="USDC")
+    statement = statement_of([cash(1_000)], events=events(), **KEEPER | {"requests": (request,)})
+    assert statement.withdrawable(A, USDC) == 30 * USD
 
 
 def test_dollars_pay_a_debt_before_other_tokens_do():
