@@ -4,7 +4,8 @@ Keepers collect a loss once it is final, which is just before they read a reques
 close. A request for the whole balance would then exceed it, and never be paid.
 """
 
-from keeper.common.amounts import DOLLAR_TOKENS
+from keeper.common.amounts import DOLLAR_TOKENS, dollars
+from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from keeper.flows.client import vault
@@ -12,14 +13,19 @@ from keeper.flows.client.connection import Connection
 from keeper.flows.client.credit import unseen_loss
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.figures import RESERVE_MOVE_PPM, TOKEN_MOVE_PPM
-from keeper.flows.client.statement import Statement, read_statement
+from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.clearing.balances import CARRIED_LOSS
+from keeper.snapshot.objects import AccountRequest
+from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.reports.answers import is_priced
 
 RESERVE_PPM = 1_000
 """The share of the balance that stays after a recent trade, for its last borrowing fee."""
+MIN_NAMED_GAIN = 10_000
+"""A cent, in µUSD."""
 MAX_REQUESTS = 3
 """The request is renewed if keepers collect a loss that was already final, which takes seconds."""
 
@@ -54,25 +60,86 @@ def withdraw_all(
 
 
 def withdrawable(connection: Connection, chain: ChainSpec, token: Token) -> tuple[int, str]:
-    """Return the amount that "all" means in one vault, and a note if some of the balance stays.
+    """Return the amount that "all" means in one vault, and a note if tokens or gains stay.
 
     Raises:
         RefusedError: there is no balance, or unsettled losses need all of it.
     """
     balance = vault.whole_balance(connection, chain, token)
-    kept = min(balance, kept_for_losses(connection, chain, token, balance))
-    if not kept:
+    inputs = _read(connection, token)
+    kept = min(balance, _kept(connection, inputs, chain, token, balance))
+    notes = [f"{gain} stays in the account"] if (gain := _gain_text(inputs)) else []
+    if kept:
+        notes.append(
+            f"{vault.amount_text(kept, token)} stays for losses and fees that are not settled"
+        )
+    if not notes:
         return balance, ""
-    note = f"{vault.amount_text(kept, token)} stays for losses and fees that are not settled"
+    note = ", and ".join(notes)
     remedy = "repeat the command for the rest once the last trade is final"
     if kept == balance:
         raise RefusedError(note, remedy=remedy)
     return balance - kept, f"{note}; {remedy}"
 
 
+def rest_text(connection: Connection, chain: ChainSpec) -> str:
+    """Name the gains and a chain's tokens that a withdrawal of all has left, if there are any."""
+    try:
+        inputs = read_statement(connection, with_requests=False)
+    except FlowkeeperError:
+        return "`keeper trade account show` says whether anything is left"
+    tokens = {token.asset: token for token in chain.tokens}
+    rest = [
+        vault.amount_text(leg.size, tokens[leg.market])
+        for leg in inputs.legs
+        if (leg.chain, leg.kind) == (chain.id, LegKind.COLLATERAL)
+    ]
+    rest += filter(None, [_gain_text(inputs)])
+    return f"the account still has {' and '.join(rest)}; withdraw again for that" if rest else ""
+
+
+def _gain_text(inputs: Statement) -> str:
+    gain = sum(max(0, leg.quote) for leg in inputs.legs if not leg.size)
+    return f"an unsettled gain of {dollars(gain)}" if gain >= MIN_NAMED_GAIN else ""
+
+
+def _read(connection: Connection, token: Token) -> Statement:
+    """Read the account. For a token that pays after dollars, requests show which dollars stay."""
+    return read_statement(connection, with_requests=symbol_text(token.asset) not in DOLLAR_TOKENS)
+
+
 def kept_for_losses(connection: Connection, chain: ChainSpec, token: Token, balance: int) -> int:
     """Return the amount of a balance that must stay for unsettled losses and fees."""
-    inputs = read_statement(connection, with_requests=False)
+    return _kept(connection, _read(connection, token), chain, token, balance)
+
+
+def _kept(
+    connection: Connection, inputs: Statement, chain: ChainSpec, token: Token, balance: int
+) -> int:
+    """Return the tokens for the part of the losses that the account's dollars do not pay first."""
+    kept = _for_all_losses(connection, inputs, chain, token, balance)
+    if not kept or symbol_text(token.asset) in DOLLAR_TOKENS:
+        return kept
+    assets, engine = inputs.sealed.parameters.clearing.settlement_assets, inputs.engine.live
+    if token.asset in assets or Missing.REQUESTS in inputs.unknown:
+        return kept
+    paying = (
+        leg
+        for leg in inputs.after_requests().legs
+        if leg.kind is LegKind.COLLATERAL and leg.market in assets and is_priced(engine.marks, leg)
+    )
+    paid_uusd = engine.margin(engine.rows(paying)).equity * (PPM - RESERVE_MOVE_PPM) // PPM
+    paid_uusd -= sum(at.amount for at in inputs.requests if _is_waiting_loan(at))
+    return max(0, kept - _tokens_for(inputs, chain, token, max(0, paid_uusd)))
+
+
+def _is_waiting_loan(request: AccountRequest) -> bool:
+    return (request.kind, request.state) == (RequestKind.LEND, RequestState.WAITING)
+
+
+def _for_all_losses(
+    connection: Connection, inputs: Statement, chain: ChainSpec, token: Token, balance: int
+) -> int:
     debts = {leg.chain: -leg.quote for leg in inputs.legs if not leg.size and leg.quote < 0}
     recent = {
         venue: max(unseen_loss(connection, connection.chain(venue)), -inputs.recent_result(venue))

@@ -15,7 +15,7 @@ from keeper.common.units import symbol_text
 from keeper.contracts import topic
 from keeper.flows.client import vault
 from keeper.flows.client.account import parameters, prices, vaults
-from keeper.flows.client.cash_out import kept_for_losses
+from keeper.flows.client.cash_out import kept_for_losses, rest_text
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
@@ -232,6 +232,8 @@ class PartRequests:
         progress.next_at = None
         progress.outcome = f"the vault on chain {self._chain.id} paid {paid}"
         progress.outcome += f" in {count} parts" if count > 1 else ""
+        if step.terms.all and (rest := rest_text(self._connection, self._chain)):
+            progress.outcome += f"; {rest}"
         step.record.state = "done"
 
     def _save(self) -> None:

@@ -2,10 +2,12 @@
 
 from unittest.mock import Mock
 
+import pytest
+
 from keeper.flows.client import cash_out, vault
 from keeper.settings.network import Token
 from tests.support.clearing_model import USD, WETH, A
-from tests.support.statements import connection_to, ether, statement_of
+from tests.support.statements import cash, connection_to, ether, statement_of
 
 
 def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
@@ -15,7 +17,8 @@ def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
     monkeypatch.setattr(vault, "whole_balance", Mock(side_effect=[1_000, 900]))
     monkeypatch.setattr(vault, "request_withdrawal", requests)
     monkeypatch.setattr(cash_out, "wait_for_payment", payments)
-    assert cash_out.withdraw_all(Mock(), None, None, b"", check=True, wait=True) == "paid"
+    token = Token(WETH, bytes(20), 18)
+    assert cash_out.withdraw_all(Mock(), None, token, b"", check=True, wait=True) == "paid"
     assert [call.args[3] for call in requests.call_args_list] == [1_000, 900]
 
 
@@ -29,3 +32,42 @@ def test_the_kept_ether_still_pays_a_loss_after_a_fall_of_a_tenth(monkeypatch):
     weight_ppm = statement.engine.live.marks.rate(ether(1)).weight
     secured_uusd = kept * 1_800 * weight_ppm // 10**18
     assert 4_000 * USD <= secured_uusd < 4_400 * USD
+
+
+def reading(monkeypatch, statement):
+    """Let the module read this statement, and return a connection and its chain with a vault."""
+    monkeypatch.setattr(cash_out, "read_statement", lambda *_, **__: statement)
+    monkeypatch.setattr(cash_out, "unseen_loss", lambda *_: 0)
+    connection = connection_to()
+    return connection, connection.chain(A)
+
+
+def test_a_whole_withdrawal_names_the_gain_that_it_leaves(monkeypatch):
+    connection, chain = reading(monkeypatch, statement_of([cash(900)], realised=13_000))
+    monkeypatch.setattr(vault, "whole_balance", lambda *_: 900 * USD)
+    amount, note = cash_out.withdrawable(connection, chain, chain.tokens[0])
+    assert amount == 900 * USD
+    assert "an unsettled gain of $13,000.00 stays" in note
+
+
+@pytest.mark.parametrize(
+    ("legs", "gain", "text"),
+    [
+        ([], 0, ""),
+        ([], 70, "the account still has an unsettled gain of $70.00"),
+        ([cash(70), ether(2)], 0, "the account still has 70 USDC and 2 WETH"),
+    ],
+)
+def test_the_end_of_a_whole_withdrawal_names_the_rest(monkeypatch, legs, gain, text):
+    connection, chain = reading(monkeypatch, statement_of(legs, realised=gain))
+    assert cash_out.rest_text(connection, chain).partition(";")[0] == text
+
+
+def test_no_ether_stays_for_a_loss_that_dollars_pay(monkeypatch):
+    def kept(dollars):
+        statement = statement_of([cash(dollars), ether(10)], realised=-4_000)
+        connection, chain = reading(monkeypatch, statement)
+        return cash_out.kept_for_losses(connection, chain, chain.tokens[1], ether(10).size)
+
+    assert kept(5_000) == 0
+    assert 0.5 < kept(2_000) / kept(0) < 0.55
