@@ -155,6 +155,7 @@ def scene(_made: Scene) -> Iterator[Scene]:
         yield _made
 
 
+@pytest.mark.slow
 def test_the_caller_gets_the_profit_and_nothing_stays_behind(scene: Scene) -> None:
     assert scene.call(min_profit=25 * USD) == 25 * USD
     assert scene.debt.balanceOf(scene.me) == 25 * USD

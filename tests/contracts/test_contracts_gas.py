@@ -13,6 +13,7 @@ from tests.support.amsterdam import assert_figures
 from tests.support.contract_gas import DOCS, documented, measure, measure_amsterdam
 
 
+@pytest.mark.slow
 def test_the_documented_gas_is_measured_and_within_its_limits() -> None:
     rows = measure()
     assert [row for row in rows if row.limit is not None and row.gas > row.limit] == []

@@ -608,14 +608,17 @@ def run(machine: type[Chain], *functions: str, phases: Sequence[Phase] = tuple(P
     assert not [name for name in functions if not successes[name]]
 
 
+@pytest.mark.slow
 def test_the_vault_owes_what_it_holds() -> None:
     run(VaultChain, "deposit", "release", "transfer", "finish", "stop", "exit", *OVER)
 
 
+@pytest.mark.slow
 def test_the_venue_sums_to_zero_and_tasks_are_done_once() -> None:
     run(VenueChain, "apply_credit", "order", "traded", "execute", *OVER)
 
 
+@pytest.mark.slow
 def test_locks_stay_within_the_bond_and_slashing_needs_evidence() -> None:
     run(BondChain, "join", "lock", "penalise", "slash_conflict", "claim", *OVER)
 

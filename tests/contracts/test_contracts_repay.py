@@ -264,6 +264,7 @@ def test_the_pool_must_be_a_contract(bank: ContractEnv) -> None:
 
 @pytest.mark.parametrize(("how", "step"), [(HONEST, 2_000), (BURNS, 10_000)])
 @pytest.mark.usefixtures("py_evm")
+@pytest.mark.slow
 def test_no_gas_limit_makes_a_leg_skip_the_repayment(
     bank: ContractEnv, how: int, step: int
 ) -> None:

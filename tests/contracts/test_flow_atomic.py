@@ -209,6 +209,7 @@ def test_a_flow_that_goes_well_pays_every_leg(net: Net) -> None:
 
 @pytest.mark.parametrize("deposit", [0, 10], ids=["no deposits", "deposits"])
 @pytest.mark.parametrize("legs", [TWO, FOUR], ids=["two legs", "four legs"])
+@pytest.mark.slow
 def test_a_day_long_stall_at_any_step_never_splits_a_flow(
     deployed: list[ContractEnv], legs: tuple[Leg, ...], deposit: int
 ) -> None:

@@ -128,6 +128,7 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
     return plan_files
 
 
+@pytest.mark.slow
 def test_a_valid_plan_passes_and_extra_legs_are_listed(files: PlanFiles) -> None:
     status, value = files.check()
     assert (status, value["faults"]) == (0, [])
@@ -137,6 +138,7 @@ def test_a_valid_plan_passes_and_extra_legs_are_listed(files: PlanFiles) -> None
     assert [leg["index"] for leg in value["beyond"]] == [2, 3]
 
 
+@pytest.mark.slow
 def test_funds_locked_for_the_flow_itself_still_count_for_the_maker(files: PlanFiles) -> None:
     net, flow, maker = files.home.net, files.home.flow, files.home.net.envs[1].actor("bob")
     assert flow.legs[1].payer == maker
@@ -235,6 +237,7 @@ CHANGES: list[tuple[Change, str]] = [
 
 
 @pytest.mark.parametrize(("change", "why"), CHANGES)
+@pytest.mark.slow
 def test_an_invalid_plan_is_rejected_with_the_reason(
     files: PlanFiles, change: Change, why: str
 ) -> None:
@@ -243,6 +246,7 @@ def test_an_invalid_plan_is_rejected_with_the_reason(
     assert why in files.fault()
 
 
+@pytest.mark.slow
 def test_the_reader_chooses_the_allowed_gap_and_deposit(files: PlanFiles) -> None:
     value = files.read("plan")
     value["plan"]["certificate"]["bound"] += 600
@@ -252,6 +256,7 @@ def test_the_reader_chooses_the_allowed_gap_and_deposit(files: PlanFiles) -> Non
     assert "deposits of 10000 ppm, not 20000" in files.fault("--gap", "3000", "--deposit", "20000")
 
 
+@pytest.mark.slow
 def test_the_account_must_stay_healthy_until_the_funds_arrive(
     files: PlanFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -269,6 +274,7 @@ def test_the_account_must_stay_healthy_until_the_funds_arrive(
 @pytest.mark.parametrize(
     "text", ["", "{}", "5", "[" * 100_000, " " * (1 << 21) + "{}", "[{}]", "1e999", "[NaN]"]
 )
+@pytest.mark.slow
 def test_malformed_or_missing_files_are_rejected(files: PlanFiles, name: str, text: str) -> None:
     files.file(name).write_text(text)
     with pytest.raises(ConfigError):

@@ -380,6 +380,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     assert "no route delivers 1001" in str(result.exception)
 
 
+@pytest.mark.slow
 def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     net, key = home.net, str(home.folder / "alice.key")
     place = ["--chain", str(FIRST), "--key", key]
@@ -579,6 +580,7 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
         {"input_token": "EUR"},
     ],
 )
+@pytest.mark.slow
 def test_impossible_orders_are_refused(home: Home, change: dict[str, Any]) -> None:
     row = {
         "origin": FIRST,
@@ -617,6 +619,7 @@ def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> No
 
 
 @pytest.mark.parametrize("field", ["token", "into"])
+@pytest.mark.slow
 def test_a_payer_sees_that_the_other_leg_uses_an_unlisted_contract(home: Home, field: str) -> None:
     path, unlisted = Path(home.draft()), hexed(b"\x11" * 20)
     arguments = ["flow", "open", str(path), "--home", str(home.folder)]

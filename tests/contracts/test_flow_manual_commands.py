@@ -70,6 +70,7 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
 
 
 @pytest.mark.parametrize("signers", [3, 2], ids=["a quorum", "too few"])
+@pytest.mark.slow
 def test_votes_relay_a_decision_that_has_no_seal(
     home: Home, signers: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -134,6 +134,7 @@ def double_price(net: Net) -> None:
 
 
 @pytest.mark.parametrize("after", [refresh_prices, double_price], ids=["as it was", "dearer"])
+@pytest.mark.slow
 def test_a_day_long_stall_at_any_step_opens_both_positions_or_none(
     deployed: list[ContractEnv], after: Callable[[Net], None]
 ) -> None:

@@ -205,6 +205,7 @@ def test_positions_on_two_chains_are_reduced_together(net: Net) -> None:
     assert leg.size == SIZES[0] - CLOSES[0]
 
 
+@pytest.mark.slow
 def test_a_day_long_stall_at_any_step_reduces_both_positions_or_none(
     deployed: list[ContractEnv],
 ) -> None:

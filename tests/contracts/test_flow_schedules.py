@@ -45,6 +45,7 @@ def move(net: Net, flows: list[Flow], unlocked: list[tuple[Flow, int]], rng: ran
     return name
 
 
+@pytest.mark.slow
 def test_no_schedule_splits_a_flow(deployed: list[ContractEnv]) -> None:
     outcomes: set[int] = set()
     for seed in range(8):

@@ -74,6 +74,7 @@ def cases(accounts: int) -> Iterator[tuple[str, bytes, set[tuple[int, ...]]]]:
             yield name, calldata(selector, legs, fixed), expected
 
 
+@pytest.mark.slow
 def test_the_evm_equals_every_engine_in_python() -> None:
     model = boa.load(str(SOURCE))
     for name, data, expected in cases(8):

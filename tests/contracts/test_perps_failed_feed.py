@@ -47,6 +47,7 @@ def opened(env, actor, size=E8, market=ETH_USD):
 
 
 @pytest.mark.parametrize("code", [REVERTS, RETURNS_NOTHING, RETURNS_ZEROS])
+@pytest.mark.slow
 def test_positions_close_after_three_days_at_the_venues_last_price(env, code):
     long, short = opened(env, "long"), opened(env, "short", -E8)
     set_price(env, "ETH", 2_100)
@@ -90,6 +91,7 @@ def test_a_pending_order_ends_and_frees_the_queue_and_its_reserved_credit(env):
         env.call("Perps", "order", 0, BTC_USD, E8, False, 0, sender="trader")
 
 
+@pytest.mark.slow
 def test_too_little_gas_does_not_pass_for_a_failed_feed(env):
     account = opened(env, "trader")
     env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")
@@ -103,6 +105,7 @@ def test_too_little_gas_does_not_pass_for_a_failed_feed(env):
 
 
 @pytest.mark.parametrize("closes", [False, True])
+@pytest.mark.slow
 def test_a_second_failure_after_a_wind_down_waits_three_days_again(env, closes):
     first, second = opened(env, "first"), opened(env, "second", 2 * E8)
     with failed_feed(env):

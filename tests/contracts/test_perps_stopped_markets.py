@@ -59,6 +59,7 @@ def test_a_later_stop_or_outage_does_not_revive_a_close_beyond_its_limit(env, ve
     assert venue.fill().size == size
 
 
+@pytest.mark.slow
 def test_many_later_decisions_do_not_bring_back_the_frozen_price(env, venue):
     venue.close(10, limit=1_990)
     venue.set_level(BreakerLevel.STOP)

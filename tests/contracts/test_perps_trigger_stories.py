@@ -167,6 +167,7 @@ class Story:
 
 
 @pytest.mark.parametrize("stories", [25, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.slow
 def test_a_trigger_fills_at_most_once_and_only_reduces_its_own_position(env, stories):
     outcomes = Counter()
     for seed in range(stories):

@@ -155,6 +155,7 @@ def test_a_waiting_payment_passes_at_the_computed_second(env, version, held, fir
 @pytest.mark.parametrize(
     ("held", "hourly"), [(3 * 10**6, 10**7), (9 * 10**6, 10**7), (500_000, 100_000)]
 )
+@pytest.mark.slow
 def test_every_part_is_paid_as_scheduled_and_leaves_its_tenth(env, version, held, hourly):
     vault = LimitedVault(env, version, hourly * USD)
     fund(env, "lender", held * USD)

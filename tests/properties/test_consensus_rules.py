@@ -77,6 +77,7 @@ def explore(q: int, rule: MaySign) -> tuple[int, State | None]:
     return len(seen), None
 
 
+@pytest.mark.slow
 def test_the_production_rules_are_safe_in_every_order() -> None:
     states, violation = explore(quorum(4), may_sign)
     assert violation is None

@@ -39,6 +39,7 @@ def naive(model: dict[bytes, bytes], prefix: bytes) -> list[tuple[tuple[bytes, .
 
 
 @given(st.lists(st.lists(logs, max_size=30), max_size=8))
+@pytest.mark.slow
 def test_every_version_reads_as_a_dictionary_would(blocks: list[list[IndexedLog]]) -> None:
     table, model = EMPTY_TABLE, dict[bytes, bytes]()
     versions: list[tuple[Table, dict[bytes, bytes]]] = []
@@ -99,6 +100,7 @@ def in_order(blocks: list[list[IndexedLog]]) -> list[list[IndexedLog]]:
 
 
 @given(st.lists(st.lists(lives, max_size=30), max_size=8).map(in_order))
+@pytest.mark.slow
 def test_a_folding_table_matches_a_plain_one_except_for_pruned_rows(
     blocks: list[list[IndexedLog]],
 ) -> None:
@@ -168,6 +170,7 @@ def test_a_record_is_removed_after_it_was_finished_at_two_compactions(first, bet
     | st.lists(st.lists(compactable, max_size=10), min_size=3, max_size=6),
     st.sets(st.integers(0, 5)),
 )
+@pytest.mark.slow
 def test_the_stored_index_rebuilds_the_same_table(
     blocks: list[list[IndexedLog]], folded: set[int]
 ) -> None:

@@ -63,6 +63,7 @@ funds = st.lists(st.integers(0, 10**10), min_size=8, max_size=8)
 
 
 @given(makers, funds, st.integers(1, 2 * 10**10), st.integers(0, 50_000))
+@pytest.mark.slow
 def test_payments_match_the_quote_and_the_makers_funds(
     fees: list[int], held: list[int], wanted: int, deposit_ppm: int
 ) -> None:

@@ -109,6 +109,7 @@ CHANGES: tuple[Change, ...] = (
 
 @settings(max_examples=EXAMPLES)
 @given(fees, capacities, st.integers(1, 10**7))
+@pytest.mark.slow
 def test_a_changed_plan_never_passes(fees: list[int], capacities: list[int], by: int) -> None:
     graph, plan, legs = best_plan(fees, capacities)
     assert run_check(graph, plan, legs).faults == ()
@@ -120,6 +121,7 @@ def test_a_changed_plan_never_passes(fees: list[int], capacities: list[int], by:
 
 @settings(max_examples=EXAMPLES)
 @given(fees, capacities, st.integers(0, 7))
+@pytest.mark.slow
 def test_a_flow_that_lacks_a_payment_never_passes(
     fees: list[int], capacities: list[int], which: int
 ) -> None:
@@ -134,6 +136,7 @@ def test_a_flow_that_lacks_a_payment_never_passes(
 
 @settings(max_examples=EXAMPLES)
 @given(fees, capacities)
+@pytest.mark.slow
 def test_a_plan_that_excludes_a_better_lane_never_passes(
     fees: list[int], capacities: list[int]
 ) -> None:

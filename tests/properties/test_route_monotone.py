@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -54,6 +55,7 @@ def quote_over(lanes: tuple[Lane, ...], deadline_ms: int) -> Quote:
 
 @settings(max_examples=80, deadline=None)
 @given(networks(), st.integers(0, 5), st.integers(0, 4), st.sampled_from([0, 60_000]))
+@pytest.mark.slow
 def test_a_lane_made_worse_never_makes_a_plan_better(
     lanes: tuple[Lane, ...], which: int, how: int, deadline_ms: int
 ) -> None:
@@ -66,6 +68,7 @@ def test_a_lane_made_worse_never_makes_a_plan_better(
 
 @settings(max_examples=100, deadline=None)
 @given(networks(), st.sampled_from([10**9, AMOUNT, 100 * AMOUNT]))
+@pytest.mark.slow
 def test_a_plan_reaches_its_bound_and_strands_no_funds(
     lanes: tuple[Lane, ...], amount: int
 ) -> None:
@@ -84,6 +87,7 @@ def test_a_plan_reaches_its_bound_and_strands_no_funds(
 
 @settings(max_examples=80, deadline=None)
 @given(networks())
+@pytest.mark.slow
 def test_a_dominated_parallel_lane_is_used_last(lanes: tuple[Lane, ...]) -> None:
     route = quote_over(lanes, 0)
     carried = {hop.edge.way: hop.amount for hop in route.hops}

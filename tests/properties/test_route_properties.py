@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -46,6 +47,7 @@ def lanes(draw: st.DrawFn) -> tuple[Lane, ...]:
 
 @settings(max_examples=60, deadline=None)
 @given(lanes(), st.sampled_from([0, 40_000, 90_000]), st.integers(0, AMOUNT))
+@pytest.mark.slow
 def test_a_quote_respects_caps_limits_and_deadline(
     offered: tuple[Lane, ...], deadline: int, limit: int
 ) -> None:

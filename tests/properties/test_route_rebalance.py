@@ -54,6 +54,7 @@ def cheapest(offered: tuple[Lane, ...], need: int) -> float | None:
 
 @settings(max_examples=80, deadline=None)
 @given(parallel(), st.integers(5, 95))
+@pytest.mark.slow
 def test_no_set_of_lanes_is_cheaper(offered: tuple[Lane, ...], share: int) -> None:
     need = AMOUNT * share // 100
     task = RebalancingProblem(((HOME, 2 * AMOUNT),), ((AWAY, need),), gas=((HOME, GAS),))
@@ -107,6 +108,7 @@ def test_a_search_that_hits_the_node_limit_reports_it() -> None:
     assert not cut.moves or cut.cost >= complete.bound
 
 
+@pytest.mark.slow
 def test_a_binding_cvar_limit_is_respected() -> None:
     tight, task = ring()
     sure = BridgeClass.CANONICAL

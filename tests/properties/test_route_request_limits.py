@@ -160,6 +160,7 @@ class Env:
 
 @settings(max_examples=200, deadline=None)
 @given(st.integers(0, 2**64))
+@pytest.mark.slow
 def test_no_cap_exposure_limit_or_deadline_is_exceeded(seed: int) -> None:
     rng = random.Random(seed)
     env = Env(drawn_limits(rng))

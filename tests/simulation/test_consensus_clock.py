@@ -50,6 +50,7 @@ class Misset(Keeper):
 
 
 @pytest.mark.parametrize("step", [-3600.0, -1.0, 1.0, 3600.0])
+@pytest.mark.slow
 def test_a_clock_jump_affects_only_its_keeper(step: float) -> None:
     def keeper(cluster: Cluster, index: int) -> Keeper:
         member = (Misset if index == 2 else Keeper)(cluster, index)

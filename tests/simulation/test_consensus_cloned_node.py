@@ -47,6 +47,7 @@ class Blind(Copied):
 
 
 @pytest.mark.parametrize("kind", [Copied, Blind])
+@pytest.mark.slow
 def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
     framed = 0
     for seed in range(6):
@@ -64,6 +65,7 @@ def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
 def test_a_keeper_restored_from_an_old_backup_waits_before_it_votes_again(seed: int) -> None:
     cluster = Cluster(4, seed, faults=CALM)
     cluster.run(2.0)
@@ -80,6 +82,7 @@ def test_a_keeper_restored_from_an_old_backup_waits_before_it_votes_again(seed: 
 
 
 @pytest.mark.parametrize(("seed", "stands_still"), [(0, False), (16, False), (8, True), (32, True)])
+@pytest.mark.slow
 def test_keys_moved_to_a_new_data_directory_do_not_vote_twice(
     seed: int, stands_still: bool
 ) -> None:

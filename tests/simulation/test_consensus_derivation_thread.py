@@ -50,6 +50,7 @@ class Slow(Keeper):
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.long) for n in range(4, 12))]
 )
+@pytest.mark.slow
 def test_views_progress_with_an_asynchronous_application(seed: int) -> None:
     crash = 0.02 * (seed % 2)
     slow = Cluster(4, seed, faults=NetworkFaults(crash=crash), keeper=Slow)

@@ -44,6 +44,7 @@ def test_two_of_five_resume_without_the_command() -> None:
 
 
 @pytest.mark.parametrize(("lost", "down"), [(2, 0), (1, 1), (3, 0)])
+@pytest.mark.slow
 def test_each_halt_with_too_few_logs_needs_the_command(lost: int, down: int) -> None:
     cluster = running()
     for keeper in cluster.keepers[4 - down :]:
@@ -153,6 +154,7 @@ class HiddenFinality(SplitCluster):
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 def test_skips_at_any_moment_keep_every_final_block(seed: int) -> None:
     """A Byzantine member has withheld skip certificates, and shows each to one member."""
     faults = NetworkFaults(calm_at=8.0, loss=0.05, jitter_s=0.02, crash=0.005, outage=0.05)
@@ -228,6 +230,7 @@ def test_an_older_member_follows_a_skip() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 def test_seeded_incidents(seed: int) -> None:
     outcome = incident(seed)
     assert (outcome.has_conflict, outcome.is_halted) == (False, False)

@@ -110,6 +110,7 @@ def _spoilt(value: Any, chance: random.Random) -> Any:
     return chance.choice(others)
 
 
+@pytest.mark.slow
 def test_a_malformed_record_raises_a_clear_error(flown: Cluster) -> None:
     """Malformed entries with valid checksums raise errors that the command can print."""
     plain = list(entries(io.BytesIO(records(flown)[0])))[:400]

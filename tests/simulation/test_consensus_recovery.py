@@ -214,6 +214,7 @@ def test_a_keeper_behind_all_retained_history_jumps_ahead() -> None:
 
 
 @pytest.mark.parametrize("away_s", [20.0, 60.0])
+@pytest.mark.slow
 def test_the_time_to_catch_up_does_not_grow_with_the_absence(away_s: float) -> None:
     cluster = Cluster(4, 5, faults=CALM).run(1.0)
     late, other = cluster.keepers[2], cluster.keepers[0]

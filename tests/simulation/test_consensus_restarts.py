@@ -11,11 +11,13 @@ from tests.support.consensus_restarts import LINKS, TIMING, FinalOnlyKeeper, res
 
 @pytest.mark.parametrize("count", [4, 2])
 @pytest.mark.parametrize("links", ["20-80", "100-500"])
+@pytest.mark.slow
 def test_a_committee_resumes_after_a_simultaneous_restart(links: str, count: int) -> None:
     halted = [seed for seed in range(6) if not resumes_after_restart(seed, LINKS[links], count)]
     assert halted == []
 
 
+@pytest.mark.slow
 def test_control_a_committee_that_persists_only_finalized_states_halts() -> None:
     halted = [
         seed

@@ -140,6 +140,7 @@ def start_after(hall: EpochCluster, index: int = 0) -> Start:
     return Start(last.view, last.tick)
 
 
+@pytest.mark.slow
 def test_the_next_epoch_continues_view_numbers_with_its_config_as_parent() -> None:
     async def play(hall: EpochCluster) -> None:
         for index in OLD:
@@ -190,6 +191,7 @@ def test_a_non_member_cannot_vote_in_an_epoch() -> None:
 
 
 @pytest.mark.parametrize("gap", [2.0, 20.0])
+@pytest.mark.slow
 def test_a_member_that_does_not_know_the_start_learns_it(gap: float) -> None:
     async def play(hall: EpochCluster) -> None:
         for index in OLD:
@@ -216,6 +218,7 @@ def catch_up(hall: EpochCluster, index: int, newest: Committee) -> EpochCatchUp:
     return EpochCatchUp(FIRST, hall.networks[index], lambda: newest, view, follow)
 
 
+@pytest.mark.slow
 def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
     async def play(hall: EpochCluster) -> None:
         for index in OLD:
@@ -236,6 +239,7 @@ def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_catch_up_returns_when_the_next_epoch_runs_and_history_is_pruned() -> None:
     async def play(hall: EpochCluster) -> None:
         for index in OLD:

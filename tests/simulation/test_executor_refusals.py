@@ -66,6 +66,7 @@ async def test_a_task_waits_out_a_spike_that_it_cannot_pay_without_taking_a_nonc
 
 
 @pytest.mark.parametrize(("blocks_another", "urgent"), [(False, True), (True, False), (True, True)])
+@pytest.mark.slow
 async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_another, urgent):
     async with rig() as at, trio.open_nursery() as nursery:
         balance, at.chain.base_fee = await fund(at, 1_000), GWEI
@@ -84,6 +85,7 @@ async def test_a_task_above_its_cap_gives_way_to_a_more_valuable_one(blocks_anot
 @pytest.mark.parametrize("min_gas", [0, FILL_GAS])
 @pytest.mark.parametrize("urgent", [False, True])
 @pytest.mark.parametrize("are_signed", [False, True])
+@pytest.mark.slow
 async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(
     are_signed, urgent, min_gas
 ):
@@ -106,6 +108,7 @@ async def test_a_full_queue_of_tasks_above_their_cap_does_not_block_a_fill(
         assert at.ledger.task(fill.key).outcome.succeeded
 
 
+@pytest.mark.slow
 async def test_a_fill_that_was_above_its_cap_is_sent_when_only_it_can_pay_the_fee():
     caps = [10] * MAX_IN_FLIGHT + [100]
     requests = [
@@ -127,6 +130,7 @@ async def test_a_fill_that_was_above_its_cap_is_sent_when_only_it_can_pay_the_fe
     ("count", "balance_gwei", "passes"),
     [(1, 1_000, True), (2, 1_000, True), (3, 1_000, False), (1, 120, False)],
 )
+@pytest.mark.slow
 async def test_the_cap_of_a_fill_pays_for_the_tasks_that_block_it(count, balance_gwei, passes):
     unit = GWEI * FILL_GAS
     fill = make_request(0, fee_cap=100 * unit, urgent=True, min_gas=FILL_GAS)
@@ -183,6 +187,7 @@ async def test_the_replacements_of_one_round_share_the_balance():
 
 
 @pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.slow
 async def test_an_approval_does_not_use_up_the_gas_of_its_dependent_call_in_a_spike(
     is_signed, monkeypatch
 ):
@@ -248,6 +253,7 @@ async def test_an_unaffordable_transaction_of_an_earlier_run_is_signed_again(can
         ("txpool is full", Reason.TX_REFUSED, lambda first, new: new.offer.max_fee < 10 * GWEI),
     ],
 )
+@pytest.mark.slow
 async def test_a_refused_transaction_is_shown_and_signed_again(message, reason, accepts):
     async with rig() as at, trio.open_nursery() as nursery:
         submit, request, is_open = at.chain.submit, make_request(1), False
@@ -273,6 +279,7 @@ async def test_a_refused_transaction_is_shown_and_signed_again(message, reason, 
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_transaction_that_stays_unmined_is_replaced_ever_more_rarely():
     async with rig() as at, trio.open_nursery() as nursery:
         nursery.start_soon(at.executor.submit, make_request(1))
@@ -294,6 +301,7 @@ async def test_a_transaction_that_stays_unmined_is_replaced_ever_more_rarely():
         ("over the cap", 3, ""),
     ],
 )
+@pytest.mark.slow
 async def test_a_sender_is_stalled_from_15_seconds_without_progress_until_its_task_is_mined(
     mock_clock, fault, blocks, cause
 ):
@@ -328,6 +336,7 @@ async def test_a_sender_is_stalled_from_15_seconds_without_progress_until_its_ta
 
 
 @pytest.mark.parametrize("between", ["nothing", "a mined task", "a quiet minute"])
+@pytest.mark.slow
 async def test_the_stuck_time_of_an_expired_task_counts_for_the_next(mock_clock, between):
     async with rig(limit_s=100) as at, trio.open_nursery() as nursery:
         submit = at.chain.submit
@@ -413,6 +422,7 @@ async def test_an_underpriced_transaction_costs_no_second_read_of_the_head(monke
 
 
 @pytest.mark.parametrize("lost", [1, MAX_IN_FLIGHT + 2])
+@pytest.mark.slow
 async def test_the_nonces_of_reverted_final_blocks_are_used_again(lost):
     async with rig(limit_s=120) as at:
         fork = (await at.chain.head()).ref.number

@@ -132,6 +132,7 @@ async def test_a_task_submitted_many_times_is_executed_once() -> None:
 @pytest.mark.parametrize(
     ("exclusive", "congested", "tip"), [(True, False, 7), (True, True, 15), (False, False, 15)]
 )
+@pytest.mark.slow
 async def test_an_exclusive_task_outbids_the_median_tip_only_in_full_blocks(
     exclusive, congested, tip, monkeypatch
 ):
@@ -148,6 +149,7 @@ async def test_an_exclusive_task_outbids_the_median_tip_only_in_full_blocks(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_the_receipts_of_one_block_are_stored_in_one_commit(monkeypatch):
     commits, apply = [], TransactionLedger.apply
 
@@ -170,6 +172,7 @@ async def test_the_receipts_of_one_block_are_stored_in_one_commit(monkeypatch):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         stuck = [make_request(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
@@ -784,6 +787,7 @@ async def test_a_fee_is_raised_while_the_node_indexes_transactions(monkeypatch) 
         assert len(at.ledger.task(request.key).attempts) > 1
 
 
+@pytest.mark.slow
 async def test_an_incomplete_index_proves_no_displacement_and_stops_no_other_task(monkeypatch):
     async with rig() as at, trio.open_nursery() as nursery:
         request, following = make_request(1), make_request(2)

@@ -304,6 +304,7 @@ def test_a_member_that_presents_forged_evidence_is_blamed() -> None:
 @pytest.mark.parametrize(
     "kind", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL, MessageKind.CONFIRM]
 )
+@pytest.mark.slow
 def test_a_flipped_byte_in_a_signed_body_blames_only_its_author(
     kind: MessageKind,
 ) -> None:

@@ -12,12 +12,14 @@ def loaded(t=4, n=5, **more):
 
 
 @pytest.mark.parametrize(("t", "n", "stall_s"), [(4, 5, 30), (3, 4, 90), (5, 7, 10)])
+@pytest.mark.slow
 def test_sealing_is_current_and_the_backlog_is_drained_15_s_after_a_stall(t, n, stall_s):
     recovery = loaded(t, n).stall(stall_s, 18)
     assert recovery.current_s <= 15
     assert recovery.drained_s <= 15
 
 
+@pytest.mark.slow
 def test_the_simulator_finds_the_collapse_of_a_signer_without_a_retry_budget():
     recovery = loaded(kind=UnboundedSigner).stall(10, 18)
     assert recovery.current_s > 15

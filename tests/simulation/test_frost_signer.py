@@ -126,6 +126,7 @@ def test_silent_members_up_to_n_minus_t(t: int, n: int) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize(("t", "n"), [(3, 4), (5, 7), (11, 16)])
+@pytest.mark.slow
 def test_attempts_are_bounded_with_silent_late_and_lying_signers(t: int, n: int, seed: int) -> None:
     chance = random.Random(seed)
     bad = chance.sample(range(1, n), n - t)
@@ -196,6 +197,7 @@ class Stingy(signer.SealSigner):
 
 
 @pytest.mark.parametrize("kind", [signer.SealSigner, Stingy])
+@pytest.mark.slow
 def test_repeated_leader_restarts_do_not_slow_signing(
     kind: type[signer.SealSigner],
 ) -> None:

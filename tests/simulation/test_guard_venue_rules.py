@@ -154,6 +154,7 @@ async def test_dexes_without_a_position_take_turns_in_one_read(autojump_clock, e
 
 
 @pytest.mark.parametrize(("place", "left"), [("spot", -50), ("dex", -50), ("nowhere", 0)])
+@pytest.mark.slow
 async def test_a_long_that_moves_within_its_address_keeps_its_short(
     autojump_clock, env, place, left
 ):

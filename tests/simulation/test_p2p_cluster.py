@@ -114,6 +114,7 @@ def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed:
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 3))]
 )
+@pytest.mark.slow
 def test_blocks_are_finalized_despite_loss_duplication_and_reordering(seed: int) -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(15)
@@ -125,6 +126,7 @@ def test_blocks_are_finalized_despite_loss_duplication_and_reordering(seed: int)
     run(play, LinkFaults(loss=0.15, duplicate=0.1, reorder=0.1), seed)
 
 
+@pytest.mark.slow
 def test_a_partition_heals_into_one_chain() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(5)
@@ -140,6 +142,7 @@ def test_a_partition_heals_into_one_chain() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_no_honest_member_is_blamed() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(20)
@@ -149,6 +152,7 @@ def test_no_honest_member_is_blamed() -> None:
     run(play, LinkFaults(loss=0.1, duplicate=0.2, reorder=0.2))
 
 
+@pytest.mark.slow
 def test_a_partitioned_member_rejoins_quickly_and_is_not_penalised() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(2)
@@ -164,6 +168,7 @@ def test_a_partitioned_member_rejoins_quickly_and_is_not_penalised() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_a_follower_catches_up_and_follows() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(8)
@@ -198,6 +203,7 @@ def test_a_follower_refuses_a_forged_certificate() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_a_follower_serves_history_to_other_followers() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(6)
@@ -213,6 +219,7 @@ def test_a_follower_serves_history_to_other_followers() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_a_follower_that_is_far_behind_skips_to_the_newest_blocks(monkeypatch) -> None:
     monkeypatch.setattr("p2p.sync.MAX_BLOCKS", 8)
 

@@ -96,6 +96,7 @@ def run(seed: int, policy: Routing | None, told: bool = True) -> Env:
 
 
 @pytest.mark.parametrize("seed", range(200, 208))
+@pytest.mark.slow
 def test_demand_is_served_with_few_transfers(seed: int) -> None:
     config = RoutingConfig(floor=START // 10)
     still = run(seed, None)
@@ -106,6 +107,7 @@ def test_demand_is_served_with_few_transfers(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(200, 208))
+@pytest.mark.slow
 def test_counting_funds_in_flight_halves_the_moves_of_the_forecast(seed: int) -> None:
     forecast_only = Routing(RoutingConfig(floor=START // 10, reserve_ppm=0))
     aware, blind = run(seed, forecast_only), run(seed, forecast_only, told=False)

@@ -305,6 +305,7 @@ def _killed(error: BaseException) -> bool:
     return isinstance(error, Died | trio.Cancelled)
 
 
+@pytest.mark.slow
 async def test_a_kill_at_every_step_sends_nothing_twice(tmp_path: Path) -> None:
     names: list[str] = []
     for step in range(80):

@@ -130,6 +130,7 @@ def test_only_the_settings_write_keeper_toml() -> None:
     assert writers == {"keeper.settings.home", "keeper.settings.editing"}
 
 
+@pytest.mark.slow
 def test_only_the_web_package_reads_a_retry_after_and_carries_http() -> None:
     def modules_with(pattern: str) -> set[str]:
         found = (module for module, text in _sources().items() if re.search(pattern, text))

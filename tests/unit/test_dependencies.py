@@ -6,6 +6,7 @@ import tomllib
 from importlib.metadata import packages_distributions
 
 import grimp
+import pytest
 
 from tests.support.shared_data import ROOT
 
@@ -26,6 +27,7 @@ def imported():
     return {name.partition(".")[0] for name in modules} - sys.stdlib_module_names - {*OWN}
 
 
+@pytest.mark.slow
 def test_every_import_is_declared_and_every_dependency_is_imported():
     providers = packages_distributions()
     used = {module: names(providers.get(module, [module])) for module in imported() - FALLBACKS}

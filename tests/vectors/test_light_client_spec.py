@@ -59,6 +59,7 @@ def _updates(env: BeaconEnv, rng: random.Random) -> list[tuple[bytes, int]]:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.slow
 def test_every_update_has_the_same_result_as_in_the_specification(oracle: Path, seed: int) -> None:
     env, rng = BeaconEnv(), random.Random(seed)
     env.grow(30)

@@ -68,6 +68,7 @@ def _rejects_altered_bootstraps(spec: BeaconSpec, raw: bytes) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
+@pytest.mark.slow
 def test_every_step_passes_and_altered_copies_are_rejected(name: str) -> None:
     case = Case(shared_path(f"vectors/beacon/{name}"))
     client, steps = case.client(), case.load("steps.yaml")

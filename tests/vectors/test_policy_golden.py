@@ -47,6 +47,7 @@ def test_the_record_matches_the_golden_file(
 
 
 @pytest.mark.parametrize("hash_seed", [0, 3])
+@pytest.mark.slow
 async def test_the_committed_record_replays_byte_for_byte(tmp_path: Path, hash_seed: int) -> None:
     path = tmp_path / "elsewhere.fkrec"
     path.write_bytes(bytes.fromhex("".join(FILE.read_text().split())))

@@ -61,6 +61,7 @@ class Node:
         return TaskOutcome(request.key, Status.SUCCEEDED, block=self._chain.env.block)
 
 
+@pytest.mark.slow
 async def test_a_morpho_loan_is_restored_to_its_target_by_one_fill_per_fall(
     deployment, autojump_clock
 ):

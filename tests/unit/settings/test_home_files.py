@@ -4,6 +4,8 @@ import ast
 import re
 from collections import defaultdict
 
+import pytest
+
 from keeper.common import disk_reserve
 from keeper.settings.home_files import Backup, backup_of
 from tests.support.shared_data import ROOT
@@ -43,6 +45,7 @@ def files_in_the_source():
         yield from (prefix + name for name in names_in(node, anywhere | own))
 
 
+@pytest.mark.slow
 def test_every_file_of_a_home_is_declared():
     files = {*files_in_the_source(), disk_reserve.NAME} - {"keys"}
     assert {"published.db", "policy-versions", "keys/epoch-1.voted", "keeper.lock"} <= files

@@ -25,6 +25,7 @@ def run(*arguments: object) -> str:
     return result.output
 
 
+@pytest.mark.slow
 def test_a_share_is_restored_with_its_public_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

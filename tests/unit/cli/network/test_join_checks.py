@@ -69,6 +69,7 @@ def test_an_invalid_bootstrap_option_is_not_stored(tmp_path, peer):
         ('"closer"', '"missing"', "missing"),
     ],
 )
+@pytest.mark.slow
 def test_no_bond_is_posted_with_invalid_settings(tmp_path, bond, old, new, message):
     assert not error_of(*INIT, "--network=network.json", f"--bootstrap={PEER}")
     file = tmp_path / "home/keeper.toml"

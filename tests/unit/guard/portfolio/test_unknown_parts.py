@@ -30,6 +30,7 @@ OWNER = "0x" + "11" * 20
         ("income", [True, True], [None, None], "no funding payment of ETH is listed"),
     ],
 )
+@pytest.mark.slow
 async def test_an_empty_answer_about_funding_is_no_zero(monkeypatch, empty, rates, accrued, caveat):
     monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
     venue = StandInBinance()

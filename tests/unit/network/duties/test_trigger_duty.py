@@ -255,6 +255,7 @@ async def test_a_feed_that_favours_the_owner_fires_only_what_the_agreed_price_ha
 
 
 @pytest.mark.parametrize("fees", [[0], [0] * 8])
+@pytest.mark.slow
 async def test_unpaid_orders_stay_within_the_daily_budget_also_after_a_restart(
     autojump_clock, fees
 ):

@@ -180,6 +180,7 @@ def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("phase", ["starting", "waiting", "ceremony", "registering"])
+@pytest.mark.slow
 def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: str) -> None:
     page = DashboardFixture(tmp_path)
     page.epochs.phase, page.epochs.work, page.epochs.snapshots = phase, None, None

@@ -186,6 +186,7 @@ def run_doctor(folder: Path, *options: str) -> tuple[int, dict[str, dict[str, st
     return done.exit_code, rows
 
 
+@pytest.mark.slow
 def test_a_valid_home_passes(folder: Path) -> None:
     code, rows = run_doctor(folder, "--offline")
     assert code == 0
@@ -277,6 +278,7 @@ def test_a_fault_of_a_home_is_found(
     assert rows[check]["grade"] == "bad"
 
 
+@pytest.mark.slow
 def test_settings_readable_by_others_are_reported(folder: Path) -> None:
     for mode, grade in ((0o644, "odd"), (0o640, "fine"), (0o600, "fine")):
         (folder / "keeper.toml").chmod(mode)

@@ -136,6 +136,7 @@ async def test_a_message_is_not_repeated_after_one_that_contradicts_it(
 
 
 @pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
+@pytest.mark.slow
 def test_only_a_message_without_an_answer_has_an_unknown_outcome(monkeypatch):
     refusal = requests.Response()
     refusal.status_code, refusal.raw = 503, io.BytesIO()

@@ -84,6 +84,7 @@ async def test_the_best_recorded_bid_is_the_rival(
 
 
 @pytest.mark.parametrize(("winner", "paid"), [(ME, 77), (RIVAL, 0)], ids=["own", "rival's"])
+@pytest.mark.slow
 async def test_an_older_award_without_bids_is_won_only_if_the_keeper_won_it(
     tmp_path: Path, winner: bytes, paid: int
 ) -> None:

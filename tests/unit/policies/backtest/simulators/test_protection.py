@@ -118,6 +118,7 @@ def test_accounts_without_a_loan_to_protect_are_refused():
         Day(loans=0)
 
 
+@pytest.mark.slow
 def test_the_built_in_policy_misses_nothing_in_a_crash_but_one_that_expects_less_does():
     class Careless(Protection):
         def __init__(self, config):
