@@ -29,6 +29,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import STANDBY_CLAIM, TRANSFER_LEAF
 from keeper.contracts.records.awards import executions, no_shows
 from keeper.contracts.records.committee import installed
+from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
@@ -93,6 +94,7 @@ class PayoutState:
         views: from rule set 6 on, present or former member → its views since the last payment.
         gas: µUSD of all refunds that were earned up to the last payout.
         waiting: the last payout's shares that have no transfer yet, in the order of service.
+        sent: the shares in flight, by the leaf of their transfer.
     """
 
     epoch: int = 0
@@ -104,6 +106,7 @@ class PayoutState:
     views: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
     gas: OmitDefault[BigInt] = 0
     waiting: OmitDefault[tuple[RewardShare, ...]] = ()
+    sent: OmitDefault[Mapping[bytes, RewardShare]] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
@@ -169,6 +172,7 @@ class PayoutRule(DecisionRule):
         period = context.tick // context.parameters.competition.reward_ticks
         if context.rules.pays_all_rewards:
             after = _count_view(context, replace(before, track_records=track_records))
+            after = _with_expired(context, after)
             if period > before.window:
                 after = _fix_shares(context, replace(after, window=period))
             after, transfers = _pay_waiting(context, after)
@@ -273,6 +277,27 @@ def _fix_shares(context: Context, state: PayoutState) -> PayoutState:
     )
 
 
+def _with_expired(context: Context, state: PayoutState) -> PayoutState:
+    """Forget the executed shares, and let those wait again whose transfer has expired."""
+    if not state.sent:
+        return state
+    in_flight = {decision.leaf for decision in context.outstanding}
+    expired = [
+        share
+        for leaf, share in sorted(state.sent.items())
+        if leaf not in in_flight and not leaf_used(context.tables[share.chain], share.vault, leaf)
+    ]
+    refunded = Counter(dict(state.refunded))
+    for share in expired:
+        refunded[share.keeper] -= share.refund
+    return replace(
+        state,
+        refunded=tuple(sorted((+refunded).items())),
+        waiting=(*state.waiting, *expired),
+        sent={leaf: share for leaf, share in state.sent.items() if leaf in in_flight},
+    )
+
+
 def _pay_waiting(context: Context, state: PayoutState) -> tuple[PayoutState, tuple[Decision, ...]]:
     """Return the next state, and the transfers of the shares that can be paid in this view."""
     if not state.waiting:
@@ -299,15 +324,17 @@ def _pay_waiting(context: Context, state: PayoutState) -> tuple[PayoutState, tup
             paid.append(share)
         else:
             waiting.append(share)
-    decisions = []
+    decisions, sent = [], dict(state.sent)
     for nonce, share in enumerate(sorted(paid), state.nonce):
         place, to = (share.chain, share.vault, share.token), context.network.account(share.keeper)
         decisions.append(_transfer(context, place, share.account, to, share.amount, nonce))
+        sent[decisions[-1].leaf] = share
     after = replace(
         state,
         nonce=state.nonce + len(paid),
         refunded=tuple(sorted((+refunded).items())),
         waiting=tuple(waiting),
+        sent=dict(sorted(sent.items())),
     )
     return after, tuple(decisions)
 

@@ -54,6 +54,7 @@ class Payouts(Scene):
             left = self.held(pool, decision.chain, coin) - amount - fee
             assert left >= 0
             self.chains[decision.chain].set_balance(pool, coin, left)
+            self.chains[decision.chain].use("Vault", decision.leaf)
             self.paid[to, coin] += amount
         self.executed, self.outstanding = tuple(self.outstanding), []
 
@@ -93,6 +94,22 @@ def test_a_replaced_member_is_paid_once_for_its_views(rule_set, usd):
     net.hold(COMMITTEE, 16 * USD, chain=A)
     net.pay()
     assert net.got(KEEPERS[:1]) == [usd[0] * USD]
+
+
+def test_expired_shares_and_refunds_are_paid_again_once():
+    net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
+    for _ in range(3):
+        net.view()
+    net.replace_first_member()
+    net.hold(COMMITTEE, 16 * USD, chain=A)
+    net.hold(PROTOCOL, 5 * USD, chain=A)
+    net.end_period()
+    assert net.view()
+    net.outstanding = []
+    net.settle()
+    assert net.got([KEEPERS[0], WINNER]) == [3 * USD, 5 * USD]
+    assert (net.state.sent, net.state.waiting) == ({}, ())
+    assert dict(net.state.refunded) == {WINNER: 5 * USD}
 
 
 def test_rule_set_6_continues_from_the_state_of_rule_set_5():
