@@ -10,15 +10,17 @@ from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.margin.batch import leg_values
 from keeper.margin.cover import is_notable
 from keeper.snapshot.clearing.balances import available_balances, min_transfer, paying_value
-from keeper.snapshot.clearing.pool_value import volatile_values
+from keeper.snapshot.clearing.pool_value import pool_payments, volatile_values
+from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.decisions import Context
 
 
 def token_warnings(context: Context, states: Mapping[str, bytes], account: bytes) -> Iterator[str]:
     """Yield a sentence for each loan and gain of an account that a pool's volatile tokens back."""
     ledger = decode(states.get(LEDGER_STATE, b""))
+    paying = pool_payments(context.network, context.parameters, context.outstanding)
     for chain, cover in context.covers.items():
-        held = volatile_values(context.network, context.parameters, context.book, chain)
+        held = volatile_values(context.network, context.parameters, context.book, paying, chain)
         if not is_notable(volatile := sum(held.values()), cover.value):
             continue
         name, tokens = f"the pool on {chain_name(chain)}", " and ".join(held)
@@ -31,10 +33,11 @@ def token_warnings(context: Context, states: Mapping[str, bytes], account: bytes
             )
         if _gain(context, chain, account) > _dollars(context, chain):
             text = f"{name} lacks the dollars for your gain, and pays the rest in {tokens}"
-            if context.rules.budgets_volatile_payments:
+            is_sent = any(fields_of(one, TransferFields).to == account for one in paying)
+            if context.rules.budgets_volatile_payments and not is_sent:
                 yield f"{text}; that payment waits while your positions or credits need dollars"
             else:
-                yield f"{text}, which lowers your health"
+                yield f"{text}, which secures less than dollars"
 
 
 def _gain(context: Context, chain: ChainId, account: bytes) -> int:

@@ -58,7 +58,12 @@ from keeper.margin.cover import cover_text
 from keeper.network.status.pools import pool_status
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.account_basis import lender_share
-from keeper.snapshot.clearing.pool_value import pool_holdings, pool_value, volatile_values
+from keeper.snapshot.clearing.pool_value import (
+    pool_holdings,
+    pool_payments,
+    pool_value,
+    volatile_values,
+)
 from keeper.snapshot.clearing.share_price import book_at, share_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import PoolStatus
@@ -101,7 +106,9 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
     book = Book(engine.marks, legs)
     holdings_of = partial(pool_holdings, state.spec, state.parameters, rules=state.rules)
-    holdings_by_chain = holdings_of(book)
+    paying = pool_payments(state.spec, state.parameters, state.agreed.outstanding)
+    counted = paying if state.rules.stresses_pool_tokens else ()
+    holdings_by_chain = holdings_of(book, payments=counted)
     cut_times = {block.chain: block.timestamp for block in state.view.header.cut}
     account = account_id(state.spec, name, index) if name else b""
     rows = []
@@ -129,7 +136,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 **lender_share(shares, account, of_shares.low if of_shares else 0),
             }
         )
-    volatile = partial(volatile_values, state.spec, state.parameters, book)
+    volatile = partial(volatile_values, state.spec, state.parameters, book, paying)
     pools = [
         pool_status(chain, ledger, state.parameters, state.covers.get(chain), volatile(chain))
         for chain in holdings_by_chain

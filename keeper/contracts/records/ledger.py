@@ -33,13 +33,17 @@ from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, queued
 
 @dataclass(frozen=True, slots=True)
 class PendingTransfer:
-    """A sealed transfer in flight, and the ledger entries that apply once it is executed."""
+    """A sealed transfer in flight, and the ledger entries that apply once it is executed.
+
+    `is_in_kind` marks a leaving lender's share of a volatile token (rule set 6).
+    """
 
     leaf: bytes
     chain: ChainId
     contract: bytes
     expiry: int
     entries: tuple[tuple[Inline[Key], BigInt], ...]
+    is_in_kind: OmitDefault[bool] = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +62,8 @@ class LossLedger:
         default_market: the market that an unsettled leg names at a venue that has not traded yet
             (rule set 3). While it is empty, such a venue has no unsettled legs.
         borrowing: venue's chain → the state of its pool's borrowing fee (rule set 4).
+        owed_in_kind: the µUSD of lenders' claims that volatile tokens pay, and that have no
+            transfer because it has expired or found no place (rule set 6).
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
@@ -69,6 +75,7 @@ class LossLedger:
     credits_queued: OmitDefault[bool] = False
     default_market: OmitDefault[bytes] = b""
     borrowing: OmitDefault[Mapping[ChainId, BorrowingIndex]] = field(default_factory=dict)
+    owed_in_kind: OmitDefault[Mapping[Inline[Key], BigInt]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "settled", self.amounts)
@@ -108,8 +115,13 @@ class LossLedger:
             _advanced.appendleft((self, key, dict(tables), after))
         if not clocks:
             return after
-        unexpired = [it for it in after.pending if clocks.get(it.chain, 0) <= it.expiry]
-        return replace(after, pending=tuple(unexpired))
+        unexpired, owed = [], dict(after.owed_in_kind)
+        for transfer in after.pending:
+            if clocks.get(transfer.chain, 0) <= transfer.expiry:
+                unexpired.append(transfer)
+            elif transfer.is_in_kind:
+                _add(owed, tuple(entry for entry in transfer.entries if entry[1] > 0))
+        return replace(after, pending=tuple(unexpired), owed_in_kind=dict(sorted(owed.items())))
 
     def _with_executions(self, tables: Tables) -> "LossLedger":
         entries: list[tuple[Key, int]] = []

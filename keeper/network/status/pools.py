@@ -12,7 +12,7 @@ from keeper.margin.borrowing import utilization_ppm
 from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.account_basis import lender_share
-from keeper.snapshot.clearing.pool_value import volatile_values
+from keeper.snapshot.clearing.pool_value import pool_payments, volatile_values
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.objects import PoolStatus
@@ -25,7 +25,8 @@ def pool_statuses(
     ledger = decode(snapshot.state.rules.get(LEDGER_STATE, b""))
     covers = covers_in(snapshot.state.rules)
     parameters = snapshot.parameters(setting)
-    volatile = partial(volatile_values, setting.network, parameters, snapshot.book)
+    paying = pool_payments(setting.network, parameters, snapshot.state.outstanding)
+    volatile = partial(volatile_values, setting.network, parameters, snapshot.book, paying)
     pools = [
         pool_status(spec.id, ledger, parameters, covers.get(spec.id), volatile(spec.id))
         for spec in setting.network.chains

@@ -7,4 +7,5 @@ Terms:
     credit: the margin that an account may use at one venue, backed by collateral on any chain.
     lender: a provider of a venue's liquidity pool.
     utilization: the reserved share of a pool's capacity, which sets its borrowing rate.
+    volatile token: any collateral but the settlement assets, which count as dollars.
 """

@@ -12,8 +12,8 @@ legs with their values, and its `marks` are the current prices.
 """
 
 from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol_text
@@ -28,7 +28,9 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import Rules
 from keeper.snapshot.clearing.balances import PAR_E8, payment_discount
-from keeper.snapshot.decisions import Context
+from keeper.snapshot.clearing.outstanding import asset_of
+from keeper.snapshot.decision_fields import payment_of
+from keeper.snapshot.decisions import Context, Decision
 
 STALE_HOLDBACK_MULTIPLE = 3
 """A position with a doubtful price holds back this multiple of its current or entry value, because
@@ -87,12 +89,13 @@ def pool_holdings(
     book: Book,
     *,
     rules: Rules,
+    payments: Sequence[Decision] = (),
 ) -> Mapping[ChainId, PoolHoldings]:
     """Return the holdings of each venue's pool by chain, computed from all accounts' legs.
 
     From rule set 3 on, an account's deficit counts against a pool only up to its loss at that
     venue. It is not divided among the pools that it owes, because the one that collects last can
-    bear all of it.
+    bear all of it. `payments` is the result of `pool_payments`.
     """
     by_chain = {
         spec.id: PoolHoldings(spec.id)
@@ -114,11 +117,43 @@ def pool_holdings(
             by_chain[chain].has_unpriced = True
     debts = deficits(network, parameters, book, rules)
     for chain, holdings in by_chain.items():
-        for leg in book.legs.get(pool_account(network, chain), ()):
+        for leg in _own_legs(network, book, chain, payments):
             _add_own_leg(holdings, parameters, book.marks, leg)
         if debts:
             holdings.bad_debt = _bad_debt(book, chain, debts, rules)
     return by_chain
+
+
+def pool_payments(
+    network: NetworkSpec, parameters: Parameters, decisions: Iterable[Decision]
+) -> tuple[Decision, ...]:
+    """Return the transfers by which pools pay volatile tokens, whose receivers bear their price."""
+    pools = {pool_account(network, spec.id) for spec in network.chains if spec.contract("Perps")}
+    dollars = parameters.clearing.settlement_assets
+    return tuple(
+        decision
+        for decision in decisions
+        if decision.kind == "Transfer"
+        and (payment := payment_of(decision)).account in pools
+        and asset_of(network.chain(decision.chain), payment.token) not in dollars
+    )
+
+
+def _own_legs(
+    network: NetworkSpec, book: Book, chain: ChainId, payments: Sequence[Decision]
+) -> list[Leg]:
+    """Return a pool's legs as if its payments had arrived, as far as its vaults can make them."""
+    pool, settled = pool_account(network, chain), 0
+    legs = list(book.legs.get(pool, ()))
+    places = {leg.key: place for place, leg in enumerate(legs)}
+    for decision in payments:
+        payment = payment_of(decision)
+        asset = asset_of(network.chain(decision.chain), payment.token)
+        at = places.get((decision.chain, decision.contract, asset, LegKind.COLLATERAL))
+        if payment.account == pool and at is not None and legs[at].size >= payment.amount:
+            legs[at] = replace(legs[at], size=legs[at].size - payment.amount)
+            settled += sum(value for _, value in decision.holds)
+    return [*legs, Leg(chain, network.chain(chain).vault, b"", LegKind.PERP, 0, quote=settled)]
 
 
 def _bad_debt(book: Book, chain: ChainId, debts: Mapping[bytes, int], rules: Rules) -> int:
@@ -175,8 +210,8 @@ def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:
     network, parameters, book = context.network, context.parameters, context.book
     return book.cached(
         f"houses {context.rule_set}",
-        (parameters,),
-        lambda: pool_holdings(network, parameters, book, rules=context.rules),
+        (parameters, payments := context.pool_payments),
+        lambda: pool_holdings(network, parameters, book, rules=context.rules, payments=payments),
     )
 
 
@@ -194,11 +229,15 @@ def is_insolvent(context: Context, chain: ChainId) -> bool:
 
 
 def volatile_values(
-    network: NetworkSpec, parameters: Parameters, book: Book, chain: ChainId
+    network: NetworkSpec,
+    parameters: Parameters,
+    book: Book,
+    payments: Sequence[Decision],
+    chain: ChainId,
 ) -> dict[str, int]:
     """Return the µUSD of each volatile token of a chain's pool, by name."""
     holdings = PoolHoldings(chain)
-    for leg in book.legs.get(pool_account(network, chain), ()):
+    for leg in _own_legs(network, book, chain, payments):
         _add_own_leg(holdings, parameters, book.marks, leg)
     return {symbol_text(asset): value for asset, value in sorted(holdings.asset_values.items())}
 

@@ -33,7 +33,12 @@ from keeper.margin.cover import (
 )
 from keeper.margin.engine import Engine
 from keeper.margin.positions import Bools
-from keeper.snapshot.clearing.pool_value import holdings_at, pool_value, requirement_of
+from keeper.snapshot.clearing.pool_value import (
+    holdings_at,
+    pool_payments,
+    pool_value,
+    requirement_of,
+)
 from keeper.snapshot.decisions import Context
 
 COVER_KEY = "cover"
@@ -55,6 +60,9 @@ def with_covers(context: Context) -> Context:
     """Return a view's inputs with the pools' covers, and with the book at their payable shares."""
     if not (context.rules.counts_payable_gains and context.network.contracts.has_pools):
         return context
+    if context.rules.stresses_pool_tokens:
+        paid = pool_payments(context.network, context.parameters, context.outstanding)
+        context = replace(context, pool_payments=paid)
     covers, book = _covers(context), context.book
     if (payable := payable_shares(covers)) == book.marks.payable:
         return replace(context, covers=covers)

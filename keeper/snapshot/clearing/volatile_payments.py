@@ -1,4 +1,4 @@
-"""Decide when a pool pays in volatile tokens, which are all but the settlement assets (rule set 6).
+"""Decide when a pool pays in volatile tokens (rule set 6).
 
     a leaving lender    gets its share of each first, so the others' price risk stays the same
     a winner            gets them after the pool's dollars, and only if its budget allows it
@@ -8,16 +8,17 @@ therefore stays a claim in dollars.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from keeper.common.legs import LegKind
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.bounds import MAX_EVALUATED
-from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances, paying_value
-from keeper.snapshot.clearing.budget import Budget, with_lower_claims
+from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances
+from keeper.snapshot.clearing.budget import Budget, Receipt
+from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.decisions import Context
 
 
@@ -35,33 +36,26 @@ class VolatilePayments:
     def __init__(self, context: Context, redemptions: Mapping[ChainId, Redemptions]) -> None:
         self._context = context
         self._redemptions = redemptions
-        self._markdowns = Counter[bytes]()
         self._evaluated = 0
 
     def _is_volatile(self, source: VaultBalance) -> bool:
         return source.rank >= len(self._context.parameters.clearing.settlement_assets)
 
-    def lenders_shares(
-        self, chain: ChainId, balances: VaultBalances
-    ) -> Iterator[tuple[bytes, VaultBalance, int]]:
-        """Yield each leaving lender with its µUSD of each volatile balance, the largest first.
+    def sources(self, chain: ChainId, balances: VaultBalances) -> list[VaultBalance]:
+        """Return the volatile balances with which a chain's pool can pay."""
+        held = balances.spendable(pool_account(self._context.network, chain), chain)
+        return list(filter(self._is_volatile, held))
 
-        A share below an account's minimum capital is not worth a withdrawal, so dollars pay it.
-        """
-        context, redeemed = self._context, self._redemptions.get(chain)
-        if redeemed is None or not context.rules.redeems_in_kind:
-            return
-        held = balances.spendable(pool_account(context.network, chain), chain)
-        sources = list(filter(self._is_volatile, held))
-        total = max(redeemed.pool_value, sum(map(paying_value, sources)), 1)
-        for lender, amount in sorted(redeemed.amounts.items(), key=lambda at: (-at[1], at[0])):
-            for source in sources:
-                share = paying_value(source) * amount // total
-                if share >= context.rules.min_capital_uusd:
-                    yield lender, source, share
+    def redeemed_in_kind(self, chain: ChainId, tokens: int) -> Counter[bytes]:
+        """Return each new redemption's share of a pool's volatile tokens of this many µUSD."""
+        redeemed = self._redemptions.get(chain, Redemptions({}, 0))
+        whole = max(redeemed.pool_value, tokens, 1)
+        return Counter({at: tokens * amount // whole for at, amount in redeemed.amounts.items()})
 
-    def admit(self, account: bytes, source: VaultBalance, value: int) -> bool:
-        """Return whether a balance may pay µUSD of an account's gain, and count it if so."""
+    def admit(
+        self, chain: ChainId, account: bytes, source: VaultBalance, amount: int, value: int
+    ) -> bool:
+        """Return whether tokens may pay µUSD of a gain at a chain's venue, and count them if so."""
         context = self._context
         if not (context.rules.budgets_volatile_payments and self._is_volatile(source)):
             return True
@@ -72,12 +66,14 @@ class VolatilePayments:
         self._evaluated += 1
         if self._evaluated > MAX_EVALUATED:
             return False
-        markdown = budget.markdown(source.chain, source.vault, source.token, value)
-        after = with_lower_claims(budget.left(account, legs), self._markdowns[account] + markdown)
+        asset = asset_of(context.network.chain(source.chain), source.token)
+        tokens = Leg(source.chain, source.vault, asset, LegKind.COLLATERAL, amount)
+        receipt = Receipt(chain, value, tokens)
+        after = budget.with_receipt(budget.left(account, legs), receipt)
         free = budget.free(account, after, limits)
         if free is None or free < 0:
             return False
-        self._markdowns[account] += markdown
+        budget.receipts.setdefault(account, []).append(receipt)
         return True
 
     @cached_property

@@ -11,5 +11,5 @@ from tests.support.clearing_model import ETH, NETWORK, USD, A, B
 def test_no_opening_within_the_venues_limit_causes_a_warning(monkeypatch, gap):
     monkeypatch.setattr(cover, "gap_ppm", lambda *_: gap)
     value, margin = 1_000_000 * USD, Parameters.devnet((A, B)).margin
-    requirement = cover.pool_requirement(margin, NETWORK.chain(B), {ETH: -value * 10**6 // gap})
+    requirement = cover.pool_requirement(margin, NETWORK.chain(B), {ETH: -value * 10**6 // gap}, {})
     assert cover.PoolCover(value, requirement).cover_ppm >= cover.RESERVED_PPM

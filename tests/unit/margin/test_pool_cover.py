@@ -101,7 +101,7 @@ def test_the_move_is_the_maintenance_ratio_plus_the_latency_haircut(finality_s, 
     ],
 )
 def test_net_longs_and_net_shorts_of_each_market_need_cover(exposures, requirement):
-    assert cover.pool_requirement(MARGIN, SPEC, exposures) == requirement
+    assert cover.pool_requirement(MARGIN, SPEC, exposures, {}) == requirement
 
 
 def test_the_risk_of_a_gap_is_that_of_each_markets_larger_side():

@@ -196,3 +196,70 @@ def test_a_payment_in_flight_counts_as_the_weth_that_will_arrive():
     run_views(env, 2)
     assert env.balance(ALICE, A, WETH)
     assert basis(env)["free_uusd"] == pytest.approx(in_flight, abs=USD)
+
+
+def deliver_transfers(env):
+    for decision in env.snapshot.state.outstanding:
+        if decision.kind == "Transfer":
+            env.bring(decision)
+    run_views(env, 2)
+
+
+@pytest.mark.parametrize(("price", "loan"), [(700, 0), (1_000, 2_000), (900, 2_000)])
+def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(price, loan):
+    env = winner(6, 0)
+    run_views(env, 5, undelivered="Transfer")
+    set_price(env, price)
+    if loan:
+        env.request_pool(ALICE, lend=loan * USD)
+    run_views(env, 12, undelivered="Transfer")
+
+    def figures():
+        return basis(env)["free_uusd"], covers_in(env.snapshot.state.rules)[B].value
+
+    in_flight = figures()
+    deliver_transfers(env)
+    assert env.balance(ALICE, A, WETH)
+    assert figures() == pytest.approx(in_flight, abs=10 * USD)  # the haircut of the lent USDC
+
+
+@pytest.mark.parametrize("price", [1_800, 2_200])
+def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(price):
+    env = lent_pool(6, 6 * COIN)
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 20, undelivered="Transfer")
+    set_price(env, price)
+    env.request_pool(LEO, part=ALL)
+    run_views(env, 20, undelivered="Transfer")
+    deliver_transfers(env)
+    held = env.balance(LEO, A) / USD, env.balance(LEO, A, WETH) / COIN
+    assert held == pytest.approx((10_000, 2), rel=1e-4)
+
+
+def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens():
+    env = lent_pool(6, 6 * COIN)
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 20, undelivered="Transfer")
+    env.pause(600)
+    run_views(env, 20)
+    held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
+    assert held == pytest.approx((20_000, 4), rel=1e-4)
+    assert not decode(env.snapshot.state.rules["transfer"]).owed_in_kind
+
+
+def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
+    env = lent_pool(6, 50 * COIN)
+    env.deposit(HOUSE, A, -30_000 * USD)
+    env.deposit(ALICE, A, 30_000 * USD)
+    env.request_credit(ALICE, 4_000 * USD)
+    run_views(env)
+    env.increase(ALICE, -20 * UNIT)
+    run_views(env)
+    set_price(env, 1_500)
+    for lender in (LENA, LEO):
+        env.request_pool(lender, part=ALL)
+    run_views(env, 80)
+    assert env.balance(LENA, A, WETH)
+    set_price(env, 750)
+    run_views(env, 1)
+    assert 0 <= covers_in(env.snapshot.state.rules)[B].value < USD
