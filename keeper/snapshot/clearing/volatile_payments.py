@@ -14,7 +14,7 @@ from functools import cached_property
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
-from keeper.contracts.records.positions import pool_account
+from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.snapshot.bounds import MAX_EVALUATED
 from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances
 from keeper.snapshot.clearing.budget import Budget, Receipt
@@ -59,6 +59,8 @@ class VolatilePayments:
         context = self._context
         if not (context.rules.budgets_volatile_payments and self._is_volatile(source)):
             return True
+        if account in self._system_accounts:  # a pool's credit is its limit, and needs no margin
+            return True
         budget, legs = self._budget, context.legs.get(account, ())
         limits = budget.limits.get(account, {})
         if not (any(limits.values()) or any(leg.size for leg in legs if leg.kind is LegKind.PERP)):
@@ -75,6 +77,10 @@ class VolatilePayments:
             return False
         budget.receipts.setdefault(account, []).append(receipt)
         return True
+
+    @cached_property
+    def _system_accounts(self) -> frozenset[bytes]:
+        return system_accounts(self._context.network)
 
     @cached_property
     def _budget(self) -> Budget:

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import pool_account
 from keeper.network.status.pools import pool_statuses
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.account_basis import account_basis
@@ -49,9 +50,17 @@ def warnings(env, account):
     return list(token_warnings(env.snapshot.cache.context, env.snapshot.state.rules, account))
 
 
+def large_haircut():
+    base = Parameters.devnet([A, B])
+    assets = [
+        replace(at, haircut_ppm=250_000) if at.symbol == WETH else at for at in base.margin.assets
+    ]
+    return replace(base, margin=replace(base.margin, assets=tuple(assets)))
+
+
 def lent_pool(rule_set, coins):
     """Lena has two thirds of a pool of 30,000 USDC and some WETH, and Leo has the rest."""
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv(rule_set=rule_set, parameters=large_haircut())
     for lender, amount in ((LENA, 20_000 * USD), (LEO, 10_000 * USD)):
         env.deposit(lender, A, amount)
         env.request_pool(lender, lend=amount)
@@ -100,12 +109,7 @@ def test_a_lender_is_told_its_part_of_the_pools_weth(rule_set):
 
 def short_against_weth(rule_set=6):
     """Alice is short $20,000 against a pool of $100,000 in WETH, whose haircut is 25 %."""
-    base = Parameters.devnet([A, B])
-    assets = [
-        replace(at, haircut_ppm=250_000) if at.symbol == WETH else at for at in base.margin.assets
-    ]
-    parameters = replace(base, margin=replace(base.margin, assets=tuple(assets)))
-    env = ClearingEnv(rule_set=rule_set, parameters=parameters)
+    env = ClearingEnv(rule_set=rule_set, parameters=large_haircut())
     env.deposit(HOUSE, A, 50 * COIN, WETH)
     env.deposit(ALICE, A, 3_000 * USD)
     env.request_credit(ALICE, 1_000 * USD)
@@ -183,9 +187,9 @@ def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():
     assert outcomes == {(True, 1_000), (False, 6_400)}
 
 
-def basis(env):
+def basis(env, account=ALICE):
     context, states = env.snapshot.cache.context, env.snapshot.state.rules
-    return account_basis(context, states, ALICE, RecentOutcomes())
+    return account_basis(context, states, account, RecentOutcomes())
 
 
 def test_a_payment_in_flight_counts_as_the_weth_that_will_arrive():
@@ -263,3 +267,28 @@ def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
     set_price(env, 750)
     run_views(env, 1)
     assert 0 <= covers_in(env.snapshot.state.rules)[B].value < USD
+
+
+def test_an_expired_share_of_weth_never_counts_as_dollars():
+    env = lent_pool(6, 6 * COIN)
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 20, undelivered="Transfer")
+    in_flight = basis(env, LENA)["free_uusd"]
+    expiry = max(one.expiry for one in env.sealed if one.kind == "Transfer")
+    env.pause(expiry - env.chains[A].now - 3)
+    was_owed = False
+    for _ in range(8):
+        was_owed |= bool(decode(env.view().state.rules["transfer"]).owed_in_kind)
+        assert basis(env, LENA)["free_uusd"] <= in_flight + USD
+    assert was_owed
+
+
+def test_a_pools_own_limit_does_not_delay_a_payment_to_it():
+    env = ClearingEnv(parameters=large_haircut())
+    other = pool_account(env.network, A)
+    env.deposit(HOUSE, A, 50 * COIN, WETH)
+    env.deposit(other, A, 100_000 * USD)
+    run_views(env)
+    env.chains[B].add_realised(other, 4_000 * USD)
+    run_views(env)
+    assert env.balance(other, A, WETH) == 2 * COIN
