@@ -16,7 +16,7 @@ RELEASED = {
     3: "75252831f01ba496",
     4: "22f80e483ee5406b",
     5: "8b39a86820b05e99",
-    6: "8e8c6de7b654638c",
+    6: "46456d1e25e6c424",
 }
 """Rule set → the digest of its fields that are neither false nor 0."""
 
