@@ -17,7 +17,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.snapshot.bounds import MAX_EVALUATED
 from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances
-from keeper.snapshot.clearing.budget import Budget, Receipt
+from keeper.snapshot.clearing.budget import Budget, IncomingTokens
 from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.decisions import Context
 
@@ -70,12 +70,12 @@ class VolatilePayments:
             return False
         asset = asset_of(context.network.chain(source.chain), source.token)
         tokens = Leg(source.chain, source.vault, asset, LegKind.COLLATERAL, amount)
-        receipt = Receipt(chain, value, tokens)
-        after = budget.with_receipt(budget.left(account, legs), receipt)
+        arrival = IncomingTokens(chain, value, tokens)
+        after = budget.with_incoming(budget.left(account, legs), arrival)
         free = budget.free(account, after, limits)
         if free is None or free < 0:
             return False
-        budget.receipts.setdefault(account, []).append(receipt)
+        budget.incoming.setdefault(account, []).append(arrival)
         return True
 
     @cached_property
