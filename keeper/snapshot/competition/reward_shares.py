@@ -46,7 +46,7 @@ class RewardShare:
 
 @dataclass(frozen=True, slots=True)
 class Entitlements:
-    """What decides the keepers' shares.
+    """The weights and debts by which a payout divides the reward accounts.
 
     Args:
         views: member → its weight in the committee account and in the protocol account's surplus.

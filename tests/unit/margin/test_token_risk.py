@@ -1,4 +1,4 @@
-"""What a pool keeps in a price gap, and the value that lenders must leave in it."""
+"""Lenders leave enough value in a pool to cover its volatile tokens' loss in a price gap."""
 
 import pytest
 
