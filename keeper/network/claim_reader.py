@@ -55,7 +55,8 @@ from keeper.settings.waits import expected_waits
 from keeper.snapshot import dust
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.outstanding import Holding
-from keeper.snapshot.competition.payout import expected_shares, refunds_owed
+from keeper.snapshot.competition.payout import expected_shares
+from keeper.snapshot.competition.payout_state import refunds_owed
 from keeper.snapshot.competition.reward_shares import RewardFunds, RewardShare
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot

@@ -16,7 +16,7 @@ from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.breakers import BreakerMemory
 from keeper.snapshot.competition import state
 from keeper.snapshot.competition.missed_turns import MissedTurns
-from keeper.snapshot.competition.payout import PayoutState
+from keeper.snapshot.competition.payout_state import PayoutState
 from keeper.snapshot.competition.state import AwardState, Charge, OpenAward, Round, SealedCharge
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision

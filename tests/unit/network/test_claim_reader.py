@@ -27,8 +27,10 @@ from keeper.network.runners.standby.payouts import StandbyPayouts
 from keeper.node.income.ledger import IncomeLedger
 from keeper.settings import network
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord
+from keeper.snapshot.competition.payout import PayoutRule
+from keeper.snapshot.competition.payout_state import PayoutState
 from keeper.snapshot.competition.reward_shares import RewardShare
+from keeper.snapshot.competition.track_records import TrackRecord
 from tests.support.clearing_model import NETWORK, USD, USDC, WETH, A, B, ClearingEnv, address
 
 OPERATOR, FILLER, ORDER = b"o" * 20, b"f" * 20, b"r" * 32

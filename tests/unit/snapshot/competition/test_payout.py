@@ -13,7 +13,10 @@ from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.competition.payout import PayoutRule, PayoutState, _add_executions, _in_flight
+from keeper.snapshot.competition.payout import PayoutRule
+from keeper.snapshot.competition.payout_state import PayoutState
+from keeper.snapshot.competition.single_view_payouts import _in_flight
+from keeper.snapshot.competition.track_records import add_executions
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields
@@ -200,4 +203,4 @@ def test_a_forged_award_earns_no_reward(rule_set: int, records: int) -> None:
         forgery=Forgery((effect,)),
         chains_at_cut=lambda: [(spec, env.chains[B].table)],
     )
-    assert len(_add_executions(context, {}, pruning_chains=spec.folds)) == records
+    assert len(add_executions(context, {}, pruning_chains=spec.folds)) == records

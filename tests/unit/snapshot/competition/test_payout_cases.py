@@ -9,7 +9,9 @@ from keeper.chain.index.observation import ObservationBody
 from keeper.common.codec import Codec
 from keeper.common.rewards import pool_shares
 from keeper.contracts.records.positions import SystemAccount, system_account
-from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord, refunds_owed
+from keeper.snapshot.competition.payout import PayoutRule
+from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
+from keeper.snapshot.competition.track_records import TrackRecord
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.forgery import Forgery
 from tests.support.auction_cases import (

@@ -12,7 +12,9 @@ from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
 from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot.bitcoin import fee_reserve
-from keeper.snapshot.competition.payout import PayoutRule, PayoutState, TrackRecord, refunds_owed
+from keeper.snapshot.competition.payout import PayoutRule
+from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
+from keeper.snapshot.competition.track_records import TrackRecord
 from keeper.snapshot.decisions import AttachedObservation
 from tests.support.clearing_model import E8, NETWORK, USD, USDC, WETH, A, B
 from tests.support.clearing_scene import BITCOIN, WBTC, Scene, token
