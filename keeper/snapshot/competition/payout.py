@@ -11,8 +11,8 @@ balances. Amounts left over by rounding or the minimum stay in the pool. A gas r
 the protocol account, so an unpaid part carries over to the next payout.
 
 From rule set 6 on, a payout fixes the shares of every token (reward_shares.py). A share then waits
-until its transfer has a place and its token a sound price. The next payout divides the unpaid ones
-anew. single_view_payouts.py has the algorithm of earlier rule sets.
+until its transfer has a place and its token a sound price. Later payouts divide only the rest.
+single_view_payouts.py has the algorithm of earlier rule sets.
 """
 
 from collections import Counter
@@ -39,6 +39,7 @@ from keeper.snapshot.competition.payout_state import (
 )
 from keeper.snapshot.competition.reward_shares import (
     REWARD_POOLS,
+    Entitlements,
     RewardFunds,
     RewardShare,
 )
@@ -52,7 +53,7 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 MAX_PER_VIEW = 48
 """Maximum payments per view: one and a half pools at 31 members. The rest wait."""
 MAX_WAITING = 1_024
-"""Maximum shares of one payout: 33 balances at 31 members. The rest stay in their pools."""
+"""Maximum waiting shares: 33 balances at 31 members. The oldest others return to their pools."""
 MAX_FORMER_MEMBERS = 128
 """Maximum replaced members whose views await a payout: four whole committees."""
 RESERVED_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 4
@@ -68,16 +69,24 @@ def expected_shares(
     """
     payouts = decode_payouts(state)
     earnings = entitlements(payouts, payouts.track_records)
-    free, refunds, waiting = Counter(funds.free), Counter(earnings.refunds), []
-    for share in payouts.waiting:
+    earnings = replace(earnings, views=_views(payouts, members))
+    if not rules.pays_all_rewards:  # only settlement assets pay, and no surplus
+        funds, earnings = replace(funds, prices={}), replace(earnings, reserve=2**256)
+    kept, new = _divide_rest(funds, earnings, payouts.waiting)
+    return [*kept, *new]
+
+
+def _divide_rest(
+    funds: RewardFunds, earnings: Entitlements, waiting: Sequence[RewardShare]
+) -> tuple[list[RewardShare], list[RewardShare]]:
+    """Return the waiting shares that their balances still cover, and new shares of the rest."""
+    free, refunds, kept = Counter(funds.free), Counter(earnings.refunds), []
+    for share in waiting:
         if free[share.holding] >= share.amount:
             free[share.holding] -= share.amount
             refunds[share.keeper] -= share.refund
-            waiting.append(share)
-    earnings = replace(earnings, views=_views(payouts, members), refunds=+refunds)
-    if not rules.pays_all_rewards:  # only settlement assets pay, and no surplus
-        funds, earnings = replace(funds, prices={}), replace(earnings, reserve=2**256)
-    return [*waiting, *replace(funds, free=free).divide(earnings)]
+            kept.append(share)
+    return kept, list(replace(funds, free=free).divide(replace(earnings, refunds=+refunds)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,14 +158,14 @@ def _funds(context: Context) -> RewardFunds:
 def _fix_shares(context: Context, state: PayoutState) -> PayoutState:
     """Divide the pools. The shares are shuffled, so that no address is always served first."""
     records = add_executions(context, state.track_records, pruning_chains=False)
-    shares = _funds(context).divide(entitlements(state, records))
+    kept, shares = _divide_rest(_funds(context), entitlements(state, records), state.waiting)
     waiting = shuffled(context, shares, lambda share: share.account + share.token + share.keeper)
     committee = system_account(context.network, SystemAccount.COMMITTEE)
     return replace(
         state,
         views={} if any(share.account == committee for share in waiting) else state.views,
         gas=sum(record.gas for record in records.values()),
-        waiting=tuple(waiting[:MAX_WAITING]),
+        waiting=(*waiting, *kept)[:MAX_WAITING],
     )
 
 

@@ -38,7 +38,7 @@ class PayoutState:
             them.
         views: from rule set 6 on, present or former member → its views since the last payment.
         gas: µUSD of all refunds that were earned up to the last payout.
-        waiting: the last payout's shares that have no transfer yet, in the order of service.
+        waiting: the shares that have no transfer yet, in the order of service.
         sent: the shares in flight, by the leaf of their transfer.
     """
 

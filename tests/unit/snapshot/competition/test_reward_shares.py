@@ -98,7 +98,8 @@ def test_a_replaced_member_is_paid_once_for_its_views(rule_set, usd):
     assert net.got(KEEPERS[:1]) == [usd[0] * USD]
 
 
-def test_expired_shares_and_refunds_are_paid_again_once():
+@pytest.mark.parametrize("wait", [Payouts.settle, Payouts.pay], ids=["same period", "next period"])
+def test_expired_shares_and_refunds_are_paid_again_once(wait):
     net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
     for _ in range(3):
         net.view()
@@ -108,10 +109,23 @@ def test_expired_shares_and_refunds_are_paid_again_once():
     net.end_period()
     assert net.view()
     net.outstanding = []
-    net.settle()
+    wait(net)
     assert net.got([KEEPERS[0], WINNER]) == [3 * USD, 5 * USD]
     assert (net.state.sent, net.state.waiting) == ({}, ())
     assert dict(net.state.refunded) == {WINNER: 5 * USD}
+
+
+def test_shares_that_wait_for_several_payouts_add_up():
+    net = Payouts()
+    net.price(WETH, stale=True)
+    for coins in (4, 8, 8):
+        net.hold(COMMITTEE, coins * ETHER, WETH, A)
+        net.end_period()
+        assert not net.view()
+        net.replace_first_member()
+    net.price(WETH)
+    net.settle()
+    assert net.got(KEEPERS[:6], WETH) == [coins * ETHER for coins in (1, 2, 2, 2, 1, 0)]
 
 
 def test_rule_set_6_continues_from_the_state_of_rule_set_5():
