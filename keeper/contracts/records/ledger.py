@@ -17,7 +17,7 @@ that holds the collateral, settle it later. A vault delays large transfers in a 
 """
 
 from collections import deque
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
 
@@ -63,7 +63,7 @@ class LossLedger:
             (rule set 3). While it is empty, such a venue has no unsettled legs.
         borrowing: venue's chain → the state of its pool's borrowing fee (rule set 4).
         owed_in_kind: the µUSD of lenders' claims that volatile tokens pay, and that have no
-            transfer because it has expired or found no place (rule set 6).
+            transfer because it has expired, was stopped or found no place (rule set 6).
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
@@ -115,37 +115,54 @@ class LossLedger:
             _advanced.appendleft((self, key, dict(tables), after))
         if not clocks:
             return after
-        unexpired, owed = [], dict(after.owed_in_kind)
+        unexpired, expired = [], []
         for transfer in after.pending:
             if clocks.get(transfer.chain, 0) <= transfer.expiry:
                 unexpired.append(transfer)
-            elif transfer.is_in_kind:
-                _add(owed, tuple(entry for entry in transfer.entries if entry[1] > 0))
-        return replace(after, pending=tuple(unexpired), owed_in_kind=dict(sorted(owed.items())))
+            else:
+                expired.append(transfer)
+        return replace(after, pending=tuple(unexpired), owed_in_kind=after._owed_after(expired))
 
     def _with_executions(self, tables: Tables) -> "LossLedger":
         entries: list[tuple[Key, int]] = []
-        still_pending, queued = [], []
+        still_pending, queued, stopped = [], [], []
         # A crash can queue thousands of transfers, so each vault's queue is read only once.
         queue_of = cache(lambda chain, vault: queued_leaves(tables[chain], vault))
         for transfer in self.queued:
             state = _queue_state(tables, transfer, queue_of)
             if state == _STOPPED:
                 entries += ((key, -amount) for key, amount in transfer.entries)
+                stopped.append(transfer)
             elif state == _WAITING:
                 queued.append(transfer)
         for transfer in self.pending:
             records = tables.get(transfer.chain)
             if records is not None and leaf_used(records, transfer.contract, transfer.leaf):
                 state = _queue_state(tables, transfer, queue_of)
-                if state != _STOPPED:
+                if state == _STOPPED:
+                    stopped.append(transfer)
+                else:
                     entries += transfer.entries
                 if state == _WAITING:
                     queued.append(transfer)
             else:
                 still_pending.append(transfer)
         settled = self.amounts.plus(entries)
-        return replace(self, settled=settled, pending=tuple(still_pending), queued=tuple(queued))
+        return replace(
+            self,
+            settled=settled,
+            pending=tuple(still_pending),
+            queued=tuple(queued),
+            owed_in_kind=self._owed_after(stopped),
+        )
+
+    def _owed_after(self, failed: Iterable[PendingTransfer]) -> dict[Key, int]:
+        """Return `owed_in_kind` with the shares that these transfers will never pay."""
+        owed = dict(self.owed_in_kind)
+        for transfer in failed:
+            if transfer.is_in_kind:
+                _add(owed, tuple(entry for entry in transfer.entries if entry[1] > 0))
+        return dict(sorted(owed.items()))
 
     def book(self, entries: tuple[tuple[Key, int], ...]) -> "LossLedger":
         """Return the ledger after entries without a transfer: a shared loss, deposit or fee."""
