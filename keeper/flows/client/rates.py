@@ -13,7 +13,7 @@ from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name, rate_text
-from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
+from keeper.common.units import PPM, ChainId, ppm_ceil, symbol, symbol_text
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.standby import DAY_S
 from keeper.flows.client.account import parameters, read_venue
@@ -112,9 +112,16 @@ def volatile_text(pool: PoolStatus) -> str:
 def volatile_warning(connection: Connection, chain: ChainId) -> str:
     """Ask a keeper for the `volatile_text` of a chain's pool."""
     pools = read_pools(connection.spec.id, connection.api)
-    if isinstance(pools, str):
+    if not isinstance(pools, str):
+        return "".join(volatile_text(pool) for pool in pools if pool.chain == chain)
+    assets = {token.asset for spec in connection.spec.chains for token in spec.tokens}
+    assets -= set(Parameters.decode(connection.spec.parameters).clearing.settlement_assets)
+    if not assets:
         return ""
-    return "".join(volatile_text(pool) for pool in pools if pool.chain == chain)
+    return (
+        f"the pool may hold {' and '.join(sorted(map(symbol_text, assets)))}, whose price risk its"
+        f" lenders bear; its tokens are unknown: {pools}"
+    )
 
 
 def _is_possible(pool: PoolStatus) -> bool:

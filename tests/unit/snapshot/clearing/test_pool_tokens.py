@@ -1,21 +1,25 @@
 """A pool that has collected losses in WETH does not treat that WETH as dollars."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import pool_account
+from keeper.flows.client.rates import volatile_warning
 from keeper.network.status.pools import pool_statuses
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.clearing.valuation import covers_in
+from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.outcomes import RecentOutcomes
 from keeper.snapshot.token_warnings import token_warnings
 from tests.support.clearing_model import (
     CREDIT_LIFE_S,
     ETH,
     HOUSE,
+    NETWORK,
     UNIT,
     USD,
     WETH,
@@ -58,9 +62,9 @@ def large_haircut():
     return replace(base, margin=replace(base.margin, assets=tuple(assets)))
 
 
-def lent_pool(rule_set, coins):
+def lent_pool(rule_set, coins, **options):
     """Lena has two thirds of a pool of 30,000 USDC and some WETH, and Leo has the rest."""
-    env = ClearingEnv(rule_set=rule_set, parameters=large_haircut())
+    env = ClearingEnv(rule_set=rule_set, parameters=large_haircut(), **options)
     for lender, amount in ((LENA, 20_000 * USD), (LEO, 10_000 * USD)):
         env.deposit(lender, A, amount)
         env.request_pool(lender, lend=amount)
@@ -105,6 +109,17 @@ def test_a_lender_is_told_its_part_of_the_pools_weth(rule_set):
     assert warnings(env, ALICE) == []
     pools = {pool.chain: pool for pool in pool_statuses(env.setting, env.snapshot)}
     assert pools[B].volatile_uusd == {"WETH": 12_000 * USD}
+
+
+def test_a_lender_is_told_if_no_keeper_lists_the_tokens_of_a_pool_that_can_hold_weth():
+    network = replace(NETWORK, parameters=large_haircut().encode())
+    text = volatile_warning(SimpleNamespace(spec=network, api=()), B)
+    assert "may hold WETH" in text
+    assert "lists no keeper" in text
+    in_dollars = tuple(replace(spec, tokens=spec.tokens[:1]) for spec in NETWORK.chains)
+    assert not volatile_warning(
+        SimpleNamespace(spec=replace(network, chains=in_dollars), api=()), B
+    )
 
 
 def short_against_weth(rule_set=6):
@@ -249,6 +264,30 @@ def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens():
     held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
     assert held == pytest.approx((20_000, 4), rel=1e-4)
     assert not decode(env.snapshot.state.rules["transfer"]).owed_in_kind
+
+
+@pytest.mark.parametrize("views_in_queue", [0, 2])
+def test_a_stopped_payment_to_a_lender_is_made_again_in_the_same_tokens(views_in_queue):
+    env = lent_pool(6, 6 * COIN, rules=(*ClearingEnv.rules, VetoRule()))
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 20, undelivered="Transfer")
+    share, *dollars = (one for one in env.snapshot.state.outstanding if one.kind == "Transfer")
+    for transfer in dollars:
+        env.bring(transfer)
+    chain, (_, _, token, amount, *_) = env.chains[A], fields(share)
+    chain.use("Vault", share.leaf)
+    env.deposit(HOUSE, A, -amount, WETH)
+    event, types = (
+        "Queued(bytes32,bytes32,address,uint256,uint64)",
+        ["address", "uint256", "uint64"],
+    )
+    chain.log("Vault", event, [share.leaf, HOUSE], types, token, amount, chain.now + 3_600)
+    run_views(env, views_in_queue)
+    chain.log("Vault", "Stopped(bytes32)", [share.leaf], [])
+    env.deposit(HOUSE, A, amount, WETH)
+    run_views(env)
+    held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
+    assert held == pytest.approx((20_000, 4), rel=1e-4)
 
 
 def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
