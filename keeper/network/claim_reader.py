@@ -386,7 +386,7 @@ class _Reader:
     async def _rewards(
         self, hub: ChainSpec, snapshot: Snapshot, remedy: str
     ) -> AsyncIterator[KeeperClaim]:
-        """Yield the keeper's share of the next payout, and its other rewards that are unpaid."""
+        """Yield the keeper's refunds and rewards in flight, and what the next payout adds."""
         due = {system_account(self._network, pool): 0 for pool in POOLS}
         free = Counter(self._reward_funds)
         for decision in snapshot.state.outstanding:
@@ -402,16 +402,19 @@ class _Reader:
         # An old view's shares have been paid, and the accounts now hold other keepers' rewards.
         shares = [] if self._is_outdated else await self._own_shares(hub, snapshot, funds)
         refunds = refunds_owed(self._rule("payout"), self._operator)
-        refunds -= sum(share.refund for share in shares)
         due[system_account(self._network, SystemAccount.PROTOCOL)] += refunds
         uusd = sum(max(0, uusd - self._paid_by(pool)) for pool, uusd in due.items())
-        yield self._owed(ClaimKind.REWARDS, hub.id, uusd, remedy)
         ticks = parameters.competition.reward_ticks
         tick = (snapshot.header.tick // ticks + 1) * ticks
         due_s = (self._network.genesis_time_ms + tick * self._network.tick_ms) // 1000
+        when = ""
+        if covered := sum(share.refund for share in shares):
+            amount = amount_text(covered, DOLLAR.decimals)
+            when = f"The next payout, at {utc_time(due_s)}, can refund {amount} USD. "
+        yield self._owed(ClaimKind.REWARDS, hub.id, uusd, when + remedy)
         remedy = f"This is an estimate for {utc_time(due_s)}, if the members still run. {remedy}"
         remedy += _MAY_BE_PAID * (due_s < self._heads[hub.id].timestamp)
-        uusd = sum(self._uusd(share.chain, share.token, share.amount) for share in shares)
+        uusd = sum(max(0, self._uusd(at.chain, at.token, at.amount) - at.refund) for at in shares)
         yield KeeperClaim(ClaimKind.NEXT_PAYOUT, "operator", hub.id, DOLLAR, uusd, remedy)
 
     async def _own_shares(

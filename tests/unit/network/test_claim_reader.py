@@ -230,7 +230,7 @@ async def test_a_stopped_keeper_does_not_expect_a_past_payout_for_ever(rewards):
     assert not await rewards(env, 14 * 86_400)
 
 
-async def test_a_refund_and_a_waiting_share_are_each_listed_once(rewards):
+async def test_a_refund_stays_an_unpaid_reward_if_the_next_payout_covers_it(rewards):
     env = earning_member()
     me, place = env.addresses[0], (A, NETWORK.chain(A).vault, PROTOCOL, env.token(A))
     payouts = PayoutState(
@@ -240,8 +240,9 @@ async def test_a_refund_and_a_waiting_share_are_each_listed_once(rewards):
     state = replace(state, rules={**state.rules, "payout": payouts.encode()})
     header = replace(env.snapshot.header, book_hash=state.hash())
     env.snapshot = replace(env.snapshot, state=state, header=header)
-    units = {kind: claim.units for kind, claim in (await rewards(env)).items()}
-    assert units == {"next_payout": 8 * USD, "unpaid_rewards": 3 * USD}
+    (claim,) = (await rewards(env)).values()
+    assert (claim.kind, claim.units) == ("unpaid_rewards", 11 * USD)
+    assert "can refund 8 USD" in claim.remedy
 
 
 @pytest.mark.parametrize(("uusd", "is_paid"), [(9_999, False), (10_000, True)])
