@@ -4,8 +4,9 @@ import pytest
 
 from keeper.margin.breaker import next_board
 from keeper.snapshot.clearing import outflow
+from keeper.snapshot.clearing.breakers import BreakerRule, decode
 from keeper.snapshot.clearing.veto import VetoRule
-from tests.support.clearing_model import USD, A, B, address
+from tests.support.clearing_model import USD, A, B, ClearingEnv, address
 from tests.support.clearing_scene import ALICE, NOW, Scene, token
 
 K = 1_000 * USD
@@ -57,6 +58,21 @@ def test_a_release_that_no_contract_limits_still_trips_the_breaker(without):
     scene = limited(without)
     scene.rule_set = 5 if without == "rule" else scene.rule_set
     assert after(scene, 1_000, 500, scene.send_release(ALICE, 500 * K)) == (1_000, True)
+
+
+@pytest.mark.parametrize(("rule_set", "trips"), [(5, True), (6, False)])
+def test_a_granted_withdrawal_of_a_whole_vault_trips_no_breaker(rule_set, trips):
+    env = ClearingEnv(rule_set=rule_set, rules=(*ClearingEnv.rules, BreakerRule()))
+    env.chains[B].table = limited().chains[B].table
+    env.deposit(ALICE, B, 1_000 * K)
+    env.view()
+    env.request_withdraw(ALICE, B, 1_000 * K)
+    for _ in range(8):
+        for decision in env.view().decisions:
+            if decision.kind == "Release":
+                env.bring(decision)
+    assert env.balance(ALICE, B) == 0
+    assert bool(decode(env.snapshot.state.rules["breakers"]).board) == trips
 
 
 def test_a_release_on_another_chain_excuses_nothing():
