@@ -30,8 +30,9 @@ def released(kind: str) -> list[list[str]]:
     return found
 
 
-def options_of(command) -> set[str]:
+def options_of(command, *, with_hidden=True) -> set[str]:
     options = (one for one in command.params if one.param_type_name == "option")
+    options = (one for one in options if with_hidden or not one.hidden)
     return {name for one in options for name in (*one.opts, *one.secondary_opts)}
 
 
@@ -89,8 +90,9 @@ def test_the_list_is_sorted_without_repeats(request: pytest.FixtureRequest):
         for name, command in below(typer.main.get_command(app), "keeper"):
             earlier = {line for line in lines if line.split(" -")[0] == f"command {name}"}
             options = {word for line in earlier for word in line.split() if word.startswith("-")}
+            options |= options_of(command, with_hidden=False)
             lines -= earlier
-            lines.add(" ".join(["command", name, *sorted(options | options_of(command))]))
+            lines.add(" ".join(["command", name, *sorted(options)]))
         LIST.write_text("".join(f"{line}\n" for line in sorted(lines)))
     listed = LIST.read_text().splitlines()
     assert listed == sorted(set(listed))
