@@ -21,13 +21,14 @@ from dataclasses import dataclass, replace
 from functools import cache
 from itertools import product
 
+from keeper.contracts.port import Records
 from keeper.contracts.records.committee import installed
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.positions import SystemAccount, system_account
-from keeper.contracts.records.vault import balance
+from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, balance, queued_leaves
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.settings.rules import Rules
-from keeper.snapshot.bitcoin import stranded_balance
+from keeper.snapshot.bitcoin import fee_reserve, stranded_balance
 from keeper.snapshot.bounds import Queues, shuffled
 from keeper.snapshot.clearing.balances import VaultBalance, available_balances
 from keeper.snapshot.clearing.outstanding import Holding, reserved_tokens
@@ -83,7 +84,7 @@ def _divide_rest(
     free, refunds, kept = Counter(funds.free), Counter(earnings.refunds), []
     for share in waiting:
         if free[share.holding] >= share.amount:
-            free[share.holding] -= share.amount
+            free[share.holding] -= share.amount + fee_reserve(funds.network.chain(share.chain))
             refunds[share.keeper] -= share.refund
             kept.append(share)
     return kept, list(replace(funds, free=free).divide(replace(earnings, refunds=+refunds)))
@@ -110,11 +111,17 @@ class PayoutRule(DecisionRule):
         if not context.rules.pays_all_rewards:
             after, transfers = pay_in_one_view(context, after, period, MAX_PER_VIEW)
             return after.encode(), transfers
-        after = _with_expired(context, _count_view(context, after))
+        after = _with_failed(context, _count_view(context, after))
         if period > before.window:
             after = _fix_shares(context, replace(after, window=period))
         after, transfers = _pay_waiting(context, after)
         return after.encode(), transfers
+
+    def after_failure(self, context: Context, state: bytes) -> bytes:
+        """Return the state without the shares that arrived, so that none is paid twice."""
+        if not context.rules.pays_all_rewards:
+            return state
+        return _with_failed(context, decode_payouts(state)).encode()
 
 
 def _views(state: PayoutState, members: Sequence[bytes]) -> Counter[bytes]:
@@ -169,25 +176,32 @@ def _fix_shares(context: Context, state: PayoutState) -> PayoutState:
     )
 
 
-def _with_expired(context: Context, state: PayoutState) -> PayoutState:
-    """Forget the executed shares, and let those wait again whose transfer has expired."""
+def _with_failed(context: Context, state: PayoutState) -> PayoutState:
+    """Forget the paid shares, and let those wait again whose transfer expired or was stopped."""
     if not state.sent:
         return state
     in_flight = {decision.leaf for decision in context.outstanding}
-    expired = [
-        share
-        for leaf, share in sorted(state.sent.items())
-        if leaf not in in_flight and not leaf_used(context.tables[share.chain], share.vault, leaf)
-    ]
-    refunded = Counter(dict(state.refunded))
-    for share in expired:
-        refunded[share.keeper] -= share.refund
+    queue_of = cache(lambda chain, vault: queued_leaves(context.tables[chain], vault))
+    sent, failed, refunded = {}, [], Counter(dict(state.refunded))
+    for leaf, share in sorted(state.sent.items()):
+        if leaf in in_flight or leaf in queue_of(share.chain, share.vault):
+            sent[leaf] = share
+        elif not _has_arrived(context.tables[share.chain], share.vault, leaf):
+            failed.append(share)
+            refunded[share.keeper] -= share.refund
     return replace(
         state,
         refunded=tuple(sorted((+refunded).items())),
-        waiting=(*state.waiting, *expired),
-        sent={leaf: share for leaf, share in state.sent.items() if leaf in in_flight},
+        waiting=(*state.waiting, *failed),
+        sent=sent,
     )
+
+
+def _has_arrived(records: Records, vault: bytes, leaf: bytes) -> bool:
+    """Return whether a transfer that ended in this view has paid. Earlier events may be pruned."""
+    if records.get(vault, FINISHED_TOPIC, leaf) is not None:
+        return True
+    return leaf_used(records, vault, leaf) and records.get(vault, STOPPED_TOPIC, leaf) is None
 
 
 def _pay_waiting(context: Context, state: PayoutState) -> tuple[PayoutState, tuple[Decision, ...]]:

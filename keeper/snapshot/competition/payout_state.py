@@ -39,7 +39,7 @@ class PayoutState:
         views: from rule set 6 on, present or former member → its views since the last payment.
         gas: µUSD of all refunds that were earned up to the last payout.
         waiting: the shares that have no transfer yet, in the order of service.
-        sent: the shares in flight, by the leaf of their transfer.
+        sent: the shares in flight or in a vault's queue, by the leaf of their transfer.
     """
 
     epoch: int = 0

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from keeper.chain.index.observation import ObservationBody
+from keeper.chain.index.table import initial_table
 from keeper.common.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
@@ -33,6 +34,8 @@ class Payouts(Scene):
 
     def __init__(self, size=4, **state):
         super().__init__()
+        for chain in self.chains.values():
+            chain.table = initial_table(folds=True)
         self.members, self.epoch, self.tick = KEEPERS[:size], 1, 0
         self.state, self.paid, self.executed = PayoutState(**state), Counter(), ()
 
@@ -47,7 +50,14 @@ class Payouts(Scene):
         state, decisions = PayoutRule().derive(context, self.state.encode())
         self.state, self.executed = CODEC.decode(state), ()
         self.outstanding += decisions
+        self.prune()
         return decisions
+
+    def prune(self):
+        """Drop the terminal events, which a rule sees in one view only."""
+        for chain in self.chains.values():
+            chain.number += 1
+            chain.table = chain.table.prune(chain.number)
 
     def deliver(self):
         for decision in self.outstanding:
@@ -126,6 +136,50 @@ def test_shares_that_wait_for_several_payouts_add_up():
     net.price(WETH)
     net.settle()
     assert net.got(KEEPERS[:6], WETH) == [coins * ETHER for coins in (1, 2, 2, 2, 1, 0)]
+
+
+def test_a_waiting_share_of_bitcoin_keeps_its_fee():
+    net = Payouts()
+    net.add_bitcoin()
+    net.price(WBTC, 40_000 * E8, stale=True)
+    for coins in (4, 8):
+        net.hold(COMMITTEE, coins * E8, WBTC, BITCOIN)
+        net.pay()
+    net.price(WBTC, 40_000 * E8)
+    net.settle()
+    fee = fee_reserve(net.network.chain(BITCOIN))
+    assert net.got(net.members, WBTC, BITCOIN) == [2 * (E8 - fee)] * 4
+
+
+@pytest.mark.parametrize("views_in_queue", [0, 2])
+@pytest.mark.parametrize(("end", "again"), [("Stopped", 5 * USD), ("Finished", 0)])
+def test_a_queued_refund_is_paid_again_only_if_the_vault_stops_it(views_in_queue, end, again):
+    net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
+    net.here = A
+    net.hold(PROTOCOL, 20 * USD)
+    net.end_period()
+    (transfer,), net.outstanding = net.view(), []
+    net.chains[A].use("Vault", transfer.leaf)
+    event = "Vault.Queued(bytes32,bytes32,address,uint256,uint64)"
+    net.log(event, [transfer.leaf, PROTOCOL], token(A), 5 * USD, 2**40)
+    for _ in range(views_in_queue):
+        assert not net.view()
+    net.log(f"Vault.{end}(bytes32)", [transfer.leaf])
+    net.settle()
+    assert net.got([WINNER]) == [again]
+    assert (net.state.sent, dict(net.state.refunded)) == ({}, {WINNER: 5 * USD})
+
+
+def test_a_share_that_arrives_in_a_view_in_which_the_rule_fails_is_paid_once():
+    net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
+    net.hold(PROTOCOL, 20 * USD, chain=A)
+    net.end_period()
+    net.view()
+    net.deliver()
+    net.state = CODEC.decode(PayoutRule().after_failure(net.context(), net.state.encode()))
+    net.prune()
+    net.settle()
+    assert net.got([WINNER]) == [5 * USD]
 
 
 def test_rule_set_6_continues_from_the_state_of_rule_set_5():
