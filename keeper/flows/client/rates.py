@@ -115,13 +115,17 @@ def volatile_warning(connection: Connection, chain: ChainId) -> str:
     if not isinstance(pools, str):
         return "".join(volatile_text(pool) for pool in pools if pool.chain == chain)
     assets = {token.asset for spec in connection.spec.chains for token in spec.tokens}
-    assets -= set(Parameters.decode(connection.spec.parameters).clearing.settlement_assets)
+    assets -= set(_founding_parameters(connection).clearing.settlement_assets)
     if not assets:
         return ""
     return (
         f"the pool may hold {' and '.join(sorted(map(symbol_text, assets)))}, whose price risk its"
         f" lenders bear; its tokens are unknown: {pools}"
     )
+
+
+def _founding_parameters(connection: Connection) -> Parameters:
+    return parameters(connection) if connection.spec.parameters else Parameters.devnet()
 
 
 def _is_possible(pool: PoolStatus) -> bool:
@@ -173,7 +177,7 @@ def _borrowing(
                 "",
             )
     cause = pools if isinstance(pools, str) else "the keeper does not list this pool"
-    founded = parameters(connection) if connection.spec.parameters else Parameters.devnet()
+    founded = _founding_parameters(connection)
     curve = RateCurve.of(founded.clearing)
     account = pool_account(connection.spec, chain.id)
     ((credit, *_),) = read_venue(connection, chain, "credit", account)

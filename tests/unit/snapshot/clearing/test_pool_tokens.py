@@ -112,13 +112,12 @@ def test_a_lender_is_told_its_part_of_the_pools_weth(rule_set):
 
 
 def test_a_lender_is_told_if_no_keeper_lists_the_tokens_of_a_pool_that_can_hold_weth():
-    network = replace(NETWORK, parameters=large_haircut().encode())
-    text = volatile_warning(SimpleNamespace(spec=network, api=()), B)
+    text = volatile_warning(SimpleNamespace(spec=NETWORK, api=()), B)
     assert "may hold WETH" in text
     assert "lists no keeper" in text
     in_dollars = tuple(replace(spec, tokens=spec.tokens[:1]) for spec in NETWORK.chains)
     assert not volatile_warning(
-        SimpleNamespace(spec=replace(network, chains=in_dollars), api=()), B
+        SimpleNamespace(spec=replace(NETWORK, chains=in_dollars), api=()), B
     )
 
 
