@@ -33,7 +33,7 @@ from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_com
 from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.batches import MAX_CALLS, aggregate3
 from keeper.network.duties.relayer import DecisionRelayer
-from keeper.settings.network import GENERATION_2, NetworkSpec
+from keeper.settings.network import CONTRACTS, GENERATION_2, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
@@ -146,6 +146,7 @@ async def stage(binary, *, has_multicall=True, is_older=False, hourly=10**13):
         )  # fmt: skip
         if is_older:
             spec = await previous_release.redeploy(wallet, NETWORK, parameters, spec, hub=True)
+            assert dict(spec.contracts).keys() <= set(CONTRACTS)  # network.json admits no others
         group_key = int.from_bytes(KEY.public_key.format()[1:])
         await install_committee(
             {CHAIN: wallet}, [spec], epoch=EPOCH, group_key=group_key, config=KEY.secret,
