@@ -44,6 +44,7 @@ class NotedCall:
         fee_cap: the most that a replacement may offer, in wei. A user who repeats a command accepts
             the current fee, so a call of an earlier run has no cap at first.
         may_be_sent: whether a broadcast has had no clear result, so that a node may hold it.
+        is_nonce_refused: whether a node has answered a later broadcast that the nonce is used.
         fee_over_cap: what it would cost at the last check, in wei, if that was above its cap.
         used_nonces: the number of the account's transactions at the last check.
     """
@@ -54,6 +55,7 @@ class NotedCall:
     signed_at: int | None = None
     fee_cap: int = _UNLIMITED
     may_be_sent: bool = False
+    is_nonce_refused: bool = field(default=False, init=False)
     fee_over_cap: int = field(default=0, init=False)
     used_nonces: int = field(default=0, init=False)
 

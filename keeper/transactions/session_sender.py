@@ -50,6 +50,8 @@ REPORT_S = 3600
 """For this long after a transaction was mined, repeating its command only reports it."""
 _CHECK_S = 20.0
 """An unmined transaction goes through the lifecycle this often."""
+_CLASH_CHECK_S = 5.0
+"""The wait for the first check if a node has called the nonce used. A lost nonce needs two."""
 _NONCE_TRIES = 3
 """A running keeper may use the same account, and take the nonce just before the command."""
 _NONCE_CLASH = (Rejection.NONCE_USED, Rejection.UNDERPRICED)
@@ -242,7 +244,7 @@ class SessionSender:
         market = fees.cautious_fees(await self._step(self.chain.fees), head.base_fee)
         offer, account = fees.first_offer(SCHEDULE, market), self.signer.address
         # If even the base fee is too much, the node's refusal names the missing amount.
-        balance = await self._step(partial(self._balance, head))
+        balance = await self._balance(head)
         offer = fees.within_balance(offer, gas, balance - call.value, market) or offer
         used = [*self.mined, *(noted.newest.nonce for noted in earlier)]
         pending = await self._step(partial(self.chain.pending_nonce, account))
@@ -251,13 +253,12 @@ class SessionSender:
         return UnsignedTransaction(self.chain.id, nonce, *fields), head
 
     async def _balance(self, head: Header) -> int:
-        """Return the sender's balance at a head, or at the new one if a reorg has removed that."""
-        try:
-            return (await self.chain.balances([self.signer.address], head.ref))[0]
-        except RemoteFault as fault:
-            if fault.reason is not Reason.MISSING_BLOCK:
-                raise
-        return (await self.chain.balances([self.signer.address]))[0]
+        """Return the sender's balance at a head. A repeat reads the newest block instead.
+
+        A reorg can remove that head, and a node drops its state during a long wait.
+        """
+        blocks, accounts = iter([head.ref]), [self.signer.address]
+        return (await self._step(lambda: self.chain.balances(accounts, next(blocks, None))))[0]
 
     async def _simulate(self, call: BatchCall) -> tuple[Header, Simulation]:
         """Simulate a call at a head that includes this sender's mined transactions.
@@ -312,6 +313,7 @@ class SessionSender:
             rejection = rejection_of(refusal.detail)
             # An earlier broadcast may be pending, or mined in a block that the endpoint lacks.
             if len(noted.raws) > 1 or (rejection in _NONCE_CLASH and noted.may_be_sent):
+                noted.is_nonce_refused = rejection is Rejection.NONCE_USED
                 return None
             # A refusal that names no defect of the transaction, such as a full pool, may pass.
             if rejection is Rejection.OTHER and await wait(f"it was refused: {refusal.detail}"):
@@ -431,7 +433,10 @@ class SessionSender:
 
     async def _wait_for_receipts(self, calls: Sequence[NotedCall]) -> dict[str, Receipt]:
         began, limit_s = trio.current_time(), WAIT_S + self.extra_wait_s
-        check_at, unmined = began + _CHECK_S, list(calls)
+        has_clash = any(
+            one.is_nonce_refused and one.used_nonces <= one.newest.nonce for one in calls
+        )
+        check_at, unmined = began + (_CLASH_CHECK_S if has_clash else _CHECK_S), list(calls)
         failure, report_at = "", began + _REPORT_S
         with trio.move_on_after(limit_s):
             while True:
