@@ -78,6 +78,8 @@ class WalletNonce:
             return block and [own for own in map(self._own, block["transactions"]) if own]
 
         head = self._reader.head(self._chain).number
+        if self._count(hex(head)) <= nonce:
+            return None
         for number in range(head, max(-1, head - MAX_SCANNED_BLOCKS), -1):
             params = "eth_getBlockByNumber", hex(number), True
             owned = self._reader.request(self._chain, *params, decode=decode)
@@ -87,8 +89,6 @@ class WalletNonce:
                 return found
             if any(own.nonce < nonce for own in owned):
                 return None
-        if self._count(hex(head)) <= nonce:
-            return None
         if self._sent is None:  # the nonce was only assumed
             self._expected = None
             return None
