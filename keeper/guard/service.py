@@ -13,6 +13,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import READ_S
 from keeper.guard.account_record import AccountRecord, VenueFeed
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.hedges import Hedges
@@ -141,6 +142,14 @@ class Guard:
         for loop in self._loops.values():
             if any(record.account.venue == venue for record in loop.records):
                 loop.wake(at_once=at_once)
+
+    def lasting_failure(self, venue: str) -> str:
+        """Return why the rounds of the venue with a name have failed for `READ_S`, or no text."""
+        for loop in self._loops.values():
+            is_lasting = loop.rounds.failing_s >= READ_S
+            if is_lasting and any(record.account.venue == venue for record in loop.records):
+                return loop.rounds.failure
+        return ""
 
     def _wake_all(self) -> None:
         for loop in self._loops.values():

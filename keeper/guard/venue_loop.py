@@ -56,6 +56,7 @@ class VenueLoop:
         self._journal, self._clock = state.journal, state.clock
         self.feed, self.is_running, self._is_urgent = VenueFeed(), False, False
         self.records: list[AccountRecord] = []
+        self.rounds = Schedule(polling.AFTER_FAILURE, self._clock)
         self._timer, self._executing = polling.ReadTimer(), dict[bytes, trio.CancelScope]()
         self._lock = trio.Lock()
         """Held from the start of a reading until the guard has acted on it, because a venue keeps
@@ -67,7 +68,7 @@ class VenueLoop:
 
     async def run(self) -> None:
         """Repeat the round until cancelled. A failure affects only this venue's accounts."""
-        rounds = Schedule(polling.AFTER_FAILURE, self._clock)
+        rounds = self.rounds
 
         async def wait(pause_s: float) -> None:
             is_hurried = rounds.failures and (self._is_urgent or self._has_dependents())

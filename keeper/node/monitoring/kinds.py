@@ -108,8 +108,8 @@ _GUARD = {
     ),
     "published": AlertKind(
         SOON, FAILS, "published", "Orders may be missed.", "All published orders are read",
-        "The keeper serves published orders, and has not read all of a chain's logs for them.",
-        "Use an endpoint that allows more blocks in a query for logs, or run"
+        "The keeper serves published orders, and has not read all of a chain's logs or loans.",
+        "Use an endpoint that answers, and allows more blocks in a query for logs, or run"
         " `keeper guard serve --off`.",
         starting_code="starting",
     ),

@@ -2,6 +2,7 @@
 
 PINNED: dict[str, tuple[str, ...]] = {
     "published-order": (
+        "unknown-error@base@eth_call:many-5d56@20+inf@guard/loans/balances.py:read",
         "alternating-nodes@base@eth_feeHistory@20+60",
         "reserve-paused@*@*@0+60",
     ),
@@ -182,6 +183,11 @@ PINNED: dict[str, tuple[str, ...]] = {
         "@transactions/session_sender.py:_receipts,cli/guard/standby.py:run",
         "unknown-error@venue@eth_call:7aebd2a8@6+inf"
         "@flows/client/reader.py:checked,cli/guard/standby.py:run",
+    ),
+    "standby-cancel": ("http-429@venue@eth_feeHistory@6+60",),
+    "standby-browser-lock": ("alternating-nodes@hub@eth_getBalance@6+60",),
+    "rich-trader": (
+        "alternating-nodes@hub@*@21.72+0 html@hub@eth_sendRawTransaction:095ea7b3@22.99+0",
     ),
 }
 """By story. Spaces separate the faults of one case."""

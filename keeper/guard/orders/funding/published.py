@@ -25,6 +25,7 @@ from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, short
 from keeper.common.metrics import Metrics
+from keeper.common.pending_work import CHECK_ENDPOINTS
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -185,18 +186,27 @@ class PublishedOrderService:
                     nursery.start_soon(repeat, "published orders", partial(self.update, chain))
 
     def conditions(self) -> Iterator[Condition]:
-        """Report for each chain whether all orders are read, and all stop losses identified."""
+        """Report for each chain whether orders and loans are read, and stop losses identified."""
         for chain in sorted({chain for chain, _, _ in self._venues}):
             scans, unread = self._schedules[chain], self._unread_blocks.get(chain)
             search = f"the search for published orders on {chain_name(chain)}"
             cause = f"{search} is {unread:,} blocks behind" if unread else ""
             if scans.age_s > 2 * SCAN_S and (scans.failure or unread is not None):
                 cause = f"{search} fails: {scans.failure or 'it takes too long'}"
-            if cause or unread is not None:
+            if unread_loans := self._unread_loans(chain):
+                yield bad("published", str(chain), unread_loans, CHECK_ENDPOINTS)
+            elif cause or unread is not None:
                 yield check("published", str(chain), cause, _CATCH_UP)
             else:
                 yield unknown("published", str(chain), f"{search} has not finished")
             yield self._stop_condition(chain)
+
+    def _unread_loans(self, chain: ChainId) -> str:
+        """Return why a market's served loans have been unreadable for long, or no text."""
+        for venue in (name for (at, _, _), name in self._venues.items() if at == chain):
+            if failure := self.guard.lasting_failure(venue):
+                return f"the keeper cannot serve the loans on {chain_name(chain)}: {failure}"
+        return ""
 
     def _stop_condition(self, chain: ChainId) -> Condition:
         stops = [one for key, one in self._candidates[chain].items() if key in self._doubted]
