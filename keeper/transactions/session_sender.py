@@ -22,8 +22,10 @@ from typing import TypeVar
 
 import trio
 
+from keeper.chain.endpoints import was_refused
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Header, IncompleteReceipts, Receipt, Simulation
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common import formatting
 from keeper.common.chain_facts import FACTS
@@ -244,7 +246,7 @@ class SessionSender:
         market = fees.cautious_fees(await self._step(self.chain.fees), head.base_fee)
         offer, account = fees.first_offer(SCHEDULE, market), self.signer.address
         # If even the base fee is too much, the node's refusal names the missing amount.
-        balance = await self._balance(head)
+        balance = await self._step(partial(self._balance, head))
         offer = fees.within_balance(offer, gas, balance - call.value, market) or offer
         used = [*self.mined, *(noted.newest.nonce for noted in earlier)]
         pending = await self._step(partial(self.chain.pending_nonce, account))
@@ -253,12 +255,17 @@ class SessionSender:
         return UnsignedTransaction(self.chain.id, nonce, *fields), head
 
     async def _balance(self, head: Header) -> int:
-        """Return the sender's balance at a head. A repeat reads the newest block instead.
+        """Return the sender's balance at a head, or at the new one if that state is gone.
 
         A reorg can remove that head, and a node drops its state during a long wait.
         """
-        blocks, accounts = iter([head.ref]), [self.signer.address]
-        return (await self._step(lambda: self.chain.balances(accounts, next(blocks, None))))[0]
+        try:
+            return (await self.chain.balances([self.signer.address], head.ref))[0]
+        except RemoteFault as fault:
+            is_pruned = was_refused(fault, EndpointRefusal.PRUNED)
+            if not (is_pruned or fault.reason is Reason.MISSING_BLOCK):
+                raise
+        return (await self.chain.balances([self.signer.address]))[0]
 
     async def _simulate(self, call: BatchCall) -> tuple[Header, Simulation]:
         """Simulate a call at a head that includes this sender's mined transactions.
