@@ -44,6 +44,8 @@ TIMEOUT_S = 3_600.0
 _REPORT_S, _MAX_POLL_S = 15.0, 12.0
 _MINING_S = 90.0
 """A receipt gets this much more time, so that a short timeout does not abandon a transaction."""
+_SEARCH_S = 4.0
+"""The least time between two searches for a wallet's replacement, which take several calls."""
 _APPROVE = "approve(address,uint256)"
 _APPROVAL_TOPIC = keccak(b"Approval(address,address,uint256)")
 
@@ -260,9 +262,16 @@ class Connection(NetworkReader):
         )
         transaction = sent if isinstance(sent, str) else hex_of(bytes(sent))
         self.progress(f"sent: {transaction}")
-        return self.receipt(
-            chain, transaction, lambda: effects() or nonce.replacements(transaction)
-        )
+        search_at, found = time.monotonic(), list[str]()
+
+        def replacements() -> list[str]:
+            nonlocal search_at, found
+            if time.monotonic() >= search_at:
+                search_at = time.monotonic() + _SEARCH_S
+                found = effects() or nonce.replacements(transaction)
+            return found
+
+        return self.receipt(chain, transaction, replacements)
 
     def _watch_effect(self, chain: ChainId, effect: ExpectedEvent) -> Callable[[], list[str]]:
         """Return a function that lists the transactions with an effect from the next block on."""

@@ -55,7 +55,10 @@ PINNED: dict[str, tuple[str, ...]] = {
         "old-answer@venue@eth_call:7aebd2a8@6+60",
     ),
     "standby-show": ("lag@venue@eth_call:7aebd2a8@40+60",),
-    "standby-browser-escape": ("lag@hub@eth_getTransactionReceipt@6+60",),
+    "standby-browser-escape": (
+        "alternating-nodes@hub@eth_getTransactionReceipt@6+60",
+        "lag@hub@eth_getTransactionReceipt@6+60",
+    ),
     "deposit-order": ("answer-lost@arbitrum@*@15+60",),
     "plug-in-rescue": ("gas-cap@base@eth_call:many-a653@20+60",),
     "missed-liquidation": (
@@ -69,6 +72,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "no-answer@base@eth_getLogs:8e822729@2+0",
     ),
     "order-removal": (
+        "http-503@base@eth_getBlockByNumber:latest@2.58+60",
         "reorg@base@eth_call:many-f014@2+0",
         "old-answer@base@eth_call:many-f014@2+60",
         "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0",
