@@ -31,7 +31,7 @@ from keeper.node.dashboard.overview import (
     subject_text,
 )
 from keeper.node.dashboard.policies import PolicyDashboard
-from keeper.node.monitoring.conditions import Monitor
+from keeper.node.monitoring.conditions import Alert, Monitor
 from keeper.node.monitoring.heartbeat import HeartbeatSender, announce_stop
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
 from keeper.node.monitoring.node_checks import Disk
@@ -125,6 +125,10 @@ class BaseNode(ABC):
     def health(self) -> Health:
         """Return the readiness. A service that has no first result yet is not ready."""
         return self.monitor.health()
+
+    def critical_alerts(self) -> list[Alert]:
+        """Return the critical alerts that applied last, announced or not."""
+        return self.overview.critical_alerts()
 
     def store_unsaved(self) -> None:
         """Write the rescues that the guard sent during a storage outage."""

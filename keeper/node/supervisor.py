@@ -22,7 +22,7 @@ import trio
 from keeper.common import disk_reserve
 from keeper.common.errors import ConfigError, StoreBlockedError, first_error
 from keeper.common.store import Store
-from keeper.node.monitoring.conditions import readiness
+from keeper.node.monitoring.conditions import Alert, readiness
 from keeper.node.monitoring.storage_outage import StorageOutage
 from keeper.settings.config import Config
 from keeper.web.server import Response, Server
@@ -35,6 +35,9 @@ class SupervisedNode(Protocol):
 
     async def run(self) -> None:
         """Run until cancelled."""
+
+    def critical_alerts(self) -> list[Alert]:
+        """Return the critical alerts that applied last, announced or not."""
 
     def store_unsaved(self) -> None:
         """After `run`, write what the next node must know, or raise `StoreBlockedError`."""
@@ -100,7 +103,9 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
         if blocked is None:
             return
         log.warning("node_waits", error=str(blocked))
-        await _until_writable(config, StorageOutage(config, name, blocked), node)
+        outage = StorageOutage(config, name, blocked)
+        outage.announce(node.critical_alerts() if node else ())
+        await _until_writable(config, outage, node)
         log.info("node_goes_on")
 
 

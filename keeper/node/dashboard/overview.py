@@ -199,6 +199,10 @@ class Overview:
         self._polled.set()
         self._polled = trio.Event()
 
+    def critical_alerts(self) -> list[Alert]:
+        """Return the critical alerts of the last poll, announced or not."""
+        return self._tracker.critical()
+
     def _add_to_history(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
         alert, at_ms = change.alert, self._clock.unix_ms()

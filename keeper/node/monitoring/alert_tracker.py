@@ -239,6 +239,11 @@ class AlertTracker:
         other = self._alternate(alert)
         return other.first_seen if other and other.needs_message and not other.absent else now
 
+    def critical(self) -> list[Alert]:
+        """Return the critical alerts of the last step, announced or not."""
+        present = (entry.alert for entry in self._tracked.values() if not entry.absent)
+        return [alert for alert in present if alert.definition.urgency is Urgency.ACT]
+
     def active(self, now: float) -> list[Alert]:
         """Return the active and just-ended alerts, most urgent first."""
         recent = [

@@ -35,7 +35,8 @@ class StorageOutage:
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
         self._stopped = bad("database", "", str(error))
         self._unwritten = bad("unwritten", "", error.what, *steps)
-        self._tracker = AlertTracker(self._announced_alerts(), CLOCK.now())
+        self._earlier = self._announced_alerts()
+        self._tracker = AlertTracker(self._earlier, CLOCK.now())
         self._new: list[Alert] = []
 
     def _announced_alerts(self) -> Sequence[Alert]:
@@ -54,6 +55,15 @@ class StorageOutage:
         """Report the stop, and its cause: a full disk, or else the failed write."""
         full = [c for c in self._disk.conditions() if (c.kind, c.state) == ("disk", State.BAD)]
         return [self._stopped, *(full or [self._unwritten])]
+
+    def announce(self, alerts: Sequence[Alert]) -> None:
+        """Send the stopped node's alerts that have no message yet. A restart would delay them."""
+        known = {alert.key for alert in self._earlier}
+        for alert in alerts:
+            if alert.key not in known:
+                self._new.append(alert)
+                self._notifier.notify(self._name, AlertRaised(alert))
+        self._tracker = AlertTracker([*self._earlier, *self._new], CLOCK.now())
 
     def poll(self) -> None:
         """Announce the alert once it has lasted long enough not to be a brief fault."""

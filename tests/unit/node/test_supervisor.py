@@ -71,6 +71,9 @@ async def test_a_node_waits_while_another_program_writes(
     calls = []
 
     class Node:
+        def critical_alerts(self):
+            return []
+
         def store_unsaved(self) -> None:
             calls.append("store_unsaved")
 

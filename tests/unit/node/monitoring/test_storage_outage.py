@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 import trio
 
+from keeper.common.condition import bad
 from keeper.common.errors import StoreBlockedError
 from keeper.common.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring import node_checks
+from keeper.node.monitoring.conditions import alerts_of
+from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.storage_outage import StorageOutage
 from tests.unit.node.test_supervisor import Settings
 
@@ -41,3 +44,15 @@ async def test_an_outage_is_reported_once_and_not_again_after_a_restart(
         free = namedtuple("Free", "free")(0)
         monkeypatch.setattr(node_checks.shutil, "disk_usage", lambda _: free)
         assert await notifications(settings, store) == ["The disk is full."]
+
+
+async def test_a_stopped_nodes_alert_is_sent_once_over_several_outages(tmp_path, monkeypatch):
+    settings, sent = Settings(tmp_path, 0), []
+    monkeypatch.setattr(Notifier, "notify", lambda _, name, change: sent.append(change.alert))
+    alerts = list(alerts_of([bad("duty", "1", "funds are short")]))
+    with closing(Store(settings.store_file)) as store:
+        for _ in range(2):
+            outage = StorageOutage(settings, "Keeper 0", LOCKED)
+            outage.announce(alerts)
+            outage.save_alerts(store)
+    assert [alert.kind for alert in sent] == ["duty"]
