@@ -38,6 +38,7 @@ class StorageOutage:
         self._earlier = self._announced_alerts()
         self._tracker = AlertTracker(self._earlier, CLOCK.now())
         self._new: list[Alert] = []
+        self._of_node: list[Alert] = []
 
     def _announced_alerts(self) -> Sequence[Alert]:
         """Return the alerts that the node has already announced. Reading needs no disk space."""
@@ -61,9 +62,9 @@ class StorageOutage:
         known = {alert.key for alert in self._earlier}
         for alert in alerts:
             if alert.key not in known:
-                self._new.append(alert)
+                self._of_node.append(alert)
                 self._notifier.notify(self._name, AlertRaised(alert))
-        self._tracker = AlertTracker([*self._earlier, *self._new], CLOCK.now())
+        self._tracker = AlertTracker([*self._earlier, *self._of_node], CLOCK.now())
 
     def poll(self) -> None:
         """Announce the alert once it has lasted long enough not to be a brief fault."""
@@ -73,5 +74,9 @@ class StorageOutage:
                 self._notifier.notify(self._name, change)
 
     def save_alerts(self, store: Store) -> None:
-        """Store the announced alerts, so that their resolution is announced too."""
-        EventLog(store).save_announced(self._new)
+        """Store the announced alerts, so that their resolution is announced too.
+
+        If a message is still queued, the next node must announce the stopped node's alerts again.
+        """
+        delivered = () if self._notifier.queued else self._of_node
+        EventLog(store).save_announced([*self._new, *delivered])

@@ -16,6 +16,7 @@ from keeper.node.monitoring import node_checks
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.storage_outage import StorageOutage
+from keeper.settings.sections import Notify
 from tests.unit.node.test_supervisor import Settings
 
 LOCKED = StoreBlockedError("database is locked", remedy="stop the program that writes to it")
@@ -56,3 +57,13 @@ async def test_a_stopped_nodes_alert_is_sent_once_over_several_outages(tmp_path,
             outage.announce(alerts)
             outage.save_alerts(store)
     assert [alert.kind for alert in sent] == ["duty"]
+
+
+async def test_an_undelivered_alert_is_left_for_the_restarted_node_to_announce(tmp_path):
+    settings = Settings(tmp_path, 0)
+    settings.notify = Notify(urls=("json://127.0.0.1:1",))  # the notifier never runs
+    with closing(Store(settings.store_file)) as store:
+        outage = StorageOutage(settings, "Keeper 0", LOCKED)
+        outage.announce(list(alerts_of([bad("duty", "1", "funds are short")])))
+        outage.save_alerts(store)
+        assert not EventLog(store).announced_alerts()
