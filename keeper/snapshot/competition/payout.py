@@ -45,10 +45,7 @@ from keeper.snapshot.competition.reward_shares import (
     RewardShare,
 )
 from keeper.snapshot.competition.single_view_payouts import pay_in_one_view
-from keeper.snapshot.competition.track_records import (
-    add_executions,
-    add_relaying,
-)
+from keeper.snapshot.competition.track_records import add_executions, add_relaying
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
