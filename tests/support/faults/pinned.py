@@ -194,5 +194,6 @@ PINNED: dict[str, tuple[str, ...]] = {
         "alternating-nodes@hub@*@21.72+0 html@hub@eth_sendRawTransaction:095ea7b3@22.99+0",
     ),
     "duty-settlement": ("full-disk@hub@eth_sendRawTransaction:62ee873b@20+0",),
+    "filling": ("alternating-nodes@hub@eth_call:a9059cbb@20+60",),
 }
 """By story. Spaces separate the faults of one case."""

@@ -8,8 +8,9 @@ from collections.abc import Mapping
 from functools import partial
 
 from keeper.chain.concurrent import gather
-from keeper.chain.port import Call, Chain
+from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import balance_of, calldata
+from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.events import WORD_BYTES, address
@@ -70,6 +71,15 @@ async def is_filled(chain: Chain, account: bytes, deliverable: Deliverable) -> b
     _, fill = deliverable.calls(account)
     result = await chain.simulate(Call(fill.to, fill.data, account))
     return not result.ok and result.reason.endswith(FILLED_ALREADY)
+
+
+async def reverts_at(chain: Chain, account: bytes, deliverable: Deliverable, at: BlockRef) -> bool:
+    """Return whether an endpoint shows that the order's fill reverts at a block."""
+    _, fill = deliverable.calls(account)
+    try:
+        return not (await chain.simulate(Call(fill.to, fill.data, account), at)).ok
+    except RemoteFault:
+        return False
 
 
 async def transfer_refusal(chain: Chain, account: bytes, deliverable: Deliverable) -> str:

@@ -20,7 +20,7 @@ A `Deliverable` is an open order: `open` is its `Open` event, and `order` its de
 
 import math
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from itertools import islice
@@ -31,6 +31,7 @@ import trio
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import BlockRef
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
@@ -39,7 +40,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.common.units import ChainId
+from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import address
 from keeper.network.objects import FillingStatus
@@ -52,6 +53,7 @@ from keeper.network.runners.filling.funds import (
     is_filled,
     read_filler_funds,
     rebate_funds,
+    reverts_at,
     transfer_refusal,
 )
 from keeper.network.runners.filling.orders import delivery_income, orders_of
@@ -83,6 +85,8 @@ MAX_BIDS = 16
 """Orders that one round bids for; each needs a simulated transfer first."""
 MAX_TRIES = 3
 """Attempts to deliver an order for which this keeper holds the award."""
+LAG_PAUSES_S = (1, 1, 2, 4, 8, 16)
+"""The pauses after which a fill is tried again if the endpoint may lack its approval."""
 _VANISHED = "a reorg removed it"
 _UNSENT = Status.REFUSED, Status.REHEARSED
 
@@ -490,7 +494,7 @@ class Filler(PolicyLoop):
         """Approve and fill, unless the chain has a fill that is not final yet."""
         order, chain = deliverable.open.id, deliverable.open.destination
         deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.lifetime_s
-        approve, fill = deliverable.calls(self._account)
+        approve, _ = deliverable.calls(self._account)
         prices = {} if self._newest is None else self._newest.state.prices
         income = delivery_income(deliverable, self._auctions, prices)
         early = None if order in self._open_orders else self._early
@@ -503,7 +507,8 @@ class Filler(PolicyLoop):
                 if early and await early.has_vanished(deliverable.open):
                     outcome = TaskOutcome(order, Status.REFUSED, detail=_VANISHED)
                 if outcome.succeeded:
-                    outcome = await self._submit(deliverable, fill, deadline)
+                    pauses_s = () if early else LAG_PAUSES_S  # an early order can vanish meanwhile
+                    outcome = await self._fill(deliverable, outcome, deadline, pauses_s)
         except RemoteFault as fault:
             log.warning("order_not_delivered", order=order.hex(), error=str(fault))
             self._attempts.labels("fault").inc()
@@ -558,6 +563,28 @@ class Filler(PolicyLoop):
         reset = calldata("approve(address,uint256)", deliverable.settler, 0)
         outcome = await self._submit(deliverable, Call(approve.chain, approve.to, reset), deadline)
         return await self._submit(deliverable, approve, deadline) if outcome.succeeded else outcome
+
+    async def _fill(
+        self,
+        deliverable: Deliverable,
+        approval: TaskOutcome,
+        deadline: int,
+        pauses_s: Sequence[int],
+    ) -> TaskOutcome:
+        """Send the fill. A revert counts at once only if the approval's own block confirms it."""
+        _, fill = deliverable.calls(self._account)
+        chain = self._watchers[fill.chain].chain
+        approved = BlockRef(fill.chain, BlockNumber(approval.block), approval.block_hash)
+        for pause_s in pauses_s:
+            outcome = await self._submit(deliverable, fill, deadline)
+            if (
+                (outcome.status, outcome.reason) != (Status.REFUSED, Reason.REVERTED)
+                or outcome.detail.endswith(FILLED_ALREADY)
+                or await reverts_at(chain, self._account, deliverable, approved)
+            ):
+                return outcome
+            await trio.sleep(pause_s)
+        return await self._submit(deliverable, fill, deadline)
 
     async def _submit(self, deliverable: Deliverable, call: Call, deadline: int) -> TaskOutcome:
         order = deliverable.open.id

@@ -75,7 +75,7 @@ class Node:
     async def balances(self, accounts):
         return [self.wei] * len(accounts)
 
-    async def simulate(self, call):
+    async def simulate(self, call, at=None):
         return Simulation(not self.blocked, b"", reason=self.revert)
 
     async def find_task(self, key):
@@ -238,6 +238,26 @@ async def test_a_winner_resets_the_allowance_that_a_lost_fill_left():
         node.env.awarded({ME: USD})
         await node.view()
         assert allowances == [5, 0, 990 * USD, 0]
+
+
+@pytest.mark.parametrize(("is_confirmed", "fills"), [(False, 7), (True, 1)])
+async def test_a_refused_fill_is_repeated_unless_it_reverts_at_its_approvals_block(
+    autojump_clock, is_confirmed, fills
+):
+    async with running() as node:
+        refused, send = [], node.submit
+
+        async def submit(request, wait_for_finality):
+            if request.to != node.env.network.chain(B).contract("Intents"):
+                return await send(request, wait_for_finality)
+            refused.append(request)
+            return TaskOutcome(request.key, Status.REFUSED, Reason.REVERTED)
+
+        node.submit, node.blocked = submit, is_confirmed
+        node.env.awarded({ME: USD})
+        await node.view()
+        await trio.sleep(60)
+        assert (len(node.sent), len(refused)) == (1, fills)
 
 
 async def test_awards_are_delivered_by_their_windows_and_before_other_orders():
