@@ -32,7 +32,7 @@ from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.profiles import DELEVERAGE_PROFILE
-from keeper.transactions.request import Mode, SenderRole, TaskOutcome
+from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome
 from policies import api
 from policies.api import Act
 
@@ -92,6 +92,7 @@ class DeleverageRunner(PolicyLoop):
         self._busy: dict[bytes, tuple[ChainId, int]] = {}
         """By task, the (chain, block) that a cut must reach first. Block 0: it is still running."""
         self._tries: dict[bytes, int] = {}
+        """By task and position state, the attempts that the executor has stored and that failed."""
         self.reduced = 0
         self.reductions = FailedAttempts("reduction of an own position")
 
@@ -129,7 +130,6 @@ class DeleverageRunner(PolicyLoop):
                 last = reduction.leg.chain, NEVER  # reported once; nothing is sent
                 break
             if outcome is None or not outcome.succeeded:
-                self._tries[act.task] = self._tries.get(act.task, 0) + 1
                 break
             self.reduced += 1
             self.reductions.finish(reduction.leg.chain)
@@ -141,8 +141,8 @@ class DeleverageRunner(PolicyLoop):
         reported = [task for task, (_, block) in self._busy.items() if block == NEVER]
         for task in reported[:-MAX_TASKS]:
             del self._busy[task]
-        for task in list(self._tries)[:-MAX_TASKS]:
-            del self._tries[task]
+        for subject in list(self._tries)[:-MAX_TASKS]:
+            del self._tries[subject]
 
     def _validate(self, step: api.PlanStep, snapshot: Snapshot) -> DeleverageStep | str:
         """Return the validated step, or an error text."""
@@ -168,10 +168,13 @@ class DeleverageRunner(PolicyLoop):
 
         The idempotency key includes the entry cost (`leg.quote`), so a position that regrows to
         the same size gets a new key. `leg.funding` is the funding index at its last settlement.
+        Only a stored attempt uses up its number, so a restart joins each attempt from 0 on.
         """
-        leg, tries = reduction.leg, self._tries.get(act.task, 0)
-        name = f"{leg.chain}|{leg.size}|{leg.quote}|{leg.funding}|{tries}".encode()
-        key = keccak(act.task + leg.venue + leg.market + name)
+        leg = reduction.leg
+        state = f"{leg.chain}|{leg.size}|{leg.quote}|{leg.funding}".encode()
+        subject = act.task + leg.venue + leg.market + state
+        tries = self._tries.get(subject, 0)
+        key = keccak(subject + f"|{tries}".encode())
         chain, fills_immediately = self._chains[leg.chain], True
         try:
             # A venue without a fill fee trades at once. Others queue an order that a keeper fills.
@@ -191,6 +194,8 @@ class DeleverageRunner(PolicyLoop):
         log.info("own_act", status=outcome.status.value, detail=outcome.detail, why=act.why)
         if not outcome.succeeded and self._executor.mode is Mode.LIVE:
             self.reductions.finish(leg.chain, outcome.failure)
+            if outcome.status is not Status.REFUSED:
+                self._tries[subject] = tries + 1
         if fills_immediately or not outcome.succeeded:
             return outcome
         account = next(key for key, index in self._accounts.items() if index == reduction.index)
@@ -198,6 +203,7 @@ class DeleverageRunner(PolicyLoop):
             self._executor, DELEVERAGE_PROFILE, chain, leg.venue, account, outcome, self.reductions
         )
         if result.cancelled:  # counts as a failed attempt, so that the next one gets a new key
+            self._tries[subject] = tries + 1
             log.warning("own_act_cancelled", chain=leg.chain, error=result.cancelled)
             self.reductions.finish(leg.chain, f"the venue has cancelled it: {result.cancelled}")
             return None

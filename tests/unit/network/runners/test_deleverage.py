@@ -8,8 +8,10 @@ import trio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from keeper.common.errors import RemoteFault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.pending_work import READ_S
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.runners import deleverage
 from keeper.network.runners.deleverage import MAX_TASKS, DeleverageRunner
@@ -54,7 +56,7 @@ class Rig:
 
 
 @pytest.mark.parametrize(
-    ("mode", "status"), [(Mode.SHADOW, Status.RECORDED), (Mode.LIVE, Status.REFUSED)]
+    ("mode", "status"), [(Mode.SHADOW, Status.RECORDED), (Mode.LIVE, Status.REVERTED)]
 )
 async def test_only_the_newest_tasks_of_a_policy_are_remembered(monkeypatch, mode, status):
     """A remembered task is not reported twice in shadow mode, and gets a new key in live mode."""
@@ -63,6 +65,21 @@ async def test_only_the_newest_tasks_of_a_policy_are_remembered(monkeypatch, mod
     assert all(first)
     assert await rig.act(1) != first[1]
     assert await rig.act(0) == first[0]
+
+
+@pytest.mark.parametrize("failure", ["unread", "refused", "of an earlier position"])
+async def test_a_restart_joins_the_reduction_that_followed_a_failure(monkeypatch, failure):
+    rig = Rig(monkeypatch, Status.REFUSED if failure == "refused" else Status.REVERTED)
+    with monkeypatch.context() as patch:
+        if failure == "unread":
+            fault = RemoteFault("endpoints", Reason.ENDPOINT_DOWN, "no answer")
+            patch.setattr(deleverage, "fill_fee", AsyncMock(side_effect=fault))
+        elif failure != "refused":
+            patch.setitem(SNAPSHOT.legs, ACCOUNT, (Leg(CHAIN, VENUE, MARKET, LegKind.PERP, 200),))
+        await rig.act(0)
+    rig.status = Status.SUCCEEDED
+    (key,) = await rig.act(0)
+    assert await Rig(monkeypatch, Status.SUCCEEDED).act(0) == [key]
 
 
 async def test_a_reduction_that_the_venue_cancelled_is_ordered_again_under_a_new_key(monkeypatch):
