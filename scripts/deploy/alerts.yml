@@ -192,7 +192,7 @@
      },
      "annotations": {
       "summary": "Orders may be missed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Use an endpoint that allows more blocks in a query for logs, or run `keeper guard serve --off`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Use an endpoint that answers, and allows more blocks in a query for logs, or run `keeper guard serve --off`. The keeper's dashboard shows the cause."
      }
     },
     {
