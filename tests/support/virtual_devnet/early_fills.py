@@ -25,7 +25,7 @@ from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.traders import USD
 from keeper.network.deploy.contract_calls import transaction, view
-from keeper.network.runners.filling import runner
+from keeper.network.runners.filling import deliveries
 from keeper.node.income.ledger import IncomeLedger
 from keeper.web.client import get_json
 from policies.records.income import IncomeKind
@@ -86,9 +86,9 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     filler = bytes.fromhex((await keeper.status() or {})["filling"]["account"][2:])
     funds, node = await balance(cluster, 1, filler), AnvilClient(cluster.chains[origin.id].port)
     assert not await is_delivered(cluster, 300, fee=1), "the fee is below the policy's price"
-    with patch.object(runner, "is_filled", side_effect=[FAULT, False]):
+    with patch.object(deliveries, "is_filled", side_effect=[FAULT, False]):
         assert await is_delivered(cluster, 1_000), "a failed request is repeated"
-    with patch.object(runner, "is_filled", return_value=True):
+    with patch.object(deliveries, "is_filled", return_value=True):
         assert not await is_delivered(cluster, 500), "a rival was faster"
     mark, fork = node.call("evm_snapshot"), int(node.call("eth_blockNumber"), 16)
     assert not await is_delivered(cluster, 200, life_s=2 * finality_s), "it will be auctioned"

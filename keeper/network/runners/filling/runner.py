@@ -1,9 +1,9 @@
-"""Bid for orders as the filling policy decides, and deliver those that this keeper wins.
+"""Bid for orders as the filling policy decides, and start the deliveries of those that it wins.
 
     final view ─▶ open orders ─┐                            ┌▶ auctioned: a bid
     own tokens at the head ────┴▶ MarketView ─▶ policy ─▶ Act
                                                             └▶ not auctioned: deliver in turn
-    an award that is this keeper's turn ─▶ approve ─▶ fill
+    an award that is this keeper's turn ─▶ `Deliveries`
 
 The funds are those of the settlement account, on every chain. They are reserved from the bid until
 the delivery, so two bids never count on the same tokens. Relayers claim the payment for it.
@@ -18,10 +18,8 @@ A `Deliverable` is an open order: `open` is its `Open` event, and `order` its de
 `Place` is (chain, asset), and a table holds one chain's latest contract events.
 """
 
-import math
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
 
@@ -31,33 +29,24 @@ import trio
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.port import BlockRef
-from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork
-from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
-from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts.port import Call
-from keeper.contracts.records.events import address
+from keeper.common.units import ChainId
 from keeper.network.objects import FillingStatus
-from keeper.network.runners.attempts import submit_attempt
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
+from keeper.network.runners.filling.deliveries import Deliveries, reservation_of
 from keeper.network.runners.filling.early import EarlyFills
 from keeper.network.runners.filling.funds import (
-    FILLED_ALREADY,
     Place,
-    is_filled,
     read_filler_funds,
     rebate_funds,
-    reverts_at,
     transfer_refusal,
 )
 from keeper.network.runners.filling.orders import delivery_income, orders_of
-from keeper.network.runners.filling.undelivered import UndeliveredOrders
 from keeper.network.runners.loop import Decider, PolicyLoop
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
@@ -69,11 +58,9 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import MAX_AMOUNT, Deliverable, deliverable_orders
 from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderStage
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import ORDER_FILL_PROFILE
-from keeper.transactions.request import Mode, Status, TaskOutcome
+from keeper.transactions.request import Mode
 from keeper.transactions.reservations import Reservation, TokenUse
 from policies import api
-from policies.records.income import IncomeEntry
 
 log = structlog.get_logger(__name__)
 
@@ -83,17 +70,6 @@ MAX_ORDERS = 512
 """Orders that one round considers besides the auctioned ones, largest first."""
 MAX_BIDS = 16
 """Orders that one round bids for; each needs a simulated transfer first."""
-MAX_TRIES = 3
-"""Attempts to deliver an order for which this keeper holds the award."""
-LAG_PAUSES_S = (1, 1, 2, 4, 8, 16)
-"""The pauses after which a fill is tried again if the endpoint may lack its approval."""
-_VANISHED = "a reorg removed it"
-_UNSENT = Status.REFUSED, Status.REHEARSED
-
-
-def _reservation(deliverable: Deliverable) -> Reservation:
-    order = deliverable.order
-    return Reservation(deliverable.open.id, address(order.output_token), order.output_amount)
 
 
 class Filler(PolicyLoop):
@@ -144,29 +120,16 @@ class Filler(PolicyLoop):
         self._auctions = NO_ORDERS
         self._book = OrderBook(network)
         self._open_orders: dict[bytes, Deliverable] = {}
-        self._delivering: dict[bytes, Deliverable] = {}
-        self._delivered: set[bytes] = set()
-        self._failures = Counter[bytes]()
         self._refused: dict[bytes, str] = {}
         self._bids: list[DesiredBid] = []
         self._funds: dict[ChainId, tuple[int, dict[Token, int]]] = {}
         """The block and the balances of each chain's latest reading."""
-        self._busy: set[Place] = set()
-        self._queue_changed = trio.Event()
         self._rounds = FailedAttempts("read of the funds for orders")
         self._checks = FailedAttempts("check of an order's delivery")
-        self._deliveries = FailedAttempts("delivery of an order")
-        self._undelivered = UndeliveredOrders(self._is_filled)
+        self.deliveries = Deliveries(executor, watchers, account, metrics)
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
         """Returns the bridge routes that the routing policy may use."""
-        self.on_income: Callable[[IncomeEntry], object] = lambda _: None
-        """Receives the income of each mined delivery."""
-        self.on_lost_race: Callable[[], None] = lambda: None
-        """Is called when another filler has delivered an early order first."""
-        self._attempts = metrics.counter(
-            "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
-        )
 
     @property
     def early_limit(self) -> int:
@@ -184,8 +147,7 @@ class Filler(PolicyLoop):
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the undelivered orders, and the requests that keep this keeper from filling."""
-        yield from self._undelivered.pending()
-        for worker in (self._rounds, self._checks, self._deliveries, self._early):
+        for worker in (self.deliveries, self._rounds, self._checks, self._early):
             if worker is not None:
                 yield from worker.pending()
 
@@ -193,7 +155,8 @@ class Filler(PolicyLoop):
         """Update the order auctions from a finalized snapshot, and schedule a round."""
         state = snapshot.state.rules.get("award")
         self._auctions = decode(state).orders if state else NO_ORDERS
-        self._wake_deliveries()
+        own = (award for award in self._auctions.awards if award.keeper == self._bidder.address)
+        self.deliveries.set_awards({award.task.order: award for award in own})
         super().on_final(snapshot)
 
     def take_bids(self) -> list[DesiredBid]:
@@ -226,20 +189,15 @@ class Filler(PolicyLoop):
 
     async def _decide(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         self._read_orders(snapshot)
-        nursery.start_soon(self._undelivered.update, self._open_orders)
-        for award in self._auctions.awards:
-            order = award.task.order
-            if (
-                self._must_deliver(award)
-                and order in self._open_orders
-                and order not in self._delivering
-            ):
+        nursery.start_soon(self.deliveries.undelivered.update, self._open_orders)
+        for order in self.deliveries.owed():
+            if order in self._open_orders and order not in self.deliveries.in_progress:
                 self._start(self._open_orders[order], nursery)
         unavailable = {
             award.task.order for award in self._auctions.awards if self._exclusive(award)
         }
         tasks = self._tasks(snapshot)
-        unavailable |= {*self._committed_orders(), *self._delivered, *self._failures}
+        unavailable |= {*self._committed_orders(), *self.deliveries.attempted()}
         unavailable |= self._refused.keys() & tasks.keys()
         candidates = {
             order: deliverable
@@ -289,17 +247,14 @@ class Filler(PolicyLoop):
         # Orders that this keeper has dealt with stay known, and take no place among the largest.
         known = {task.order for task in self._auctions.tasks}
         known |= {award.task.order for award in self._auctions.awards} | self._bidder.subjects()
-        known |= {*self._delivered, *self._failures, *self._refused}
+        known |= {*self.deliveries.attempted(), *self._refused}
         largest = book.largest(waiting, snapshot.state.prices, DUST_UUSD)
         orders = [order for order_id in sorted(known) if (order := book.get(order_id, waiting))]
         orders += islice((order for order in largest if order.id not in known), MAX_ORDERS)
         self._open_orders = {
             order.open.id: order for order in deliverable_orders(self._network, tables, orders)
         }
-        self._delivered &= self._open_orders.keys()  # it is open until its fill is final
-        self._failures = Counter(
-            {k: n for k, n in self._failures.items() if k in self._open_orders}
-        )
+        self.deliveries.keep_only(self._open_orders)
         self._refused = {k: reason for k, reason in self._refused.items() if k in self._open_orders}
 
     def _tasks(self, snapshot: Snapshot) -> dict[bytes, OrderTask]:
@@ -309,11 +264,11 @@ class Filler(PolicyLoop):
         oldest = snapshot.header.view - TASK_VIEWS
         return {task.order: task for task in self._auctions.tasks if task.view >= oldest}
 
-    def _must_deliver(self, award: OrderAward) -> bool:
-        """Return whether this keeper has the turn and still has to deliver."""
-        order = award.task.order
-        pending = order not in self._delivered and self._failures[order] < MAX_TRIES
-        return award.keeper == self._bidder.address and pending
+    def _start(self, deliverable: Deliverable, nursery: trio.Nursery) -> None:
+        prices = {} if self._newest is None else self._newest.state.prices
+        income = delivery_income(deliverable, self._auctions, prices)
+        early = None if deliverable.open.id in self._open_orders else self._early
+        self.deliveries.start(nursery, deliverable, income, early)
 
     def _exclusive(self, award: OrderAward) -> bool:
         """Return whether other keepers leave an awarded order alone.
@@ -428,171 +383,22 @@ class Filler(PolicyLoop):
 
     def _committed_orders(self) -> dict[bytes, Deliverable]:
         """Return the orders that this keeper has bid for, has won, or is delivering."""
-        order_ids = {
-            award.task.order for award in self._auctions.awards if self._must_deliver(award)
-        }
-        order_ids |= self._bidder.subjects() - self._delivered
+        order_ids = set(self.deliveries.owed())
+        order_ids |= self._bidder.subjects() - self.deliveries.delivered
         return {
             order: self._open_orders[order] for order in order_ids if order in self._open_orders
-        } | self._delivering
+        } | self.deliveries.in_progress
 
     def _reservations(self, chain: ChainId) -> list[Reservation]:
         committed = self._committed_orders().values()
-        return [_reservation(one) for one in committed if one.open.destination == chain]
+        return [reservation_of(one) for one in committed if one.open.destination == chain]
 
     def _is_funded(self, deliverable: Deliverable, taken: int = 0) -> bool:
         """Return whether the latest balance covers an order, `taken` and what is reserved."""
-        chain, row = deliverable.open.destination, _reservation(deliverable)
+        chain, row = deliverable.open.destination, reservation_of(deliverable)
         block, balances = self._funds.get(chain, (0, {}))
         balance = sum(units for token, units in balances.items() if token.address == row.token)
         free = balance - taken - self._executor.reservations.reserved(chain, block)[row.token]
         if free < row.amount:
             log.info("order_exceeds_funds", order=row.subject.hex(), amount=row.amount)
         return free >= row.amount
-
-    # --- delivering
-
-    def _start(self, deliverable: Deliverable, nursery: trio.Nursery) -> None:
-        self._delivering[deliverable.open.id] = deliverable
-        nursery.start_soon(self._deliver, deliverable)
-
-    def _own_awards(self) -> dict[bytes, OrderAward]:
-        me = self._bidder.address
-        return {award.task.order: award for award in self._auctions.awards if award.keeper == me}
-
-    def _next_delivery(self, place: Place) -> bytes:
-        """Return the award whose window ends first, or else the order that has waited longest."""
-        ends = {order: award.until for order, award in self._own_awards().items()}
-        waiting = (
-            order
-            for order, one in self._delivering.items()
-            if (one.open.destination, one.output_asset) == place
-        )
-        return min(waiting, key=lambda order: ends.get(order, math.inf))
-
-    @asynccontextmanager
-    async def _in_sequence(self, deliverable: Deliverable) -> AsyncIterator[None]:
-        """Run the deliveries of one token one at a time, because each sets the allowance."""
-        place = deliverable.open.destination, deliverable.output_asset
-        while place in self._busy or self._next_delivery(place) != deliverable.open.id:
-            await self._queue_changed.wait()
-        self._busy.add(place)
-        try:
-            yield
-        finally:
-            self._busy.remove(place)
-
-    def _wake_deliveries(self) -> None:
-        self._queue_changed.set()
-        self._queue_changed = trio.Event()
-
-    async def _is_filled(self, deliverable: Deliverable) -> bool:
-        chain = self._watchers[deliverable.open.destination].chain
-        return await is_filled(chain, self._account, deliverable)
-
-    async def _deliver(self, deliverable: Deliverable) -> None:
-        """Approve and fill, unless the chain has a fill that is not final yet."""
-        order, chain = deliverable.open.id, deliverable.open.destination
-        deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.lifetime_s
-        approve, _ = deliverable.calls(self._account)
-        prices = {} if self._newest is None else self._newest.state.prices
-        income = delivery_income(deliverable, self._auctions, prices)
-        early = None if order in self._open_orders else self._early
-        try:
-            async with self._in_sequence(deliverable):
-                if await self._is_filled(deliverable):
-                    outcome = TaskOutcome(order, Status.REFUSED, detail=f"it is {FILLED_ALREADY}")
-                else:
-                    outcome = await self._approve(deliverable, approve, deadline)
-                if early and await early.has_vanished(deliverable.open):
-                    outcome = TaskOutcome(order, Status.REFUSED, detail=_VANISHED)
-                if outcome.succeeded:
-                    pauses_s = () if early else LAG_PAUSES_S  # an early order can vanish meanwhile
-                    outcome = await self._fill(deliverable, outcome, deadline, pauses_s)
-        except RemoteFault as fault:
-            log.warning("order_not_delivered", order=order.hex(), error=str(fault))
-            self._attempts.labels("fault").inc()
-            self._deliveries.finish(chain, str(fault))
-            if early:  # the executor raises only before it has stored the fill
-                early.release(order, offer_again=True)
-            return  # the next view may try again
-        finally:
-            del self._delivering[order]
-            self._wake_deliveries()
-        is_needless = outcome.detail.endswith((FILLED_ALREADY, _VANISHED))
-        is_live = self._executor.mode is Mode.LIVE
-        failure = outcome.failure if is_live and not is_needless else ""
-        self._deliveries.finish(chain, failure)
-        self._undelivered.finish(deliverable, failure)
-        if outcome.succeeded:
-            self._delivered.add(order)
-            table, row = self._executor.reservations, _reservation(deliverable)
-            table.record_payment(TokenUse.ORDER_FILL, chain, row, outcome.block)
-            self.on_income(income)
-        else:
-            self._failures[order] += 1
-            if early and outcome.status in _UNSENT:
-                early.release(order)
-        self._attempts.labels(outcome.status.value).inc()
-        await self._report(deliverable, outcome, is_early=early is not None)
-
-    async def _report(
-        self, deliverable: Deliverable, outcome: TaskOutcome, *, is_early: bool
-    ) -> None:
-        """Log a delivery's outcome. An order stays open until a rival's fill is final."""
-        order = deliverable.open.id
-        has_rival = outcome.detail.endswith(FILLED_ALREADY)
-        if is_early and outcome.status is Status.REVERTED:
-            with suppress(RemoteFault):
-                has_rival = await self._is_filled(deliverable)
-        if has_rival and is_early:
-            self.on_lost_race()
-            log.info("race_lost", order=order.hex(), status=outcome.status.value)
-            return
-        is_first_for_award = order in self._own_awards() and self._failures[order] == 1
-        write = log.debug if has_rival and not is_first_for_award else log.info
-        write(
-            "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
-        )
-
-    async def _approve(self, deliverable: Deliverable, approve: Call, deadline: int) -> TaskOutcome:
-        """Set the allowance. USDT first needs a reset if a failed fill has left one."""
-        outcome = await self._submit(deliverable, approve, deadline)
-        if (outcome.status, outcome.reason) != (Status.REFUSED, Reason.REVERTED):
-            return outcome
-        reset = calldata("approve(address,uint256)", deliverable.settler, 0)
-        outcome = await self._submit(deliverable, Call(approve.chain, approve.to, reset), deadline)
-        return await self._submit(deliverable, approve, deadline) if outcome.succeeded else outcome
-
-    async def _fill(
-        self,
-        deliverable: Deliverable,
-        approval: TaskOutcome,
-        deadline: int,
-        pauses_s: Sequence[int],
-    ) -> TaskOutcome:
-        """Send the fill. A revert counts at once only if the approval's own block confirms it."""
-        _, fill = deliverable.calls(self._account)
-        chain = self._watchers[fill.chain].chain
-        approved = BlockRef(fill.chain, BlockNumber(approval.block), approval.block_hash)
-        for pause_s in pauses_s:
-            outcome = await self._submit(deliverable, fill, deadline)
-            if (
-                (outcome.status, outcome.reason) != (Status.REFUSED, Reason.REVERTED)
-                or outcome.detail.endswith(FILLED_ALREADY)
-                or await reverts_at(chain, self._account, deliverable, approved)
-            ):
-                return outcome
-            await trio.sleep(pause_s)
-        return await self._submit(deliverable, fill, deadline)
-
-    async def _submit(self, deliverable: Deliverable, call: Call, deadline: int) -> TaskOutcome:
-        order = deliverable.open.id
-        why = f"deliver order {order.hex()[:16]}"
-        award = self._own_awards().get(order)
-        profile = ORDER_FILL_PROFILE.earning(0 if award is None else award.task.spread)
-        return await submit_attempt(
-            self._executor,
-            b"deliver" + order + call.data,
-            lambda key: profile.request(key, call, deadline, why),
-        )

@@ -68,8 +68,8 @@ def build_filler(
         auction.bidder,
         EarlyFills(node.network, node.watchers, node.store, account, early_limit),
     )
-    auction.filler.on_income = node.recorder.income.book
-    auction.filler.on_lost_race = node.recorder.on_lost_race
+    auction.filler.deliveries.on_income = node.recorder.income.book
+    auction.filler.deliveries.on_lost_race = node.recorder.on_lost_race
     return auction.filler
 
 

@@ -18,7 +18,8 @@ from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.network.runners.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.auction.runner import AuctionRunner
-from keeper.network.runners.filling.runner import MAX_TRIES, Filler
+from keeper.network.runners.filling.deliveries import MAX_TRIES
+from keeper.network.runners.filling.runner import Filler
 from keeper.node.monitoring.overdue import OverdueWork
 from keeper.settings.keys import address_of
 from keeper.snapshot.competition.bids import MAX_BIDS, decode_reveal
