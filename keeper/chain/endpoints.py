@@ -84,6 +84,11 @@ def was_refused(outcome: object, refusal: EndpointRefusal) -> bool:
     return isinstance(outcome, RpcError) and outcome.refusal is refusal
 
 
+def lacks_state(fault: RemoteFault) -> bool:
+    """Return whether a read has failed because a node lacks its block, or has pruned that state."""
+    return fault.reason is Reason.MISSING_BLOCK or was_refused(fault, EndpointRefusal.PRUNED)
+
+
 @dataclass(slots=True)
 class EndpointHealth:
     """One endpoint (`rpc`) with its measurements. Times are on trio's clock.

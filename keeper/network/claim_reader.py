@@ -15,10 +15,9 @@ from typing import Any, TypeVar
 
 from keeper.bridges.quotes import amount_text
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.chain.endpoints import was_refused
+from keeper.chain.endpoints import lacks_state
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import BlockRef, Call, Header, Log
-from keeper.chain.provider_limits import EndpointRefusal
 from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import title, utc_time
@@ -131,8 +130,7 @@ class _Reader:
             try:
                 return await read(client, noted)
             except RemoteFault as fault:
-                is_missing = fault.reason is Reason.MISSING_BLOCK
-                if not (is_missing or was_refused(fault, EndpointRefusal.PRUNED)):
+                if not lacks_state(fault):
                     raise
                 head = await client.head()
                 if head.ref.number < noted.number:  # a lagging node lacks the block too

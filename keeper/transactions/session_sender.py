@@ -22,10 +22,9 @@ from typing import TypeVar
 
 import trio
 
-from keeper.chain.endpoints import was_refused
+from keeper.chain.endpoints import lacks_state
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Header, IncompleteReceipts, Receipt, Simulation
-from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common import formatting
 from keeper.common.chain_facts import FACTS
@@ -262,8 +261,7 @@ class SessionSender:
         try:
             return (await self.chain.balances([self.signer.address], head.ref))[0]
         except RemoteFault as fault:
-            is_pruned = was_refused(fault, EndpointRefusal.PRUNED)
-            if not (is_pruned or fault.reason is Reason.MISSING_BLOCK):
+            if not lacks_state(fault):
                 raise
         return (await self.chain.balances([self.signer.address]))[0]
 
