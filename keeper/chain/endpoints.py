@@ -65,8 +65,9 @@ _PROBE_INTERVAL_S = 30.0
 """With failover, a failing endpoint is probed this often, so that its recovery is noticed."""
 _SPARE_PROBE_INTERVAL_S = 1200.0
 """With failover, a spare endpoint is probed this often, so that its failure is noticed."""
-_UNEVEN_REPEATS = 3
-"""If half of an endpoint's nodes lag, one request in sixteen then still reaches only those."""
+_UNEVEN_REPEATS = 7
+"""If half of an endpoint's nodes lag, one request in 256 then still reaches only those. That must
+be rare, because a job of ten reads starts again if one of them fails."""
 
 
 class TooFewAnswers(RemoteFault):

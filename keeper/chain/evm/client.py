@@ -61,6 +61,8 @@ from keeper.common.reasons import Reason
 from keeper.common.schedule import URGENT
 from keeper.common.units import BlockNumber, ChainId, Wei
 
+_RECEIPT_REPEATS = 3
+"""Fewer than for other reads, because each poll for an unmined transaction makes all of them."""
 _HISTORY_RETRIES = 5
 """Retries of one range of history, with growing pauses."""
 _NARROW_LOG_RANGE_BLOCKS = 100
@@ -542,7 +544,8 @@ class EvmChain:
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
         """Return the receipt of each as a quorum has them, or None."""
         # A lagging node's missing receipt would look like a reorg. Batches are not worth repeating.
-        for _ in range(1 + (self.endpoints.repeats if len(transactions) == 1 else 0)):
+        repeats = min(self.endpoints.repeats, _RECEIPT_REPEATS) if len(transactions) == 1 else 0
+        for _ in range(1 + repeats):
             if any(found := await self._transactions.receipts(transactions)):
                 self.latest.mined = max(one.block.number for one in found if one)
                 return found

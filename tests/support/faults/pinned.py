@@ -196,5 +196,6 @@ PINNED: dict[str, tuple[str, ...]] = {
     "duty-settlement": ("full-disk@hub@eth_sendRawTransaction:62ee873b@20+0",),
     "filling": ("alternating-nodes@hub@eth_call:a9059cbb@20+60",),
     "deleverage": ("slow@venue@*@20.96+0 kill-before@venue@eth_call:70a08231@22.19+6",),
+    "uniswap-v4-orders": ("alternating-nodes@base@eth_call:many-c320@0+60",),
 }
 """By story. Spaces separate the faults of one case."""
