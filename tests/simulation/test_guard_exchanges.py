@@ -789,6 +789,28 @@ async def test_requests_pause_at_the_rate_limit(autojump_clock, env, headers, mo
         assert status_at(guard, "binance").protection.state == "protected"
 
 
+async def test_the_wallets_rate_limit_does_not_delay_the_other_legs_order(autojump_clock, env):
+    exchange, leg = long_at(env, StandInBybit, 10_000)
+    await hedge(env, leg)
+    limited = trio.Event()
+
+    def limit_wallet(request):
+        if request.path.endswith("query-account-coins-balance"):
+            limited.set()
+            return 429, {"retry-after": "15"}, None
+        return None
+
+    async with env.running():
+        await trio.sleep(5)
+        exchange.intercept = limit_wallet
+        await limited.wait()
+        await trio.sleep(1)
+        env.set_mark("ETH", 1_840)
+        await trio.sleep(22)
+        assert exchange.size("ETH") < 40
+        assert matched(env, exchange)
+
+
 @each_exchange
 async def test_a_refused_top_up_is_not_charged_and_is_soon_repeated(autojump_clock, env, kind):
     exchange, leg = long_at(env, kind, 6_000)

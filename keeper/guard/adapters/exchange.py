@@ -236,10 +236,9 @@ class ExchangeVenue(base.MarginVenue):
         async with trio.open_nursery() as nursery:
             if answered:  # while the exchange fails, only the positions are requested
                 # The reading waits for these only after a start, a transfer or a refusal.
-                refresh = self._exchange.renewals.refresh
                 rights_s = DOUBTED_S if self._key_obstacle("trade", "transfer") else RIGHTS_S
-                nursery.start_soon(refresh, self._rights, rights_s)
-                nursery.start_soon(refresh, self._wallet, self._wallet_interval_s())
+                nursery.start_soon(self._renew, self._rights, rights_s)
+                nursery.start_soon(self._renew, self._wallet, self._wallet_interval_s())
                 nursery.start_soon(read_coins)
             try:
                 margins = await self._exchange.accounts()
@@ -260,6 +259,14 @@ class ExchangeVenue(base.MarginVenue):
         tested = await self._tested(readings)
         results = {account.key: tested.get(account.key, coins_error) for account in accounts}
         return VenueReading(results, reserves, pause_s=POLL_S)
+
+    async def _renew(self, fact: Observed[Any], every_s: float) -> None:
+        """Read a fact if that is due. After a failure, it waits while an order is open.
+
+        Its rate limit would pause the reading that the other leg's order needs.
+        """
+        if not (fact.schedule.failure and self.has_open_order):
+            await self._exchange.renewals.refresh(fact, every_s)
 
     def _wallet_interval_s(self) -> float:
         """Read the deposit wallet with each reading after a leg has shrunk: it may be there."""

@@ -169,6 +169,11 @@ class MarginVenue(ABC):
         """Open orders by rescue id; fills that no reading shows yet, by account key and source id;
         and fills whose released margin is not back, by account key."""
 
+    @property
+    def has_open_order(self) -> bool:
+        """Whether an order of this process waits for the reading that shows its effect."""
+        return bool(self._orders)
+
     @abstractmethod
     async def read_accounts(
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
