@@ -55,8 +55,8 @@ class WalletStep:
             self._answered_at = trio.current_time()
             self._answered.set()
 
-    async def follow(self) -> None:
-        """Check the request until it is done."""
+    async def follow(self, on_failure: Callable[[str], None] = lambda _: None) -> None:
+        """Check the request until it is done. `on_failure` gets the cause of each failed check."""
         while not self.done:
             answer, self._answered = self.answer, trio.Event()
             try:
@@ -66,8 +66,10 @@ class WalletStep:
                 self.error = self.error if self.answer is None else ""
             except RemoteFault as fault:
                 self.error = sentence(f"the chain cannot be read: {fault}")
+                on_failure(self.error)
             except LocalError as error:  # the answer is kept, for example until the disk has room
                 self.error = sentence(str(error))
+                on_failure(self.error)
             except ValueError as error:
                 if not self._answered.is_set():
                     self.answer, self.error = None, sentence(str(error))

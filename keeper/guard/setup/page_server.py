@@ -17,6 +17,7 @@ from keeper.common.background import background_tasks
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.safe_batch import safe_batch
+from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
 from keeper.guard.setup.wallet import (
     PagePreview,
@@ -33,6 +34,8 @@ TIMEOUT_S = 1_200.0
 """The time without progress after which the command ends: enough to unlock a wallet and read."""
 LAST_VIEW_S = 2.0
 """How long the command waits for the page to show that everything is done."""
+_WARNING_S = 60.0
+"""The shortest time between two warnings of failed checks."""
 _SCRIPTS = ("main", "command", "choices", "provider")
 
 
@@ -119,6 +122,7 @@ class PageServer:
         has_key: bool = False,
     ) -> None:
         self._report = report
+        self._warnings = Schedule()
         self._port, self._nursery, self._has_key = port, nursery, has_key
         self._token, self._stage = PageToken(), ""
         self._proposal = PagePreview(WalletPage("", "", [], []), {})
@@ -156,14 +160,20 @@ class PageServer:
         with trio.move_on_after(TIMEOUT_S) as self._waiting:
             async with trio.open_nursery() as nursery:
                 for step in self._steps:
-                    nursery.start_soon(step.follow)
+                    nursery.start_soon(step.follow, self._warn)
         with trio.move_on_after(LAST_VIEW_S):
             await self._shown.wait()
         self._serving.cancel()
         await self._closed.wait()
-        if missing := [request.text for request, step in asked if not step.done]:
-            raise self._timeout(missing[0])
+        for request, step in asked:
+            if not step.done:
+                raise self._timeout(f"{request.text} {step.error}".strip())
         return [step.answer or b"" for step in self._steps]
+
+    def _warn(self, failure: str) -> None:
+        """Also tell the terminal, because the page may be closed while a Safe's owners sign."""
+        if self._warnings.start_if_due(_WARNING_S):
+            self._report(f"warning: {failure}")
 
     def _timeout(self, missing: str) -> ConfigError:
         return ConfigError(

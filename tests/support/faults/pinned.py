@@ -78,7 +78,10 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0",
         "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60",
     ),
-    "safe-orders": ("lag@base@eth_call:many-259f@2+60",),
+    "safe-orders": (
+        "unknown-error@base@eth_getTransactionReceipt@2+inf@guard/setup/requests.py:check,cli/guard/add.py:add",
+        "lag@base@eth_call:many-259f@2+60",
+    ),
     "order-signature": (
         "lag@base@eth_call:many-5bdb@2+60",
         "old-answer@base@*@-3+60",
