@@ -45,6 +45,7 @@ class OrderPlan:
         orders, kept, ending: the orders to sign, the signed ones that stay, and those to cancel.
         differences: the reasons for the step. Without any, the signed orders suffice.
         covers: by venue, the rescue that the orders for funds pay for afterwards, in µUSD.
+        drafted: the orders for which an unfinished run has already asked the wallet.
     """
 
     intent: Intent
@@ -55,6 +56,7 @@ class OrderPlan:
     ending: Sequence[tuple[GuardedAccount, Order]] = ()
     differences: Sequence[Difference] = ()
     covers: Mapping[str, int] = field(default_factory=dict)
+    drafted: Sequence[Order] = ()
 
     @property
     def standing(self) -> list[PlannedOrder]:

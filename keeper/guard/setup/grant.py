@@ -191,7 +191,8 @@ def with_draft(plan: OrderPlan, stored: Mapping[str, Order]) -> tuple[OrderPlan,
     # The orders of other loans stay, because this run may have failed to find those loans.
     draft = {key: one for key, one in earlier.items() if key.partition("\n")[0] not in options}
     kept = [one for one in plan.kept if one not in unfinished]
-    return replace(plan, orders=orders, kept=kept), draft | {name(o): o.order for o in orders}
+    draft |= {name(one): one.order for one in orders}
+    return replace(plan, orders=orders, kept=kept, drafted=tuple(earlier.values())), draft
 
 
 def _stored_orders(plan: OrderPlan, store: GuardStore) -> list[tuple[GuardedAccount, Order]]:
@@ -225,7 +226,6 @@ async def _requests(
         undone += await step(partial(ask.review_orders, chain), chain=chain)
     replaced = _replaced(plan, store)
     kept = new + [held[1] for held in _stored_orders(plan, store) if held not in replaced]
-    signed = [order for _, order in _stored_orders(plan, store)]
     requests, estimates = [], stored_gas_estimates(guard.settings.store_file)
     for chain in dict.fromkeys(one.order.terms.chain for one in plan.standing):
         local = [planned for planned in plan.orders if planned.order.terms.chain == chain]
@@ -238,7 +238,7 @@ async def _requests(
         else:
             for order in dict.fromkeys(one.order for one in local):
                 requests.append(ask.signature([one for one in local if one.order == order]))
-        is_resumed = any(planned.order in signed for planned in local)
+        is_resumed = any(planned.order in plan.drafted for planned in local)
         gas = partial(ask.gas, chain, guard.address, kept, estimates, is_resumed=is_resumed)
         requests.append(await step(gas, chain=chain))
     ending = list(dict.fromkeys(order for _, order in replaced if order not in kept))

@@ -83,6 +83,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "lag@base@eth_call:many-259f@2+60",
     ),
     "order-signature": (
+        "slow@base@*@2.94+6 fee-spike-extreme@base@eth_call:many-c198@14.75+42",
         "lag@base@eth_call:many-5bdb@2+60",
         "old-answer@base@*@-3+60",
         "old-answer@base@eth_call:many-6c72@2+60",
