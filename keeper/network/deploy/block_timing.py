@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+import trio
+
 from keeper.chain.batching import request_timeout_s
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.identity import served_chain
@@ -20,6 +22,9 @@ _MAX_DESCRIPTION_BYTES = 64
 """Messages quote a feed's description, whose length the feed chooses."""
 _CHAIN_ID_TIMEOUT_S = 10.0
 """A request to one chosen endpoint does not get the timeout of the chain's client."""
+_MAX_GAP_S, _FINALITY_TRIES = 5.0, 3
+"""The time between the reads of the final block and the head counts as time to finality. After a
+longer gap, such as a rate limit's pause, both are read again."""
 _SPAN = 1_000
 """The number of blocks over which the block time is measured."""
 _ARB_SYS = "0x" + (bytes(19) + b"\x64").hex()
@@ -87,7 +92,12 @@ async def measure(session: Session, place: ChainId, feeds: Sequence[bytes] = ())
 
 async def _final_and_head(chain: EvmChain) -> tuple[Header, Header]:
     """Read the head last, so that a node that begins to lag cannot lengthen the finality."""
-    final, head = await chain.head(Level.FINAL), await chain.head()
+    for _ in range(_FINALITY_TRIES):
+        final = await chain.head(Level.FINAL)
+        read_at = trio.current_time()
+        head = await chain.head()
+        if trio.current_time() - read_at < _MAX_GAP_S:
+            break
     if head.ref.number < final.ref.number:
         raise RemoteFault("endpoints", Reason.MISSING_BLOCK, "the head is behind the final block")
     return final, head

@@ -38,6 +38,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     ),
     "full-block": ("empty-list@venue@eth_getBlockReceipts@20+60",),
     "network-verify": (
+        "http-429@hub@eth_getBlockByNumber:latest@2+60",
         "null@hub@eth_call:0f41e0d2@2+60",
         "no-answer@hub@eth_chainId@0+0",
         "empty-list@hub@eth_getLogs:28bdbdd3@2+60",
