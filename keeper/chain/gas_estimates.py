@@ -104,6 +104,15 @@ class GasEstimates:
         """Return the gas of a token approval and the call that spends it."""
         return self.units(chain, CallKind.APPROVAL) + self.units(chain, kind, bridge)
 
+    def limit(self, chain: ChainId, *kinds: CallKind) -> int:
+        """Return the gas limit of some calls. The sender must hold its price, not only the cost."""
+        amsterdam = self._amsterdam.get(chain, False)
+        used = (
+            self._highest(chain, self.label(chain, kind, b"", b"")) or kind.measured(amsterdam)
+            for kind in kinds
+        )
+        return ppm_ceil(sum(used), MARGIN_PPM)
+
     def largest(self, chain: ChainId, kind: CallKind | None = None) -> int:
         """Return the highest recent gas of a kind over all bridges, and at least its default.
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId
 from keeper.guard.loans.balances import Balances
@@ -34,9 +35,13 @@ def approvals(
     return [BridgeCall(call.chain, token, calldata(APPROVE, call.to, step)) for step in steps]
 
 
-def missing_gas(balances: Balances, chain: ChainId, gas: int) -> str:
-    """Return a clause if the guard's account cannot pay for some gas now."""
-    is_short = balances.gas_need(chain, gas).is_short_now
+def missing_gas(balances: Balances, chain: ChainId, limit: int = 0) -> str:
+    """Return a clause if the guard's account cannot pay for a gas limit now.
+
+    The default is the limit of a repayment with its approval.
+    """
+    limit = limit or balances.gas.limit(chain, CallKind.APPROVAL, CallKind.REPAYMENT)
+    is_short = balances.gas_need(chain, limit).is_short_now
     return f"the guard's account lacks gas on {chain_name(chain)}" if is_short else ""
 
 

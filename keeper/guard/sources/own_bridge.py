@@ -111,8 +111,7 @@ class OwnBridge(KeeperFunds):
         fixed += balances.gas_cost(chain, delivery_gas) + debt.value_of(terms.fee_fixed)
         surcharge = balances.crash_surcharge(crossing.origin, send_gas)
         surcharge += balances.crash_surcharge(chain, delivery_gas)
-        repay_gas = balances.gas.with_approval(chain, CallKind.REPAYMENT)
-        lacks_gas, minimum = funding.missing_gas(balances, chain, repay_gas), quote.min_amount
+        lacks_gas, minimum = funding.missing_gas(balances, chain), quote.min_amount
         if isinstance(route.bridge, FilledBridge):
             source = with_relayer_gas(source, route.bridge, quote, debt, balances)
             if quote.plain and not lacks_gas:  # `_transfer` omits calls that the fee cannot pay

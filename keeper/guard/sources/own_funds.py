@@ -59,7 +59,7 @@ class OwnFunds(KeeperFunds):
         balances, chain = self.balances, reading.chain
         gas, place = balances.gas.with_approval(chain, CallKind.REPAYMENT), chain_name(chain)
         held, name = reading.funds.tokens.get(debt.token, 0), f"{debt.symbol} on {place}"
-        unusable = funding.blocked_text(debt) or funding.missing_gas(balances, chain, gas)
+        unusable = funding.blocked_text(debt) or funding.missing_gas(balances, chain)
         if debt.value_of(self.free_units(chain, debt.token, held, ())) < USD <= debt.value_of(held):
             reserved = f"the keeper's {name} is reserved for standby duties, fills or transfers"
             unusable = unusable or reserved

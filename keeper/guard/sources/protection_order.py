@@ -17,6 +17,7 @@ from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.known_loan import CHANGED
 from keeper.guard.loans import funding
 from keeper.guard.loans.balances import Balances
+from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.loans.own_repayments import OwnRepayments
 from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
 from keeper.guard.market import LendingMarket
@@ -214,7 +215,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         source = replace(source, limitation=rehearsal.limitation or text)
     if loan.room < min(view.usable, loan.most_needed):
         source = replace(source, limitation=loan.room_text)
-    if lacks_gas := funding.missing_gas(balances, chain, gas):
+    if lacks_gas := funding.missing_gas(balances, chain, gas_limit(rehearsal.gas)):
         source = replace(source, unusable=lacks_gas)
     if for_fee:
         source = _paid_by_fee(source, loan, token.units(gas_cost * MIN_FEE_PER_GAS_PPM // PPM))

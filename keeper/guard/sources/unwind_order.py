@@ -193,8 +193,8 @@ class UnwindOrders(LoanSource):
         debt, sold = quote.debt_of(position), find_token(position.collaterals, order.collateral)
         if debt is None or sold is None:
             return replace(source, unusable="the position lacks the order's debt or collateral")
-        usual_gas = balances.gas.units(chain, CallKind.UNWIND)
-        gas = quote.gas or usual_gas
+        gas = quote.gas or balances.gas.units(chain, CallKind.UNWIND)
+        limit = min(gas_limit(gas), balances.gas.limit(chain, CallKind.UNWIND))
         return replace(
             source,
             name=f"a sale of the position's {sold.symbol}",
@@ -205,7 +205,7 @@ class UnwindOrders(LoanSource):
             surplus_ppm=quote.surplus_ppm,
             unusable=funding.blocked_text(debt)
             or funding.blocked_text(sold)
-            or funding.missing_gas(balances, chain, min(gas, usual_gas)),
+            or funding.missing_gas(balances, chain, limit),
             threshold_ppm=sold.threshold_ppm,
             below_ppm=order.below_ppm,
             above_ppm=order.above_ppm,

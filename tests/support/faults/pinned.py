@@ -202,5 +202,6 @@ PINNED: dict[str, tuple[str, ...]] = {
     "filling": ("alternating-nodes@hub@eth_call:a9059cbb@20+60",),
     "deleverage": ("slow@venue@*@20.96+0 kill-before@venue@eth_call:70a08231@22.19+6",),
     "uniswap-v4-orders": ("alternating-nodes@base@eth_call:many-c320@0+60",),
+    "local-rescue": ("fee-spike-extreme@base@eth_call:many-ba18@31.92+56",),
 }
 """By story. Spaces separate the faults of one case."""
