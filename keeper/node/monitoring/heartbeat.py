@@ -28,6 +28,8 @@ log = structlog.get_logger(__name__)
 INTERVAL_S = 60.0
 CHECK_S = 5.0
 """The time between two checks of the readiness."""
+START_S = 20.0
+"""A keeper that is not ready this long after its start leaves a gap, as after a failure."""
 REPORT_AFTER_S = 2 * INTERVAL_S
 """The heartbeat is reported as failing once its requests have failed for this long."""
 SHUTDOWN_TIMEOUT_S = 4.0
@@ -42,10 +44,13 @@ class HeartbeatSender:
 
     async def run(self) -> None:
         """Send until cancelled."""
-        due_at = latest_at = float(CLOCK.now())
+        started_at = due_at = float(CLOCK.now())
+        latest_at = started_at + INTERVAL_S + CHECK_S
         while self._url:
             if not self._health().ready:  # a gap shows this, even if it is ready at each minute
                 due_at = min(due_at + CHECK_S, latest_at)
+                if CLOCK.now() >= started_at + START_S:
+                    due_at = max(due_at, started_at + INTERVAL_S + CHECK_S)
             elif CLOCK.now() >= due_at and await self._send():
                 due_at, latest_at = CLOCK.now() + INTERVAL_S, CLOCK.now() + 2 * INTERVAL_S
             await trio.sleep(CHECK_S)

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import pytest
 import trio
 
 from keeper.node.api.status import Health
@@ -10,7 +11,13 @@ from tests.support.conditions import alerts
 from tests.support.transport import json_response, replace_transport
 
 
-async def test_a_failure_between_two_heartbeats_leaves_a_gap(autojump_clock, monkeypatch):
+@pytest.mark.parametrize(
+    ("begin_s", "end_s", "expected"),
+    [(12, 52, [0, 100, 160]), (-1, 38, [65, 125]), (-1, 8, [10, 70, 130])],
+)
+async def test_a_failure_leaves_a_gap_unless_it_is_a_usual_start(
+    autojump_clock, monkeypatch, begin_s, end_s, expected
+):
     began, beats = trio.current_time(), []
 
     async def answer(request):
@@ -18,12 +25,12 @@ async def test_a_failure_between_two_heartbeats_leaves_a_gap(autojump_clock, mon
         return json_response("OK")
 
     def health():
-        return SimpleNamespace(ready=not 12 < trio.current_time() - began < 52)
+        return SimpleNamespace(ready=not begin_s < trio.current_time() - began < end_s)
 
     replace_transport(monkeypatch, answer)
     with trio.move_on_after(170):
         await heartbeat.HeartbeatSender("http://127.0.0.1:1", health).run()
-    assert beats == [0, 100, 160]
+    assert beats == expected
 
 
 async def test_a_refused_heartbeat_raises_an_alert_until_a_success(autojump_clock, monkeypatch):
