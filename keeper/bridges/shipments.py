@@ -289,10 +289,10 @@ def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
 
 
 def dropped_in_a_row(shipments: Iterable[Shipment], crossing: Crossing) -> int:
-    """Return how many of a crossing's last ended shipments never left. They are oldest first."""
+    """Return how many of a crossing's last shipments ended without leaving; oldest first."""
     dropped = 0
     for shipment in shipments:
-        if shipment.crossing == crossing and not shipment.open:
+        if shipment.crossing == crossing and (shipment.left_ms or not shipment.open):
             dropped = dropped + 1 if shipment.state is ShipmentState.DROPPED else 0
     return dropped
 

@@ -19,6 +19,7 @@ from keeper.bridges.shipments import (
     backoff_until,
     balance_changes,
     delay_reason,
+    dropped_in_a_row,
     inventories,
     transfer_of,
 )
@@ -240,6 +241,12 @@ def test_a_lane_backs_off_after_a_dropped_or_refunded_shipment() -> None:
     assert backoff_until([dropped, dropped], OUT) == NOW + 30_000
     assert backoff_until([back], OUT) == NOW + REFUND_S * 1_000 + 15_000
     assert backoff_until([back, done], OUT) == 0
+
+
+def test_a_shipment_that_has_left_ends_a_row_of_dropped_ones() -> None:
+    dropped = shipment(2, state=ShipmentState.DROPPED, ended_ms=NOW)
+    assert dropped_in_a_row([dropped, dropped, WANTED], OUT) == 2
+    assert dropped_in_a_row([dropped, dropped, replace(WANTED, left_ms=NOW)], OUT) == 0
 
 
 def test_a_shipment_round_trips_through_the_store() -> None:

@@ -12,6 +12,7 @@ only), dry (simulate) or live.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 
 import msgspec
@@ -67,7 +68,7 @@ from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderSta
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SHIPMENT_PROFILE
-from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.request import Mode, SenderRole, TaskOutcome, TransactionRequest
 from keeper.transactions.reservations import DUTIES, TokenUse
 from policies import api
 from policies.api import plan_of
@@ -77,6 +78,8 @@ log = structlog.get_logger(__name__)
 
 KIND = "routing"
 ROUND_S = DEFINITIONS[api.Kind.ROUTING].min_interval_ms / 1000
+READ_PAUSES_S = (2, 4, 8, 10)
+"""They outlast a short outage. A dropped shipment wastes its approval, and doubles the backoff."""
 MAX_ACTS = 32
 """Acts handled per view. A policy needs one per underfunded chain and asset, and there are few."""
 
@@ -387,7 +390,7 @@ class RoutingRunner(PolicyLoop):
                     value=send.value,
                     bridge=shipment.bridge,
                 )
-                outcome = await self._executor.submit(request, wait_for_finality=False)
+                outcome = await self._submit(request)
                 if not outcome.succeeded:
                     log.warning(
                         "shipment_not_sent", shipment=shipment.id.hex(),
@@ -401,6 +404,14 @@ class RoutingRunner(PolicyLoop):
             log.warning("shipment_not_sent", shipment=shipment.id.hex(), error=str(fault))
         finally:
             self.tracker.mark_submitted(shipment)
+
+    async def _submit(self, request: TransactionRequest) -> TaskOutcome:
+        """Submit a request, and again after each of `READ_PAUSES_S` while its chain is unread."""
+        for pause_s in READ_PAUSES_S:
+            with suppress(RemoteFault):
+                return await self._executor.submit(request, wait_for_finality=False)
+            await trio.sleep(pause_s)
+        return await self._executor.submit(request, wait_for_finality=False)
 
 
 def build_routing_runner(
