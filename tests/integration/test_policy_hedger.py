@@ -60,3 +60,18 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     assert 0 < net <= BAND * 600_001 // 1_000_000
     (trade,) = hedger.status()["trades"]
     assert "short on chain" in trade["why"]
+
+    # After a restart, the final snapshot may still lack the trade.
+    policy = keeper.policy(spec, home)
+    hedger = Hedger(setting.network, owner, owner, policy, keeper.executor, keeper.chains, show)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(hedger.run)
+        for snapshot, waiting in ((before, left[HUB] - units(SIDES[HUB])), (after, 0)):
+            while True:
+                hedger.on_final(snapshot)
+                await hedger.decided()
+                if (status := hedger.status())["coins"]:
+                    break
+            assert [asset["trades"] for asset in status["coins"]] == [0]
+            assert sum(market["waiting"] for market in status["places"]) == waiting
+        nursery.cancel_scope.cancel()

@@ -25,6 +25,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "empty-list@venue@eth_getLogs:3e1615f1@20+60",
     ),
     "stop-loss": (
+        "kill-before@venue@eth_call:feaf968c@19.82+5 logs-pruned@venue@*@24.86+37",
         "unknown-error@venue@eth_getLogs:fe903668@20+inf@network/duties/head_logs.py:_read_checked",
         "unknown-error@venue@eth_call:eff4b60d@20+inf@network/duties/due_calls/sender.py:_simulate",
     ),
@@ -177,6 +178,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-503@hyperliquid@*@20.5+58 full-disk@binance-fapi@GET/fapi/v3/account@19.9+0",
     ),
     "routing": (
+        "null@hub@eth_getTransactionCount:pending@16.57+43 http-401@hub@eth_call:8e0250ee@23.05+7",
         "unknown-error@hub@eth_getBlockByNumber:latest@20+inf"
         "@network/runners/routing/runner.py:_send",
     ),
@@ -203,5 +205,6 @@ PINNED: dict[str, tuple[str, ...]] = {
     "deleverage": ("slow@venue@*@20.96+0 kill-before@venue@eth_call:70a08231@22.19+6",),
     "uniswap-v4-orders": ("alternating-nodes@base@eth_call:many-c320@0+60",),
     "local-rescue": ("fee-spike-extreme@base@eth_call:many-ba18@31.92+56",),
+    "hedging": ("kill-before@venue@eth_sendRawTransaction:a54fdd1b@23.14+0",),
 }
 """By story. Spaces separate the faults of one case."""
