@@ -41,7 +41,9 @@ def missing_gas(balances: Balances, chain: ChainId, limit: int = 0) -> str:
     The default is the limit of a repayment with its approval.
     """
     limit = limit or balances.gas.limit(chain, CallKind.APPROVAL, CallKind.REPAYMENT)
-    is_short = balances.gas_need(chain, limit).is_short_now
+    need = balances.gas_need(chain, limit)
+    # The executor lowers the tip to what the balance pays.
+    is_short = replace(need, price=balances.funds[chain].base_fee or need.price).is_short_now
     return f"the guard's account lacks gas on {chain_name(chain)}" if is_short else ""
 
 
