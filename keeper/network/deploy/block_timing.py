@@ -22,7 +22,7 @@ _MAX_DESCRIPTION_BYTES = 64
 """Messages quote a feed's description, whose length the feed chooses."""
 _CHAIN_ID_TIMEOUT_S = 10.0
 """A request to one chosen endpoint does not get the timeout of the chain's client."""
-_MAX_GAP_S, _FINALITY_TRIES = 5.0, 3
+_MAX_GAP_S = 5.0
 """The time between the reads of the final block and the head counts as time to finality. After a
 longer gap, such as a rate limit's pause, both are read again."""
 _SPAN = 1_000
@@ -90,14 +90,13 @@ async def measure(session: Session, place: ChainId, feeds: Sequence[bytes] = ())
     )
 
 
-async def _final_and_head(chain: EvmChain) -> tuple[Header, Header]:
+async def _final_and_head(chain: EvmChain, repeats: int = 2) -> tuple[Header, Header]:
     """Read the head last, so that a node that begins to lag cannot lengthen the finality."""
-    for _ in range(_FINALITY_TRIES):
-        final = await chain.head(Level.FINAL)
-        read_at = trio.current_time()
-        head = await chain.head()
-        if trio.current_time() - read_at < _MAX_GAP_S:
-            break
+    final = await chain.head(Level.FINAL)
+    read_at = trio.current_time()
+    head = await chain.head()
+    if repeats and trio.current_time() - read_at >= _MAX_GAP_S:
+        return await _final_and_head(chain, repeats - 1)
     if head.ref.number < final.ref.number:
         raise RemoteFault("endpoints", Reason.MISSING_BLOCK, "the head is behind the final block")
     return final, head
