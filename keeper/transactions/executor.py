@@ -317,6 +317,10 @@ class Executor:
         is_sent = (chain, role) in self._workers
         return [task.request for task in self._ledger.open_tasks(chain, role)] if is_sent else []
 
+    def policy_calls(self, chain: ChainId, policy: str, deadline: int) -> dict[bytes, bytes]:
+        """Return the calldata of a policy's tasks from a deadline on, by key; none unless live."""
+        return self._ledger.policy_calls(chain, policy, deadline) if self._workers else {}
+
     async def find_task(self, key: bytes) -> LedgerTask | None:
         """Return a task from the ledger, in any mode, or None if it was never planned."""
         return await self._journal.find_task(key)

@@ -462,6 +462,15 @@ class TransactionLedger:
         rows = self._store.read(f"SELECT {_COLUMNS} FROM tx_task WHERE key = ?", (key,))  # noqa: S608 constant columns
         return self._task(rows[0]) if rows else None
 
+    def policy_calls(self, chain: ChainId, policy: str, deadline: int) -> dict[bytes, bytes]:
+        """Return the calldata of a policy's tasks from a deadline on, by their keys."""
+        rows = self._store.read(
+            "SELECT key, data FROM tx_policy JOIN tx_task USING (key)"
+            " WHERE chain = ? AND policy = ? AND deadline >= ? ORDER BY deadline",
+            (chain, policy, deadline),
+        )
+        return {row[0]: row[1] for row in rows}
+
     def open_tasks(self, chain: ChainId, role: SenderRole) -> list[LedgerTask]:
         """Return the open tasks by nonce, followed by the unsigned ones in order of arrival."""
         rows = self._store.read(

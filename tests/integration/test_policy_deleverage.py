@@ -1,6 +1,7 @@
 """A node reduces only its own position, once, before it becomes liquidatable."""
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -13,12 +14,14 @@ from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.deleverage import DeleverageRunner
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.profiles import DELEVERAGE_PROFILE
+from keeper.transactions.request import Status, TaskOutcome
 from policies import api
 from policies.records.format import Decided, Entry
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import anvil_binary
 from tests.support.own_positions import Holdings, OwnKeeper, keeper_with
 from tests.support.policy_network import ETH, PRICE, USD, VENUE
+from tests.support.scripted_policy import ScriptedPolicy, complete_round
 from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
@@ -82,6 +85,17 @@ async def check_reduction(keeper: OwnKeeper, home: Path) -> None:
     size = {leg.market: leg.size for leg in before.legs[account] if leg.size and leg.chain == VENUE}
     left = {leg.market: leg.size for leg in after.legs[account] if leg.size and leg.chain == VENUE}
     assert 0 < left[ETH] < size[ETH]
+
+    # After a restart, no other act reduces the account until a snapshot includes the fill.
+    venue, scripted = setting.network.chain(VENUE).contract("Perps"), ScriptedPolicy()
+    blobs = ("account", account), ("market", ETH)
+    step = api.PlanStep("other", VENUE, "reduce", venue, (("size", api.Wide(10**6)),), blobs)
+    scripted.decisions = (api.Act(b"o" * 32, 0, api.Wide(10**6), 5_000, "", 0, (step,)),)
+    own = DeleverageRunner(setting.network, keeper.address, scripted, executor, keeper.chains, show)
+    with patch.object(executor, "submit", return_value=TaskOutcome(b"", Status.REFUSED)) as submit:
+        for snapshot, orders_sent in ((before, 0), (before, 0), (after, 1)):
+            await complete_round(own, snapshot)
+            assert submit.call_count == orders_sent
 
 
 async def test_a_keeper_ends_its_own_order_that_pays_no_member(anvil_binary, monkeypatch):

@@ -1,10 +1,13 @@
 """A node keeps its basis neutral: the smaller side grows, once, by its own order, within credit."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
 
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.snapshot.derive import Snapshot
@@ -35,7 +38,11 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     config = {"band": BAND, "hold_ms": 0, "max_cost_ppm": 50_000}
     spec = PolicySpec("hedging", "policies.hedging:Hedging", config, budget_ms=5_000)
 
+    arriving: list[Snapshot] = []
+
     def show(snapshot: Snapshot) -> api.MarketView:
+        if arriving:
+            hedger.on_final(arriving.pop())
         gas = tuple(api.Gas(chain, 10**7, 2_000 * 10**8) for chain in keeper.chains)
         return market_view(setting, snapshot, gas, {}, watched={account})
 
@@ -47,12 +54,15 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     hedger = Hedger(setting.network, owner, owner, policy, keeper.executor, keeper.chains, show)
     await keeper.forks.publish({ETH: PRICE})
     before = await keeper.committee.derive()
+    old_head = await keeper.chains[HUB].head()
     assert sizes(before, account) == {chain: units(value) for chain, value in SIDES.items()}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hedger.run)
         await keeper.fill_order(HUB, is_filled)
         after = await keeper.committee.derive()
-        hedger.on_final(after)
+        arriving.append(after)  # it must not drop the order from a round on the older snapshot
+        hedger.on_final(before)
+        await hedger.decided()
         nursery.cancel_scope.cancel()
     left = sizes(after, account)
     assert left[VENUE] == units(SIDES[VENUE]), "the larger side stays"
@@ -62,16 +72,27 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     assert "short on chain" in trade["why"]
 
     # After a restart, the final snapshot may still lack the trade.
-    policy = keeper.policy(spec, home)
+    policy, hub = keeper.policy(spec, home), keeper.chains[HUB]
     hedger = Hedger(setting.network, owner, owner, policy, keeper.executor, keeper.chains, show)
+
+    async def status_at(snapshot: Snapshot) -> dict:
+        hedger.on_final(snapshot)
+        await hedger.decided()
+        assert hedger.status()["trades"] == []
+        return hedger.status()
+
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hedger.run)
-        for snapshot, waiting in ((before, left[HUB] - units(SIDES[HUB])), (after, 0)):
-            while True:
-                hedger.on_final(snapshot)
-                await hedger.decided()
-                if (status := hedger.status())["coins"]:
-                    break
-            assert [asset["trades"] for asset in status["coins"]] == [0]
-            assert sum(market["waiting"] for market in status["places"]) == waiting
+        with patch.object(hub, "head", AsyncMock(return_value=old_head)):
+            assert "unknown size" in (await status_at(before))["warnings"][-1]
+        while not (status := await status_at(before))["coins"]:
+            pass
+        assert waiting(status) == left[HUB] - units(SIDES[HUB])
+        with patch.object(hub, "head", side_effect=RemoteFault("hub", Reason.ENDPOINT_DOWN, "503")):
+            assert "hedging is paused" in (await status_at(before))["warnings"][-1]
+        assert waiting(await status_at(after)) == 0
         nursery.cancel_scope.cancel()
+
+
+def waiting(status: dict) -> int:
+    return sum(market["waiting"] for market in status["places"])

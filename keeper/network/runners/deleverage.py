@@ -24,6 +24,7 @@ from keeper.contracts.calls import step_call
 from keeper.flows.fill_fee import fill_fee
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
+from keeper.network.runners.earlier_orders import EarlierOrders
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.orders import wait_for_order
 from keeper.settings.config import Config
@@ -95,21 +96,27 @@ class DeleverageRunner(PolicyLoop):
         """By task and position state, the attempts that the executor has stored and that failed."""
         self.reduced = 0
         self.reductions = FailedAttempts("reduction of an own position")
+        self._earlier = EarlierOrders(
+            network, owner, executor, DELEVERAGE_PROFILE, chains, self.reductions
+        )
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Receive a final view. The built-in policy needs it only while it has an account."""
-        for task, (chain, block) in list(self._busy.items()):
-            cut = snapshot.cut.get(chain)
-            if block > 0 and cut is not None and cut.number >= block:
-                del self._busy[task]
         in_use = any(account in snapshot.margins for account in self._accounts)
         if in_use or self._policy.follows_every_view:
             super().on_final(snapshot)
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
+        for task, (chain, block) in list(self._busy.items()):
+            cut = snapshot.cut.get(chain)
+            if block > 0 and cut is not None and cut.number >= block:
+                del self._busy[task]
+        reducing = {order.account for order in self._earlier.beyond(snapshot, nursery)}
         outcome = await self._policy.decide(self._build_view(snapshot))
         for act in outcome.decisions:
-            if isinstance(act, Act) and act.task not in self._busy:
+            if not isinstance(act, Act) or act.task in self._busy:
+                continue
+            if reducing.isdisjoint(dict(step.blobs).get("account") for step in act.steps):
                 self._busy[act.task] = (ChainId(0), 0)
                 nursery.start_soon(self._act, act, snapshot)
         if not (outcome.decisions or self._busy):

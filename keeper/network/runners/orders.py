@@ -31,6 +31,8 @@ class OrderOutcome:
 
     block: int
     cancelled: str = ""
+    traded: int | None = None
+    """The signed change of the position; None if the endpoint's logs do not show the outcome."""
 
 
 async def wait_for_order(
@@ -64,8 +66,7 @@ async def wait_for_order(
             head = await chain.head()
             if head.ref.number >= placed.block:
                 if not any(await chain.call(venue, query, head.ref)):
-                    cause = await _cancellation(chain, venue, account, placed, head.ref)
-                    return OrderOutcome(head.ref.number, cause)
+                    return await _outcome(chain, venue, account, placed, head.ref)
                 if trio.current_time() >= overdue:
                     overdue = trio.current_time() + OWN_FILL_S
                     await fill(head)
@@ -77,10 +78,10 @@ async def wait_for_order(
         await trio.sleep(POLL_S)
 
 
-async def _cancellation(
+async def _outcome(
     chain: Chain, venue: bytes, account: bytes, placed: TaskOutcome, head: BlockRef
-) -> str:
-    """Return why the venue cancelled an order, or an empty string if it did not."""
+) -> OrderOutcome:
+    """Return the outcome of an order that is no longer pending at a head."""
     # Both events start with the order's number. In `Filled`, word 2 is the traded size, which is 0
     # for a cancellation, and word 4 is the reason.
     ordered, filled, number = topic("Perps", "Ordered"), topic("Perps", "Filled"), None
@@ -89,5 +90,7 @@ async def _cancellation(
             number = unsigned(event.data, 0)
         elif event.topics == (filled, account) and unsigned(event.data, 0) == number:
             cause = printable(event.data[128:160].rstrip(b"\0").decode(errors="replace"))
-            return "" if signed(event.data, 2) else cause or "no reason given"
-    return ""
+            traded = signed(event.data, 2)
+            cancelled = "" if traded else cause or "no reason given"
+            return OrderOutcome(event.block.number, cancelled, traded)
+    return OrderOutcome(head.number)

@@ -13,6 +13,7 @@ import trio
 
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
+from keeper.network.runners.earlier_orders import EarlierOrder
 from keeper.snapshot.derive import Snapshot
 
 ASSUMED_LATENCY_MS = 45_000
@@ -50,6 +51,9 @@ class PendingOrders:
 
     def __init__(self, chains: Iterable[ChainId]) -> None:
         self._orders: list[PendingOrder] = []
+        self._earlier_fills: list[PendingOrder] = []
+        self.unknown_on: set[ChainId] = set()
+        """The chains with an order of an earlier run whose outcome is not known."""
         self._latency_ms = dict.fromkeys(chains, ASSUMED_LATENCY_MS)
         self._rejections = defaultdict[PositionKey, Schedule](Schedule)
 
@@ -73,14 +77,22 @@ class PendingOrders:
         self._rejections[order.position].start()
         self.drop(order)
 
-    def drop_included(self, snapshot: Snapshot) -> None:
-        """Forget the orders whose fills a snapshot includes."""
+    def begin_round(self, snapshot: Snapshot, earlier: Iterable[EarlierOrder]) -> None:
+        """Keep only the orders that the round's snapshot lacks. A newer one must drop none."""
 
         def is_included(order: PendingOrder) -> bool:
             cut = snapshot.cut.get(order.position.chain)
             return cut is not None and 0 < order.fill_block <= cut.number
 
         self._orders = [order for order in self._orders if not is_included(order)]
+        self._earlier_fills, self.unknown_on = [], set()
+        for one in earlier:
+            if one.outcome is None or one.outcome.traded is None:
+                self.unknown_on.add(one.chain)
+            else:
+                position = PositionKey(one.account, one.chain, one.market)
+                fill = PendingOrder(position, one.outcome.traded, 0, one.outcome.block)
+                self._earlier_fills.append(fill)
 
     def in_cooldown(self, position: PositionKey) -> bool:
         """Return whether an order for a position was rejected within `COOLDOWN_S`."""
@@ -88,7 +100,7 @@ class PendingOrders:
 
     def any_on(self, chain: ChainId) -> bool:
         """Return whether a chain has a pending order, filled or not."""
-        return any(order.position.chain == chain for order in self._orders)
+        return any(order.position.chain == chain for order in self._earlier_fills + self._orders)
 
     def has_unfilled(self, account: bytes, chain: ChainId) -> bool:
         """Return whether an account has an unfilled order on a chain."""
@@ -100,7 +112,8 @@ class PendingOrders:
 
     def net_size(self, position: PositionKey) -> int:
         """Return the signed change that the pending orders make to a position."""
-        return sum(order.size for order in self._orders if order.position == position)
+        orders = self._earlier_fills + self._orders
+        return sum(order.size for order in orders if order.position == position)
 
     def latency_ms(self, position: PositionKey) -> int:
         """Return the chain's usual time to a fill, or an unfilled order's age if that is longer."""

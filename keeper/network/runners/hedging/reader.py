@@ -8,7 +8,6 @@ account, chain and market, with the cost of a trade there and the value that may
 """
 
 from collections.abc import Mapping, Sequence
-from itertools import product
 from typing import Any, NamedTuple
 
 import structlog
@@ -20,10 +19,8 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
-from keeper.network.runners.hedging.earlier_run import EarlierRun
 from keeper.network.runners.hedging.pending import PendingOrders, PositionKey
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot.derive import Snapshot
 from policies import api
 
 log = structlog.get_logger(__name__)
@@ -52,8 +49,7 @@ class HedgeReader:
         accounts: the keeper's margin accounts, each with its index among the owner's accounts.
         wallet: the address that holds the keeper's tokens on every chain.
         first_account_credit: µUSD wanted at every venue for index 0. Others keep their credit.
-        orders: this run's pending orders.
-        earlier: by chain, the orders of earlier runs.
+        orders: this keeper's pending orders.
     """
 
     def __init__(
@@ -64,11 +60,9 @@ class HedgeReader:
         wallet: bytes,
         first_account_credit: int,
         orders: PendingOrders,
-        earlier: Mapping[ChainId, EarlierRun],
     ) -> None:
         self._network, self._chains, self._accounts = network, chains, accounts
         self._wallet, self._orders = wallet, orders
-        self._earlier = earlier
         self._first_account_credit = first_account_credit
         self._funds: dict[ChainId, list[api.Holding]] = {}
         """The wallet's tokens at each chain's last successful read."""
@@ -82,19 +76,19 @@ class HedgeReader:
         """The wallet's last known tokens on all chains."""
         return [holding for holdings in self._funds.values() for holding in holdings]
 
-    async def read(self, base_view: api.MarketView, snapshot: Snapshot) -> list[api.Venue]:
+    async def read(self, base_view: api.MarketView) -> list[api.Venue]:
         """Return the markets of the chains that respond, and update the funds held there.
 
         A chain that does not respond keeps its last known funds. Without them, the policy would
         see an exposure that does not exist and trade against it on another chain.
         """
         venues, errors = list[api.Venue](), dict[ChainId, str]()
-        self.chains_with_unknown_orders.clear()
+        self.chains_with_unknown_orders = set(self._orders.unknown_on)
 
         async def read_one(spec: ChainSpec) -> None:
             try:
                 with trio.fail_after(READ_TIMEOUT_S):
-                    rows, self._funds[spec.id] = await self._read_chain(spec, base_view, snapshot)
+                    rows, self._funds[spec.id] = await self._read_chain(spec, base_view)
             except (RemoteFault, trio.TooSlowError) as error:
                 errors[spec.id] = str(error) or f"no response within {READ_TIMEOUT_S:.0f} s"
                 if spec.id not in self.errors:
@@ -125,7 +119,7 @@ class HedgeReader:
         return "" if venues else "no own account has collateral or credit, or no venue can be read"
 
     async def _read_chain(
-        self, spec: ChainSpec, base_view: api.MarketView, snapshot: Snapshot
+        self, spec: ChainSpec, base_view: api.MarketView
     ) -> tuple[list[api.Venue], list[api.Holding]]:
         """Return the markets where own accounts may trade on a chain, and the tokens held there.
 
@@ -148,9 +142,6 @@ class HedgeReader:
         losses = ("lost", "seen_loss") if contracts.credit_names_losses else ()
         for name in ("credit", "exposure", "waiting", *losses):
             queries += [(name, account) for account in self._accounts]
-        earlier = self._earlier[spec.id]
-        if not earlier.is_read:
-            queries += product(["position"], self._accounts, markets)
         reads = [Call(perps, encode_call("Perps", *query)) for query in queries]
         reads += [Call(token.address, balance_of(self._wallet)) for token in tokens]
         answers = await chain.calls(reads, head.ref)
@@ -163,8 +154,6 @@ class HedgeReader:
             for token, answer in zip(tokens, answers[len(queries) :], strict=True)
             if answer.ok
         ]
-        await self._note_other_orders(spec.id, head.ref.number, results)
-        cut = snapshot.cut[spec.id].number if spec.id in snapshot.cut else 0
         accounts_in_view = {account.account for account in base_view.accounts}
         head_age_ms = max(0, base_view.now_ms - head.timestamp * 1000)
         rows = []
@@ -181,6 +170,8 @@ class HedgeReader:
                 self.credits[account, spec.id] = WantedCredit(wanted, expires_in_s)
             if not (limit or account in accounts_in_view):
                 continue
+            if results["waiting", account] and not self._orders.has_unfilled(account, spec.id):
+                self.chains_with_unknown_orders.add(spec.id)
             for market in markets:
                 terms, skew = results["market", market], results["skew", market]
                 if terms is None or skew is None:
@@ -188,7 +179,6 @@ class HedgeReader:
                 position = PositionKey(account, spec.id, market)
                 free_credit = self._free_credit(position, limit_left, results["exposure", account])
                 scale = terms[_SKEW_SCALE]
-                traded = earlier.change_since(cut, position, size_in(base_view, position, perps))
                 rows.append(
                     api.Venue(
                         account=account,
@@ -203,28 +193,10 @@ class HedgeReader:
                         * max(-scale, min(scale, skew))
                         // scale,
                         latency_ms=max(self._orders.latency_ms(position), head_age_ms),
-                        waiting=api.Wide(traded + self._orders.net_size(position)),
+                        waiting=api.Wide(self._orders.net_size(position)),
                     )
                 )
         return rows, funds
-
-    async def _note_other_orders(
-        self, chain: ChainId, block: int, results: Mapping[tuple[Any, ...], Any]
-    ) -> None:
-        """Note a pending order that this run has not sent, or else the first positions."""
-        earlier = self._earlier[chain]
-        if await earlier.has_order_after(block) or any(
-            results["waiting", account] and not self._orders.has_unfilled(account, chain)
-            for account in self._accounts
-        ):
-            self.chains_with_unknown_orders.add(chain)
-        elif not earlier.is_read:
-            sizes = {
-                PositionKey(query[1], chain, query[2]): holding[0]
-                for query, holding in results.items()
-                if query[0] == "position" and holding is not None
-            }
-            earlier.record(block, sizes)
 
     def _free_credit(
         self, position: PositionKey, limit: int, exposure: Sequence[int] | None
@@ -235,18 +207,6 @@ class HedgeReader:
         initial_margin, _maintenance_margin, unrealised_profit, *_ = exposure
         usable = limit * (PPM - UNUSED_CREDIT_PPM) // PPM
         return max(0, usable - initial_margin + min(0, unrealised_profit))
-
-
-def size_in(view: api.MarketView, position: PositionKey, venue: bytes) -> int:
-    """Return the signed size of a position in a view."""
-    wanted = position.chain, venue, position.market, api.PERP
-    return sum(
-        leg.size
-        for account in view.accounts
-        if account.account == position.account
-        for leg in api.legs_of(account)
-        if (leg.chain, leg.venue, leg.market, leg.kind) == wanted
-    )
 
 
 def _decode_or_none(name: str, result: Simulation) -> Any:

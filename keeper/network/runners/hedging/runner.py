@@ -37,9 +37,9 @@ from keeper.network.objects import HedgedAsset, HedgeMarket, HedgeTrade, Hedging
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.deleverage import OWN_ACCOUNTS
-from keeper.network.runners.hedging.earlier_run import EarlierRun
+from keeper.network.runners.earlier_orders import EarlierOrders
 from keeper.network.runners.hedging.pending import PendingOrder, PendingOrders, PositionKey
-from keeper.network.runners.hedging.reader import HedgeReader, size_in
+from keeper.network.runners.hedging.reader import HedgeReader
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.orders import wait_for_order
 from keeper.settings.config import Config
@@ -110,10 +110,7 @@ class Hedger(PolicyLoop):
         self._network = network
         self._executor, self._chains, self._build_view = executor, chains, build_view
         self._orders = PendingOrders(chains)
-        earlier = {chain: EarlierRun(executor, chain) for chain in chains}
-        self._reader = HedgeReader(
-            network, chains, self._accounts, wallet, credit, self._orders, earlier
-        )
+        self._reader = HedgeReader(network, chains, self._accounts, wallet, credit, self._orders)
         self._credit_requests = defaultdict[tuple[bytes, ChainId], Schedule](Schedule)
         self._paused = ""
         self._chains_with_unknown_orders: tuple[ChainId, ...] = ()
@@ -123,6 +120,9 @@ class Hedger(PolicyLoop):
         self._trades: deque[HedgeTrade] = deque(maxlen=MAX_RECENT_TRADES)
         self._renewals = FailedAttempts("renewal of the credit for hedging")
         self._attempts = FailedAttempts("hedge")
+        self._earlier = EarlierOrders(
+            network, owner, executor, HEDGE_PROFILE, chains, self._attempts
+        )
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the reads, the requests for credit and the trades that fail or are blocked."""
@@ -137,15 +137,10 @@ class Hedger(PolicyLoop):
         yield from self._renewals.pending()
         yield from self._attempts.pending()
 
-    def on_final(self, snapshot: Snapshot) -> None:
-        """Receive a finalized view, and drop the pending orders whose trades it includes."""
-        self._orders.drop_included(snapshot)
-        super().on_final(snapshot)
-
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
+        self._orders.begin_round(snapshot, self._earlier.beyond(snapshot, nursery))
         base_view = self._build_view(snapshot)
-        read = await self._reader.read(base_view, snapshot)
-        venues = [_with_borrowing(venue, snapshot) for venue in read]
+        venues = [_with_borrowing(at, snapshot) for at in await self._reader.read(base_view)]
         if self._executor.mode is Mode.LIVE:
             self._renew_credit(nursery)
         # Hedging pauses while its funds or an order are unknown, or it has nowhere to trade.
@@ -227,7 +222,16 @@ class Hedger(PolicyLoop):
             return f"{step.kind} on chain {chain} does not name an account and market of `venues`"
         price = next(price for price in view.prices if price.market == market)
         closes = step.kind == "reduce"
-        position = size_in(view, PositionKey(account, chain, market), step.venue)
+        position = next(
+            (
+                leg.size
+                for account_row in view.accounts
+                if account_row.account == account
+                for leg in api.legs_of(account_row)
+                if (leg.chain, leg.venue, leg.market, leg.kind) == (*row_key[1:], api.PERP)
+            ),
+            0,
+        )
         value = abs(size) * price.price // 10 ** (price.decimals + 2)  # from 10**-8 USD to µUSD
         if step.kind not in ("open", "reduce") or not size:
             return f"{step.kind} of {size} is not a trade; use open or reduce with a non-zero size"

@@ -117,6 +117,7 @@ async def test_the_policy_sees_all_own_accounts_above_the_near_threshold(monkeyp
     for account in accounts:
         env.deposit(account, A, 1_000 * USD)
     node = Mock(network=env.network, keys=Mock(operator=secret), watchers={})
+    node.executor.limited_to().policy_calls.return_value = {}
     config = Mock(policies={"deleverage": "deleverage"}, mode_of=lambda _kind: "shadow")
     costs = Mock(gas=lambda _: (), bonuses={})
     await complete_round(deleverage.deleverage_runner(node, config, env.setting, costs), env.view())
