@@ -96,6 +96,12 @@ async def check_reduction(keeper: OwnKeeper, home: Path) -> None:
         for snapshot, orders_sent in ((before, 0), (before, 0), (after, 1)):
             await complete_round(own, snapshot)
             assert submit.call_count == orders_sent
+        # An order that the first snapshot includes needs no logs.
+        chains = keeper.chains
+        own = DeleverageRunner(setting.network, keeper.address, scripted, executor, chains, show)
+        with patch.object(chains[VENUE], "history", side_effect=AssertionError):
+            await complete_round(own, after)
+        assert submit.call_count == 2
 
 
 async def test_a_keeper_ends_its_own_order_that_pays_no_member(anvil_binary, monkeypatch):

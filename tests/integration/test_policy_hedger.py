@@ -8,7 +8,9 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.network.runners import orders
 from keeper.network.runners.auction.market_view import market_view
+from keeper.network.runners.hedging import runner
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.snapshot.derive import Snapshot
 from policies import api
@@ -24,7 +26,9 @@ SIDES = {VENUE: 30_000 * USD, HUB: -10_000 * USD}
 BAND = 5_000 * USD
 
 
-async def test_the_smaller_side_of_a_basis_grows_once(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_the_smaller_side_of_a_basis_grows_once(anvil_binary, tmp_path, monkeypatch):
+    monkeypatch.setattr(runner, "POLL_S", 0.1)
+    monkeypatch.setattr(orders, "POLL_S", 0.1)
     async with keeper_with(anvil_binary, Holdings(100_000 * USD, 20_000 * USD, SIDES)) as keeper:
         await check_hedging(keeper, tmp_path)
 
@@ -46,6 +50,11 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
         gas = tuple(api.Gas(chain, 10**7, 2_000 * 10**8) for chain in keeper.chains)
         return market_view(setting, snapshot, gas, {}, watched={account})
 
+    async def status_at(snapshot: Snapshot) -> dict:
+        hedger.on_final(snapshot)
+        await hedger.decided()
+        return hedger.status()
+
     def is_filled() -> bool:
         hedger.on_final(before)  # repeating a snapshot must not repeat the order
         return any(trade["state"] == "filled" for trade in hedger.status()["trades"])
@@ -58,11 +67,24 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     assert sizes(before, account) == {chain: units(value) for chain, value in SIDES.items()}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hedger.run)
+        fork = keeper.forks.by_chain[HUB]
+        while not await keeper.has_order(HUB):
+            await status_at(before)
+            await fork.anvil.mine()
+        unfilled = await fork.anvil.rpc.call("evm_snapshot", [])
         await keeper.fill_order(HUB, is_filled)
+        # A reorg moves the fill, and a cut lies between its old block and its new one.
+        old_fill = (await fork.chain.head()).ref.number
+        await fork.anvil.rpc.call("evm_revert", [unfilled])
+        while (await fork.chain.head()).ref.number <= old_fill:
+            await fork.anvil.mine()
+        before = await keeper.committee.derive()
+        await keeper.fill_once(HUB)
+        await fork.anvil.mine()
+        assert waiting(await status_at(before)) < 0
         after = await keeper.committee.derive()
         arriving.append(after)  # it must not drop the order from a round on the older snapshot
-        hedger.on_final(before)
-        await hedger.decided()
+        await status_at(before)
         nursery.cancel_scope.cancel()
     left = sizes(after, account)
     assert left[VENUE] == units(SIDES[VENUE]), "the larger side stays"
@@ -74,13 +96,6 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     # After a restart, the final snapshot may still lack the trade.
     policy, hub = keeper.policy(spec, home), keeper.chains[HUB]
     hedger = Hedger(setting.network, owner, owner, policy, keeper.executor, keeper.chains, show)
-
-    async def status_at(snapshot: Snapshot) -> dict:
-        hedger.on_final(snapshot)
-        await hedger.decided()
-        assert hedger.status()["trades"] == []
-        return hedger.status()
-
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hedger.run)
         with patch.object(hub, "head", AsyncMock(return_value=old_head)):
@@ -92,6 +107,7 @@ async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
             assert "hedging is paused" in (await status_at(before))["warnings"][-1]
         assert waiting(await status_at(after)) == 0
         nursery.cancel_scope.cancel()
+    assert hedger.status()["trades"] == []
 
 
 def waiting(status: dict) -> int:

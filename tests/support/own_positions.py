@@ -82,19 +82,27 @@ class OwnKeeper:
         record = self.entries.append
         return PolicyInstance(spec.name, "own", spec, home, self.store, record, Metrics())
 
+    async def has_order(self, chain: ChainId) -> bool:
+        """Return whether the keeper's account has a mined order that is not filled."""
+        fork, waiting = self.forks.by_chain[chain], encode_call("Perps", "waiting", self.account)
+        head = await fork.chain.head()
+        return any(await fork.chain.call(contract(fork.spec, "Perps"), waiting, head.ref))
+
+    async def fill_once(self, chain: ChainId) -> None:
+        """Skip the venue's wait, and send the fill of the keeper's order."""
+        fork = self.forks.by_chain[chain]
+        data = encode_call("Perps", "fill", self.account, self.account)
+        fill = BatchCall(contract(fork.spec, "Perps"), data, gas=10**6)
+        await fork.mine_to((await fork.chain.head()).timestamp + WAIT_S + 1)
+        (raw,) = await BatchSender(fork.anvil.rpc, chain, fork.anvil.key(0)).sign([fill])
+        await fork.anvil.rpc.call("eth_sendRawTransaction", [raw])
+
     async def fill_order(self, chain: ChainId, done: Callable[[], bool]) -> None:
         """Mine the keeper's order, and fill it after the venue's wait, until `done` is true."""
-        fork = self.forks.by_chain[chain]
-        perps = contract(fork.spec, "Perps")
-        waiting = encode_call("Perps", "waiting", self.account)
-        fill = BatchCall(perps, encode_call("Perps", "fill", self.account, self.account), gas=10**6)
         while not done():
-            await fork.anvil.mine()
-            head = await fork.chain.head()
-            if any(await fork.chain.call(perps, waiting, head.ref)):
-                await fork.mine_to(head.timestamp + WAIT_S + 1)
-                (raw,) = await BatchSender(fork.anvil.rpc, chain, fork.anvil.key(0)).sign([fill])
-                await fork.anvil.rpc.call("eth_sendRawTransaction", [raw])
+            await self.forks.by_chain[chain].anvil.mine()
+            if await self.has_order(chain):
+                await self.fill_once(chain)
             await trio.sleep(0.05)
 
 

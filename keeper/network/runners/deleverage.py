@@ -7,7 +7,7 @@ The venue identifies the owner by the sender, so no other account can be reduced
 validated here: it must reduce an existing position of an own account by at most its size.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 import structlog
@@ -18,15 +18,16 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
+from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
 from keeper.contracts.calls import step_call
 from keeper.flows.fill_fee import fill_fee
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
-from keeper.network.runners.earlier_orders import EarlierOrders
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.orders import wait_for_order
+from keeper.network.runners.stored_orders import StoredOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -94,11 +95,19 @@ class DeleverageRunner(PolicyLoop):
         """By task, the (chain, block) that a cut must reach first. Block 0: it is still running."""
         self._tries: dict[bytes, int] = {}
         """By task and position state, the attempts that the executor has stored and that failed."""
+        self._unknown_on: set[ChainId] = set()
         self.reduced = 0
         self.reductions = FailedAttempts("reduction of an own position")
-        self._earlier = EarlierOrders(
+        self._stored = StoredOrders(
             network, owner, executor, DELEVERAGE_PROFILE, chains, self.reductions
         )
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the reductions that fail, and those from before the start that hold up others."""
+        yield from self.reductions.pending()
+        for chain in sorted(self._unknown_on):
+            cause = "its outcome is unknown, so its account is not reduced further"
+            yield PendingWork("earlier reduction", chain, None, 2 * SEND_S, cause)
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Receive a final view. The built-in policy needs it only while it has an account."""
@@ -111,12 +120,14 @@ class DeleverageRunner(PolicyLoop):
             cut = snapshot.cut.get(chain)
             if block > 0 and cut is not None and cut.number >= block:
                 del self._busy[task]
-        reducing = {order.account for order in self._earlier.beyond(snapshot, nursery)}
+        earlier = await self._stored.beyond(snapshot, nursery)
+        self._unknown_on = {order.chain for order in earlier if order.traded is None}
         outcome = await self._policy.decide(self._build_view(snapshot))
         for act in outcome.decisions:
             if not isinstance(act, Act) or act.task in self._busy:
                 continue
-            if reducing.isdisjoint(dict(step.blobs).get("account") for step in act.steps):
+            accounts = {dict(step.blobs).get("account") for step in act.steps}
+            if not any(order.account in accounts for order in earlier):
                 self._busy[act.task] = (ChainId(0), 0)
                 nursery.start_soon(self._act, act, snapshot)
         if not (outcome.decisions or self._busy):

@@ -33,6 +33,8 @@ class OrderOutcome:
     cancelled: str = ""
     traded: int | None = None
     """The signed change of the position; None if the endpoint's logs do not show the outcome."""
+    number: int = 0
+    """Its place among the account's orders, from 1; 0 if the logs do not show it."""
 
 
 async def wait_for_order(
@@ -92,5 +94,5 @@ async def _outcome(
             cause = printable(event.data[128:160].rstrip(b"\0").decode(errors="replace"))
             traded = signed(event.data, 2)
             cancelled = "" if traded else cause or "no reason given"
-            return OrderOutcome(event.block.number, cancelled, traded)
+            return OrderOutcome(head.number, cancelled, traded, unsigned(event.data, 0))
     return OrderOutcome(head.number)

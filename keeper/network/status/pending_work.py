@@ -28,7 +28,7 @@ def _listed(
     workers += [work.auction, work.award_runner.executions]
     if isinstance(work, MemberWork):
         workers += [work.due_calls, work.payer, work.bridge_relayers, work.risk.conservation]
-        workers += [work.hedger, work.deleverage.reductions if work.deleverage else None]
+        workers += [work.hedger, work.deleverage]
         yield from lapsed_withdrawals(work.snapshots.setting.network, snapshot)
     for worker in workers:
         if worker is not None:

@@ -5,7 +5,7 @@ An order counts as executed from the moment it is sent, so that the policy does 
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -13,8 +13,7 @@ import trio
 
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
-from keeper.network.runners.earlier_orders import EarlierOrder
-from keeper.snapshot.derive import Snapshot
+from keeper.network.runners.stored_orders import StoredOrder
 
 ASSUMED_LATENCY_MS = 45_000
 """The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
@@ -37,8 +36,7 @@ class PendingOrder:
     position: PositionKey
     size: int
     sent_at: float
-    fill_block: int = 0
-    """A block that includes its fill; 0 while it is unfilled."""
+    is_filled: bool = False
 
     @property
     def age_ms(self) -> int:
@@ -51,9 +49,8 @@ class PendingOrders:
 
     def __init__(self, chains: Iterable[ChainId]) -> None:
         self._orders: list[PendingOrder] = []
-        self._earlier_fills: list[PendingOrder] = []
         self.unknown_on: set[ChainId] = set()
-        """The chains with an order of an earlier run whose outcome is not known."""
+        """The chains with a stored order whose outcome is not known."""
         self._latency_ms = dict.fromkeys(chains, ASSUMED_LATENCY_MS)
         self._rejections = defaultdict[PositionKey, Schedule](Schedule)
 
@@ -63,9 +60,9 @@ class PendingOrders:
         self._orders.append(order)
         return order
 
-    def mark_filled(self, order: PendingOrder, block: int) -> None:
+    def mark_filled(self, order: PendingOrder) -> None:
         """Record a fill, and average its latency into the estimate for its chain."""
-        order.fill_block, chain = block, order.position.chain
+        order.is_filled, chain = True, order.position.chain
         self._latency_ms[chain] = (self._latency_ms[chain] + order.age_ms) // 2
 
     def drop(self, order: PendingOrder) -> None:
@@ -77,22 +74,14 @@ class PendingOrders:
         self._rejections[order.position].start()
         self.drop(order)
 
-    def begin_round(self, snapshot: Snapshot, earlier: Iterable[EarlierOrder]) -> None:
-        """Keep only the orders that the round's snapshot lacks. A newer one must drop none."""
-
-        def is_included(order: PendingOrder) -> bool:
-            cut = snapshot.cut.get(order.position.chain)
-            return cut is not None and 0 < order.fill_block <= cut.number
-
-        self._orders = [order for order in self._orders if not is_included(order)]
-        self._earlier_fills, self.unknown_on = [], set()
-        for one in earlier:
-            if one.outcome is None or one.outcome.traded is None:
-                self.unknown_on.add(one.chain)
-            else:
+    def begin_round(self, stored: Sequence[StoredOrder]) -> None:
+        """Replace the filled orders with the stored ones that the round's snapshot lacks."""
+        self._orders = [order for order in self._orders if not order.is_filled]
+        for one in stored:
+            if one.traded is not None:
                 position = PositionKey(one.account, one.chain, one.market)
-                fill = PendingOrder(position, one.outcome.traded, 0, one.outcome.block)
-                self._earlier_fills.append(fill)
+                self._orders.append(PendingOrder(position, one.traded, 0, is_filled=True))
+        self.unknown_on = {one.chain for one in stored if one.traded is None}
 
     def in_cooldown(self, position: PositionKey) -> bool:
         """Return whether an order for a position was rejected within `COOLDOWN_S`."""
@@ -100,26 +89,25 @@ class PendingOrders:
 
     def any_on(self, chain: ChainId) -> bool:
         """Return whether a chain has a pending order, filled or not."""
-        return any(order.position.chain == chain for order in self._earlier_fills + self._orders)
+        return any(order.position.chain == chain for order in self._orders)
 
     def has_unfilled(self, account: bytes, chain: ChainId) -> bool:
         """Return whether an account has an unfilled order on a chain."""
         return any(
             (order.position.account, order.position.chain) == (account, chain)
             for order in self._orders
-            if not order.fill_block
+            if not order.is_filled
         )
 
     def net_size(self, position: PositionKey) -> int:
         """Return the signed change that the pending orders make to a position."""
-        orders = self._earlier_fills + self._orders
-        return sum(order.size for order in orders if order.position == position)
+        return sum(order.size for order in self._orders if order.position == position)
 
     def latency_ms(self, position: PositionKey) -> int:
         """Return the chain's usual time to a fill, or an unfilled order's age if that is longer."""
         ages_ms = [
             order.age_ms
             for order in self._orders
-            if order.position == position and not order.fill_block
+            if order.position == position and not order.is_filled
         ]
         return max([self._latency_ms[position.chain], *ages_ms])

@@ -37,11 +37,11 @@ from keeper.network.objects import HedgedAsset, HedgeMarket, HedgeTrade, Hedging
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.deleverage import OWN_ACCOUNTS
-from keeper.network.runners.earlier_orders import EarlierOrders
 from keeper.network.runners.hedging.pending import PendingOrder, PendingOrders, PositionKey
 from keeper.network.runners.hedging.reader import HedgeReader
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.orders import wait_for_order
+from keeper.network.runners.stored_orders import StoredOrder, StoredOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -120,9 +120,7 @@ class Hedger(PolicyLoop):
         self._trades: deque[HedgeTrade] = deque(maxlen=MAX_RECENT_TRADES)
         self._renewals = FailedAttempts("renewal of the credit for hedging")
         self._attempts = FailedAttempts("hedge")
-        self._earlier = EarlierOrders(
-            network, owner, executor, HEDGE_PROFILE, chains, self._attempts
-        )
+        self._stored = StoredOrders(network, owner, executor, HEDGE_PROFILE, chains, self._attempts)
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the reads, the requests for credit and the trades that fail or are blocked."""
@@ -138,7 +136,7 @@ class Hedger(PolicyLoop):
         yield from self._attempts.pending()
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
-        self._orders.begin_round(snapshot, self._earlier.beyond(snapshot, nursery))
+        self._orders.begin_round(await self._stored.beyond(snapshot, nursery))
         base_view = self._build_view(snapshot)
         venues = [_with_borrowing(at, snapshot) for at in await self._reader.read(base_view)]
         if self._executor.mode is Mode.LIVE:
@@ -270,6 +268,7 @@ class Hedger(PolicyLoop):
         if not outcome.succeeded:
             if self._executor.mode is Mode.LIVE:
                 self._attempts.finish(chain_id, outcome.failure)
+                self._stored.add(key, StoredOrder(*order.position))  # it may still succeed
             self._orders.mark_rejected(order)
             return
         result = await wait_for_order(
@@ -281,7 +280,9 @@ class Hedger(PolicyLoop):
             self._attempts.finish(chain_id, f"the venue has cancelled it: {result.cancelled}")
             self._orders.mark_rejected(order)
             return
-        self._orders.mark_filled(order, result.block)
+        traded = result.traded or order.size
+        self._stored.add(key, StoredOrder(*order.position, traded, result.number))
+        self._orders.mark_filled(order)
         self._attempts.finish(chain_id)
         trade.state = "filled"
 
