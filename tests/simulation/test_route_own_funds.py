@@ -614,7 +614,11 @@ async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_pat
         assert len(causes()) == 2
 
 
-async def test_transfers_that_cannot_start_stay_pending_through_their_backoff(tmp_path):
+async def test_transfers_that_cannot_start_stay_pending_through_their_backoff(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("keeper.network.runners.routing.runner.READ_PAUSES_S", (0, 0))
+
     def unsent():
         return [work for work in node.router.pending() if work.name.startswith("start")]
 

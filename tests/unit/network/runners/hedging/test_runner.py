@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 import trio
-from eth_abi import encode
+from eth_abi import decode, encode
 from structlog.testing import capture_logs
 
 from keeper.chain.port import Call, Simulation
@@ -68,6 +68,7 @@ class Venue:
         self.id, self.silent, self.waiting, self.limit = chain, False, 0, 10_000 * USD
         self.until, self.block = NOW + 3_600, 7
         self.cancels, self.balance, self.delay_s = b"", 0, 0
+        self.ordered = 0
 
     async def head(self) -> Any:
         await trio.sleep(self.delay_s)
@@ -105,7 +106,7 @@ class Venue:
 
         def event(name: str, transaction: bytes, number: int, cause: bytes) -> Any:
             types = ["uint64", "bytes32", "int256", "uint256", "bytes32"]
-            data = encode(types, [number, ETH, 0 if cause else 1, 0, cause])
+            data = encode(types, [number, ETH, 0 if cause else self.ordered, 0, cause])
             topics = (topic("Perps", name), ACCOUNT)
             return SimpleNamespace(topics=topics, transaction=transaction, data=data)
 
@@ -149,12 +150,23 @@ class Executor:
     def __init__(self, chains: dict[ChainId, Venue]) -> None:
         self.sent: list[Any] = []
         self._chains = chains
+        self._tasks: dict[bytes, Any] = {}
 
     async def submit(self, intent: Any, *, wait_for_finality: bool) -> Any:
         self.sent.append(intent)
         if intent.data[:4] == ORDER:
             self._chains[intent.chain].waiting = 1
-        return TaskOutcome(intent.key, Status.SUCCEEDED, transaction=b"ours", block=7)
+            size, closes = decode(["int256", "bool"], intent.data[68:132])
+            self._chains[intent.chain].ordered = -size if closes else size
+        outcome = TaskOutcome(intent.key, Status.SUCCEEDED, transaction=b"ours", block=7)
+        self._tasks[intent.key] = SimpleNamespace(open=True, outcome=outcome)
+        return outcome
+
+    def policy_calls(self, *_: object) -> dict[bytes, bytes]:
+        return {}
+
+    async def find_task(self, key: bytes) -> Any:
+        return self._tasks.get(key)
 
 
 ORDER = encode_call("Perps", "order", 0, ETH, 1, False, 0)[:4]
@@ -162,13 +174,16 @@ ORDER = encode_call("Perps", "order", 0, ETH, 1, False, 0)[:4]
 
 def snapshot(number: int = 1, cut: int = 7) -> Any:
     """A snapshot of an account that is four ether long on the first chain and one short on the
-    second.
+    second. Its second order is placed in block 7, and filled in block 9.
     """
     ledger = LossLedger(borrowing={SECOND: BorrowingIndex(0, 0, rate_ppm=3_650)})
+    counts = {topic("Perps", "Ordered"): 2, topic("Perps", "Filled"): 2 if cut >= 9 else 1}
+    table = SimpleNamespace(get=lambda _venue, event, _account: counts[event].to_bytes(32))
     return SimpleNamespace(
         number=number,
+        cache=SimpleNamespace(sources=SimpleNamespace(tables={FIRST: table, SECOND: table})),
         state=SimpleNamespace(rules={"transfer": ledger.encode()}),
-        cut={chain: SimpleNamespace(number=cut) for chain in (FIRST, SECOND)},
+        cut={chain: SimpleNamespace(number=cut, timestamp=NOW) for chain in (FIRST, SECOND)},
     )
 
 
