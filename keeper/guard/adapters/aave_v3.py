@@ -138,8 +138,10 @@ class AaveMarket:
 
         If the hourly reload fails, the caches stay in use, because every reading checks them.
         """
-        if self._reserves_loaded_s is None:
-            await self._update(owners, now_s, expired=True)
+        if self._reserves_loaded_s is None:  # the first reserves stay if the holdings fail
+            self._all_reserves = await read_reserves(self.chain, self._all_reserves, self._tokens)
+            self._reserves_loaded_s = now_s
+            await self._update(owners, now_s, expired=False)
             return True
         due = [owner for owner in owners if owner not in self._holdings or owner in self._outdated]
         if abs(now_s - self._reserves_loaded_s) >= CACHE_S:

@@ -64,6 +64,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "deposit-order": ("answer-lost@arbitrum@*@15+60",),
     "plug-in-rescue": ("gas-cap@base@eth_call:many-a653@20+60",),
     "missed-liquidation": (
+        "http-503@base@eth_call:many-694a@0.01+60",
         "empty-list@base@eth_getLogs:1f977537@0.01+0",
         "empty-list@base@eth_getLogs:1f977537@0.01+60",
     ),
