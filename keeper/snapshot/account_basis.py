@@ -4,11 +4,11 @@ from collections.abc import Iterator, Mapping
 
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, symbol_text
+from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.records import perps
-from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.pool import Lender, PoolShares
-from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.records.positions import LEDGER_STATE, unsettled
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot import account_requests
@@ -49,6 +49,7 @@ def account_basis(
     cut = []
     loans = []
     limits = budget.limits.get(account, {})
+    omitted = _omitted_results(context, ledger, account)
     requests = list(account_requests.withdrawal_requests(budget, account, search=search))
     for spec, records in context.chains_at_cut():
         block = context.cut[spec.id]
@@ -62,6 +63,7 @@ def account_basis(
                 realised_uusd=perps.realised_of(spec, records, account),
                 payable_ppm=cover.payable_ppm if cover else PPM,
                 credit_uusd=limits.get((spec.id, spec.contract("Perps") or b""), 0),
+                omitted_uusd=omitted.get(spec.id, 0),
             )
         )
         if spec.contract("Perps") is None:
@@ -95,6 +97,17 @@ def lender_share(shares: PoolShares, account: bytes, pool_uusd: int) -> dict[str
         "yours_uusd": value * shares.lenders.get(account, Lender(0)).shares // total,
         "leaving_uusd": value * shares.leaving_shares(shares.committed).get(account, 0) // total,
         "joining_uusd": shares.unpriced_deposits(account),
+    }
+
+
+def _omitted_results(context: Context, ledger: LossLedger, account: bytes) -> dict[ChainId, int]:
+    """Return the unsettled results of an account that the snapshot leaves out (dust.py)."""
+    if context.legs.get(account):
+        return {}
+    at_cut = ledger.advance(context.tables, clocks={})
+    return {
+        spec.id: unsettled(spec, records, at_cut, {account}).get(account, 0)
+        for spec, records in context.chains_at_cut()
     }
 
 

@@ -4,7 +4,7 @@ Keepers collect a loss once it is final, which is just before they read a reques
 close. A request for the whole balance would then exceed it, and never be paid.
 """
 
-from keeper.common.amounts import DOLLAR_TOKENS, dollars
+from keeper.common.amounts import DOLLAR_TOKENS
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
@@ -14,6 +14,7 @@ from keeper.flows.client.credit import unseen_loss
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.figures import RESERVE_MOVE_PPM, TOKEN_MOVE_PPM
 from keeper.flows.client.statement import Missing, Statement, read_statement
+from keeper.flows.client.unpaid_gains import due_gain_text, small_gain_text
 from keeper.flows.client.withdrawal_payment import wait_for_payment
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, Token
@@ -24,8 +25,6 @@ from keeper.snapshot.reports.answers import is_priced
 
 RESERVE_PPM = 1_000
 """The share of the balance that stays after a recent trade, for its last borrowing fee."""
-MIN_NAMED_GAIN = 10_000
-"""A cent, in µUSD."""
 MAX_REQUESTS = 3
 """The request is renewed if keepers collect a loss that was already final, which takes seconds."""
 
@@ -68,18 +67,19 @@ def withdrawable(connection: Connection, chain: ChainSpec, token: Token) -> tupl
     balance = vault.whole_balance(connection, chain, token)
     inputs = _read(connection, token)
     kept = min(balance, _kept(connection, inputs, chain, token, balance))
-    notes = [f"{gain} stays in the account"] if (gain := _gain_text(inputs)) else []
+    notes = [f"{gain} stays in the account"] if (gain := due_gain_text(inputs)) else []
     if kept:
         notes.append(
             f"{vault.amount_text(kept, token)} stays for losses and fees that are not settled"
         )
+    small_gain = small_gain_text(inputs)
     if not notes:
-        return balance, ""
+        return balance, small_gain
     note = ", and ".join(notes)
     remedy = "repeat the command for the rest once the last trade is final"
     if kept == balance:
         raise RefusedError(note, remedy=remedy)
-    return balance - kept, f"{note}; {remedy}"
+    return balance - kept, "; ".join(filter(None, [note, remedy, small_gain]))
 
 
 def rest_text(connection: Connection, chain: ChainSpec) -> str:
@@ -94,13 +94,9 @@ def rest_text(connection: Connection, chain: ChainSpec) -> str:
         for leg in inputs.legs
         if (leg.chain, leg.kind) == (chain.id, LegKind.COLLATERAL)
     ]
-    rest += filter(None, [_gain_text(inputs)])
-    return f"the account still has {' and '.join(rest)}; withdraw again for that" if rest else ""
-
-
-def _gain_text(inputs: Statement) -> str:
-    gain = sum(max(0, leg.quote) for leg in inputs.legs if not leg.size)
-    return f"an unsettled gain of {dollars(gain)}" if gain >= MIN_NAMED_GAIN else ""
+    rest += filter(None, [due_gain_text(inputs)])
+    text = f"the account still has {' and '.join(rest)}; withdraw again for that" if rest else ""
+    return "; ".join(filter(None, [text, small_gain_text(inputs)]))
 
 
 def _read(connection: Connection, token: Token) -> Statement:

@@ -248,7 +248,8 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
     for spec in connection.spec.chains:
         if spec.id not in blocks:
             raise ValueError(f"it has no final block of chain {spec.id}")
-        if max(abs(blocks[spec.id].realised_uusd), abs(blocks[spec.id].credit_uusd)) > MAX_LEG:
+        block = blocks[spec.id]
+        if max(map(abs, (block.realised_uusd, block.credit_uusd, block.omitted_uusd))) > MAX_LEG:
             raise ValueError("a result or a credit is impossible")
     for chain in connection.chains:
         _check_block(connection, blocks[chain.id])
@@ -271,6 +272,7 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
             if blocks[chain.id].credit_uusd
         },
         unreliable={key: row.unreliable for key, row in rows.items() if row.unreliable > 0},
+        omitted={chain.id: blocks[chain.id].omitted_uusd for chain in connection.venues},
         requests=tuple(row for row in answer.requests if row.chain in blocks),
         loans=answer.loans,
         coin_payments=answer.coin_payments,

@@ -19,6 +19,7 @@ from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import StillPendingError
 from keeper.flows.client.statement import Missing, Statement, read_statement
 from keeper.flows.client.steps import PoolStep
+from keeper.flows.client.unpaid_gains import smallest_transfer
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
@@ -119,9 +120,7 @@ def _record(step: PoolStep, found: AccountRequest, statement: Statement) -> None
 
 def _unpaid(statement: Statement) -> int:
     """Return the µUSD that keepers owe the account and will transfer, also from a vault's queue."""
-    parameters = statement.sealed.parameters
-    minimums = (chain.transfer_minimum for chain in parameters.margin.chains)
-    least = max(parameters.clearing.transfer_minimum, *minimums)
+    least = smallest_transfer(statement)
     # The newest legs lack what has arrived, and the sealed ones lack the gains of later trades.
     return min(
         sum(leg.quote for leg in legs if not leg.size and leg.quote > least)

@@ -137,7 +137,7 @@ class ProfitReader:
         """Read nothing while neither the account nor the keepers' figures for it change."""
         _require_sealed(statement)
         sealed, newest = statement.sealed, statement.newest
-        key = newest.legs, newest.realised, sealed.legs, sealed.realised
+        key = newest.legs, newest.realised, sealed.legs, sealed.realised, sealed.omitted
         if self._past is None or self._past.key != key:
             with self._reading(SHOW_REQUESTS) as past:
                 logs = self._logs()
@@ -250,7 +250,7 @@ def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals
     if is_lender and sealed.requests is None:
         raise UnreachableError(f"{sealed.keeper} runs an older release, which omits loans")
     unsettled = sum(leg.quote for leg in sealed.legs if leg.kind is LegKind.PERP and not leg.size)
-    booked = sum(sealed.realised.values()) - unsettled
+    booked = sum(sealed.realised.values()) - unsettled - sum(sealed.omitted.values())
     trades = discounts = 0
     for chain, chain_logs in logs.items():
         results = [log for log in chain_logs.since(0) if log.topics[0] == REALISED_TOPIC]

@@ -69,6 +69,7 @@ class SealedState:
         payable: the ppm of a gain that each insolvent pool can pay.
         credits: the limits that keepers count, also if they have ended above the cut.
         unreliable: the part of each balance that secures no new credit.
+        omitted: the unsettled result at each venue, if the account is too small to have `legs`.
         requests: None if the source does not list them.
         trigger_chains: the chains whose triggers this keeper says that it fires.
     """
@@ -84,6 +85,7 @@ class SealedState:
     payable: Mapping[ChainId, int] = field(default_factory=dict)
     credits: Mapping[Place, int] = field(default_factory=dict)
     unreliable: Mapping[BalanceKey, int] = field(default_factory=dict)
+    omitted: Mapping[ChainId, int] = field(default_factory=dict)
     requests: tuple[AccountRequest, ...] | None = None
     loans: tuple[AccountLoan, ...] = ()
     coin_payments: tuple[CoinPayment, ...] = ()

@@ -36,6 +36,7 @@ from keeper.flows.client.reader import find_token
 from keeper.flows.client.statement import Missing, Statement
 from keeper.flows.client.trigger_history import TriggerEvents
 from keeper.flows.client.triggers import trigger_text
+from keeper.flows.client.unpaid_gains import small_gain_text
 from keeper.flows.client.unpaid_withdrawals import unpaid_withdrawals
 from keeper.flows.client.vault import amount_text
 from keeper.flows.client.waits import final_in_s, waits_on
@@ -64,6 +65,8 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
     for chain_id in sorted({key[0] for key in statement.sealed.unreliable}):
         warning = f"collateral on chain {chain_id} counts only in part for credit and withdrawals"
         state = replace(state, warnings=(*state.warnings, warning))
+    if any(statement.sealed.omitted.values()) and (warning := small_gain_text(statement)):
+        state = replace(state, warnings=(*state.warnings, warning))  # the equity lacks that gain
     events, unknown = list[UnfinalEvent](), []
     withdrawals = list[UnpaidWithdrawal]()
     busy = {venue.chain for venue in state.venues if venue.pending_orders}

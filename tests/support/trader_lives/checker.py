@@ -194,6 +194,8 @@ class Checker:
         """Return a closed account's profit, and the value of its payments in WETH, in µUSD."""
         legs, account = (await self.sealed())["legs"], self._owner.account
         profit = sum(leg["quote_uusd"] for leg in legs) + sum((await self.lent()).values())
+        basis = await self._world.ask(f"/account?id={hex_of(account)}&full=1")
+        profit += sum(row.get("omitted_uusd", 0) for row in (basis or {}).get("cut", ()))
         in_ether = 0
         for chain in self._world.chains.values():
             for log in chain.logs(self._contract(chain.id, "Vault"), GIVEN_TOPIC):

@@ -59,6 +59,14 @@ def test_an_empty_account_has_a_basis(scene):
     assert (len(value["cut"]), value["requests"], value["lendable_uusd"]) == (2, [], 0)
 
 
+def test_a_result_is_given_with_the_cut_only_if_the_legs_omit_it(scene):
+    scene.realise(ALICE, 2 * USD)
+    assert not any(row["omitted_uusd"] for row in basis(scene)["cut"])
+    cut = account_basis(scene.context(legs={}), {}, ALICE, scene.memory)["cut"]
+    omitted = {row["chain"]: row["omitted_uusd"] for row in cut if row["omitted_uusd"]}
+    assert omitted == {scene.here: 2 * USD}
+
+
 def test_a_loan_waits_is_accepted_and_gets_shares(scene):
     scene.hold(ALICE, 1_000 * USD)
     scene.request_pool(ALICE, lend=basis(scene)["lendable_uusd"])

@@ -1,19 +1,24 @@
 """A withdrawal of everything follows a balance that keepers lower meanwhile."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
 from keeper.flows.client import cash_out, vault
 from keeper.settings.network import Token
-from tests.support.clearing_model import USD, WETH, A
-from tests.support.statements import cash, connection_to, ether, statement_of
+from tests.support.clearing_model import USD, WETH, A, B
+from tests.support.statements import PARAMETERS, cash, connection_to, ether, statement_of
 
 
 def test_the_new_balance_is_requested_after_a_loss_is_collected(monkeypatch):
     requests = Mock()
     payments = Mock(side_effect=[vault.BalanceTooLowError("the balance fell"), "paid"])
-    monkeypatch.setattr(cash_out, "read_statement", lambda *_, **__: Mock(legs=(), traded=()))
+    monkeypatch.setattr(
+        cash_out,
+        "read_statement",
+        lambda *_, **__: Mock(legs=(), traded=(), sealed=statement_of([]).sealed),
+    )
     monkeypatch.setattr(vault, "whole_balance", Mock(side_effect=[1_000, 900]))
     monkeypatch.setattr(vault, "request_withdrawal", requests)
     monkeypatch.setattr(cash_out, "wait_for_payment", payments)
@@ -61,6 +66,17 @@ def test_a_whole_withdrawal_names_the_gain_that_it_leaves(monkeypatch):
 def test_the_end_of_a_whole_withdrawal_names_the_rest(monkeypatch, legs, gain, text):
     connection, chain = reading(monkeypatch, statement_of(legs, realised=gain))
     assert cash_out.rest_text(connection, chain).partition(";")[0] == text
+
+
+@pytest.mark.parametrize("gain", [{"realised": 2}, {"omitted": {B: 2 * USD}}])
+def test_no_further_withdrawal_is_advised_for_a_gain_below_the_smallest_transfer(monkeypatch, gain):
+    chains = tuple(replace(one, transfer_minimum=10 * USD) for one in PARAMETERS.margin.chains)
+    parameters = replace(PARAMETERS, margin=replace(PARAMETERS.margin, chains=chains))
+    connection, chain = reading(monkeypatch, statement_of([], parameters=parameters, **gain))
+    assert cash_out.rest_text(connection, chain) == (
+        "a gain of $2.00 is unpaid, and can stay so until the gains at its venue reach"
+        " the smallest transfer of $10.00"
+    )
 
 
 def test_no_ether_stays_for_a_loss_that_dollars_pay(monkeypatch):

@@ -174,6 +174,13 @@ def test_a_payment_in_ether_is_valued_at_its_time_with_its_discount(history_of, 
     assert totals.borrowing_fee_uusd == (300 - discount) * USD
 
 
+def test_the_gain_of_an_account_that_keepers_omit_is_no_fee(history_of):
+    chains = Chains()
+    chains.add(2, (REALISED_TOPIC, b"", 3 * USD), chain=B)
+    totals = history_of(chains, sealed(realised=3, omitted={B: 2 * USD})).totals
+    assert (totals.borrowing_fee_uusd, totals.profit_uusd) == (USD, 2 * USD)
+
+
 def test_a_lenders_fee_merges_with_the_result_of_its_loan(history_of):
     chains = Chains()
     chains.deposit(1, DOLLAR, 10_000 * USD)
