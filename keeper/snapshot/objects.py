@@ -83,7 +83,7 @@ class CutChain(ApiObject):
     realised_uusd: int  # the sum of the account's results at the chain's venue up to that block
     payable_ppm: int  # the share of each gain that the venue's pool can pay
     credit_uusd: int = 0  # the account's largest limit there that is in force or in flight
-    omitted_uusd: int = 0  # the unsettled result there of an account that is too small for `legs`
+    omitted_uusd: int = 0  # the unsettled result there if `legs` is empty, as for a dust account
 
 
 class CutBalance(ApiObject):

@@ -66,7 +66,7 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
         warning = f"collateral on chain {chain_id} counts only in part for credit and withdrawals"
         state = replace(state, warnings=(*state.warnings, warning))
     if any(statement.sealed.omitted.values()) and (warning := small_gain_text(statement)):
-        state = replace(state, warnings=(*state.warnings, warning))  # the equity lacks that gain
+        state = replace(state, warnings=(*state.warnings, warning))
     events, unknown = list[UnfinalEvent](), []
     withdrawals = list[UnpaidWithdrawal]()
     busy = {venue.chain for venue in state.venues if venue.pending_orders}

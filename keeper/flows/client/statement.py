@@ -164,7 +164,9 @@ def continued(
         chain: total - sealed.realised.get(chain, total) for chain, total in newest.realised.items()
     }
     shows_deposits = all(connection.spec.contracts_on(at.id).logs_deposits for at in chains)
-    debts, unpaid = unsettled(newest, sealed, changes, results, shows_deposits=shows_deposits)
+    unlisted = Counter(results)
+    unlisted.update(sealed.omitted)
+    debts, unpaid = unsettled(newest, sealed, changes, unlisted, shows_deposits=shows_deposits)
     legs = [*newest.legs, *coins, *debts]
     for chain, result in unpaid.items():
         legs = list(with_result(engine, legs, newest.vaults, chain, result))

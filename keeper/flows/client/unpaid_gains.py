@@ -13,8 +13,8 @@ MIN_NAMED_GAIN = 10_000
 def smallest_transfer(statement: Statement) -> int:
     """Return the µUSD from which keepers make a transfer on every chain."""
     parameters = statement.sealed.parameters
-    minimums = (chain.transfer_minimum for chain in parameters.margin.chains)
-    return max(parameters.clearing.transfer_minimum, *minimums)
+    chains = parameters.margin.chains if statement.rules.chain_transfer_minimums else ()
+    return max([parameters.clearing.transfer_minimum, *(at.transfer_minimum for at in chains)])
 
 
 def due_gain_text(statement: Statement) -> str:
@@ -30,15 +30,11 @@ def small_gain_text(statement: Statement) -> str:
     if gain < MIN_NAMED_GAIN:
         return ""
     return (
-        f"a gain of {dollars(gain)} is unpaid, and can stay so until the gains at its venue reach"
-        f" the smallest transfer of {dollars(least)}"
+        f"a gain of {dollars(gain)} is unpaid, and may be too small for a transfer: if no balance"
+        f" has it once the last trade is final, it waits until it has grown to {dollars(least)}"
     )
 
 
 def _gains(statement: Statement) -> list[int]:
     """Return the unsettled gain at each venue that has one."""
-    results = dict(statement.sealed.omitted)
-    for leg in statement.legs:
-        if not leg.size:
-            results[leg.chain] = results.get(leg.chain, 0) + leg.quote
-    return [result for result in results.values() if result > 0]
+    return [leg.quote for leg in statement.legs if not leg.size and leg.quote > 0]

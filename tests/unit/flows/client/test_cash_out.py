@@ -7,6 +7,7 @@ import pytest
 
 from keeper.flows.client import cash_out, vault
 from keeper.settings.network import Token
+from keeper.settings.rules import rules_of
 from tests.support.clearing_model import USD, WETH, A, B
 from tests.support.statements import PARAMETERS, cash, connection_to, ether, statement_of
 
@@ -68,14 +69,24 @@ def test_the_end_of_a_whole_withdrawal_names_the_rest(monkeypatch, legs, gain, t
     assert cash_out.rest_text(connection, chain).partition(";")[0] == text
 
 
+def minimum_of(dollars):
+    margin = PARAMETERS.margin
+    chains = tuple(replace(one, transfer_minimum=dollars * USD) for one in margin.chains)
+    return replace(PARAMETERS, margin=replace(margin, chains=chains))
+
+
+def test_rule_set_1_pays_a_gain_below_the_minimum_of_a_chain(monkeypatch):
+    statement = statement_of([], realised=2, parameters=minimum_of(10))
+    statement = replace(statement, newest=replace(statement.newest, rules=rules_of(1)))
+    assert "$2.00; withdraw again" in cash_out.rest_text(*reading(monkeypatch, statement))
+
+
 @pytest.mark.parametrize("gain", [{"realised": 2}, {"omitted": {B: 2 * USD}}])
 def test_no_further_withdrawal_is_advised_for_a_gain_below_the_smallest_transfer(monkeypatch, gain):
-    chains = tuple(replace(one, transfer_minimum=10 * USD) for one in PARAMETERS.margin.chains)
-    parameters = replace(PARAMETERS, margin=replace(PARAMETERS.margin, chains=chains))
-    connection, chain = reading(monkeypatch, statement_of([], parameters=parameters, **gain))
+    connection, chain = reading(monkeypatch, statement_of([], parameters=minimum_of(10), **gain))
     assert cash_out.rest_text(connection, chain) == (
-        "a gain of $2.00 is unpaid, and can stay so until the gains at its venue reach"
-        " the smallest transfer of $10.00"
+        "a gain of $2.00 is unpaid, and may be too small for a transfer: if no balance"
+        " has it once the last trade is final, it waits until it has grown to $10.00"
     )
 
 

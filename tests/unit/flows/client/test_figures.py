@@ -63,6 +63,15 @@ def test_a_result_counts_once_while_its_transfer_is_not_final(result, newest, tr
     assert statement.unknown == {}
 
 
+@pytest.mark.parametrize(("newest", "transactions"), [([], []), ([cash(6)], [[balance(6)]])])
+def test_the_gain_of_an_omitted_account_counts_once_before_and_after_its_payment(
+    newest, transactions
+):
+    sealed = KEEPER | {"omitted": {B: 6 * USD}}
+    statement = statement_of(newest, [], events=events(*transactions), **sealed)
+    assert sum(leg.size + leg.quote for leg in statement.legs) == 6 * USD
+
+
 def after_paying_one_ether(before, after):
     """Return a statement with some positions, whose debt was paid above the cut."""
     sealed = [ether(5), unsettled(-1_800), *before]
