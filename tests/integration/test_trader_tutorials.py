@@ -137,8 +137,10 @@ def check_policy_author(reader):
     (task, *_) = executed(reader.json("keeper policy tasks net/joiner/records"))
     history = reader.json(f"keeper policy explain {task['task'][2:]} net/joiner/records")
     me = reader.json("keeper status --home net/joiner")["address"]
-    assert history["awards"][0]["ranks"][0].lower() == me.lower()
-    assert len(history["awards"][0]["ranks"]) > 1, "the built-in policy must have bid too"
+    # After a late bid, the history also has an earlier auction of the same position.
+    ranks = next(one["ranks"] for one in history["awards"] if one["view"] >= task["first_view"])
+    assert ranks[0].lower() == me.lower()
+    assert len(ranks) > 1, "the built-in policy must have bid too"
     assert any("before the price" in decision["why"] for decision in history["decisions"])
     assert history["receipts"][-1]["status"]
 
