@@ -21,12 +21,17 @@ from keeper.devnet.cluster import Cluster, keeper_command
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.network.deploy.contract_calls import view
+from keeper.network.status.risk import REPORT_INTERVAL_S
+from keeper.network.status.vault_balances import READ_S
 from tests.support.anvil import CACHE
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.routing_policy import refill_policy
 from tests.support.virtual_devnet.socket_clock import SocketClock
+
+LATENCY_S = 24
+"""Two samples of the chain's head, and two views."""
 
 
 async def take_from_vault(cluster: Cluster) -> None:
@@ -55,7 +60,9 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     assert (health["reasons"], health["notes"]) == ([], []), health
 
     await take_from_vault(cluster)
-    await trio.sleep(finality_s + 150)
+    # The member reads the final block 16 times in the time to finality. The next reading of the
+    # vault, the request for its header and the comparison each wait for a report.
+    await trio.sleep(READ_S + finality_s + finality_s / 16 + 3 * REPORT_INTERVAL_S + LATENCY_S)
     status = await member.status() or {}
     shipments = status["routing"]["shipments"]
     assert [row["state"] for row in shipments] == ["arrived"], shipments
