@@ -106,6 +106,8 @@ async def connected(
             await pair.until(lambda state: state["subscribers"] and state["protocol"])
             if settings.get("degree") != 0:
                 await pair.until(lambda state: state["events"].get("GRAFT", 0) >= len(Topic))
+            elif go_dials:  # it accepts the grafts of a peer that it has dialed, until a heartbeat
+                await pair.until(lambda state: state["events"].get("PRUNE", 0) >= len(Topic))
             await eventually(lambda: other.is_linked(id_of(OURS)))
             yield pair
             await pair.lost_no_score()

@@ -31,7 +31,7 @@ type settings struct {
 	Seed      []byte
 	Port      int
 	Topics    []string
-	Degree    int  // of the mesh; with 0, the node refuses every graft
+	Degree    int  // of the mesh; with 0, the node refuses the grafts of peers that have dialed it
 	Flood     bool // send own messages to every subscriber, and offer none by IHAVE
 	IDontWant int  // the least size of a message that is declined
 	Observed  bool // score peers and trace control messages, which costs time
