@@ -70,6 +70,14 @@ def test_a_message_goes_to_the_subscribers_that_need_it(router: Router) -> None:
     assert not forward(router, message())
 
 
+@pytest.mark.xfail(reason="the router repeats the graft, which a full go-libp2p mesh penalizes")
+def test_a_new_peer_is_grafted_once() -> None:
+    router = Router()
+    router.add_peer(PEER, [Topic.BIDS])
+    sends = router.on_stream(PEER) + router.hello(PEER) + router.on_subscriptions(PEER, [SUBSCRIBE])
+    assert grafts(sends) == [Topic.BIDS]
+
+
 def test_a_new_stream_carries_subscriptions_grafts_and_recent_messages(router: Router) -> None:
     forward(router, message())
     router.heartbeat()
