@@ -14,6 +14,7 @@ from keeper.common.units import symbol
 from keeper.flows.client import Client, cash_out, vault
 from keeper.flows.client.errors import RefusedError
 from keeper.settings.network import Token
+from tests.support.statements import statement_of
 
 
 def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
@@ -27,7 +28,11 @@ def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
     )
     monkeypatch.setattr(vault, "vaults", lambda *_: range(len(balances)))
     monkeypatch.setattr(
-        cash_out, "read_statement", lambda *_, **__: SimpleNamespace(legs=(), traded=())
+        cash_out,
+        "read_statement",
+        lambda *_, **__: SimpleNamespace(
+            legs=(), traded=(), sealed=statement_of([]).sealed, rules=statement_of([]).rules
+        ),
     )
     monkeypatch.setattr(vault, "request_withdrawal", lambda *arguments, check: arguments[3])
     return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)
