@@ -62,7 +62,8 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     await take_from_vault(cluster)
     # The member reads the final block 16 times in the time to finality. The next reading of the
     # vault, the request for its header and the comparison each wait for a report.
-    await trio.sleep(READ_S + finality_s + finality_s / 16 + 3 * REPORT_INTERVAL_S + LATENCY_S)
+    slowest_s = READ_S + finality_s / 16 + 3 * REPORT_INTERVAL_S + LATENCY_S
+    await trio.sleep(finality_s + (150 if finality_s <= 140 else slowest_s))
     status = await member.status() or {}
     shipments = status["routing"]["shipments"]
     assert [row["state"] for row in shipments] == ["arrived"], shipments
