@@ -159,6 +159,22 @@ def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net,
     assert (state.unknown, state.warnings) == ({}, ())
 
 
+@pytest.mark.parametrize(("gain", "is_too_small"), [(2, True), (10, False)])
+def test_show_names_a_gain_that_is_too_small_for_a_transfer(
+    net, folder, answers, gain, is_too_small
+):
+    empty = Client(folder, KEY, index=1, state_dir=net[0].state_dir)
+    founding = Parameters.decode(empty.connection.spec.parameters)
+    parameters = replace(founding, clearing=replace(founding.clearing, transfer_minimum=10 * USD))
+    answer = sealed(empty, parameters=parameters.encode().hex())
+    next(row for row in answer["cut"] if row["chain"] == VENUE)["omitted_uusd"] = gain * USD
+    answers.update(first=answer, second=answer)
+    urls = [f"{answers['url']}/{name}" for name in ("first", "second")]
+    state = Client(folder, KEY, index=1, api=urls, state_dir=empty.state_dir).show()
+    assert state.unknown == {}
+    assert (f"a gain of ${gain}.00 is unpaid" in " ".join(state.warnings)) == is_too_small
+
+
 def with_bitcoin(owner):
     """Add a Bitcoin chain to a client's network. Its coin is priced like the hub's token."""
     link = owner.connection
