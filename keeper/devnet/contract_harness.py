@@ -31,6 +31,9 @@ GAS_LIMIT = 29_000_000
 RECEIPT_TIMEOUT_S = 20.0
 POLL_S, MAX_POLL_S = 0.002, 0.1
 """The pause before the first request for a receipt, and the limit up to which it doubles."""
+REPEAT_PAUSES_S = (0.1, 0.5)
+"""The pauses before a reverted call is repeated. While anvil mines a block, a call can get that
+block's state with the previous block's time, and Aave's interest then underflows."""
 ACCOUNT_COUNT = 8
 COPIED_STORAGE_SLOTS = 8
 """The number of storage slots that the constructors used here write."""
@@ -92,7 +95,14 @@ class Contract:
 
     async def call(self, name: str, *args: Any) -> Any:
         """Return a call's result: one value, or a list of several."""
-        return await bound_function(self.chain.w3, self.address, self.abi, name, *args).call()
+        from web3.exceptions import ContractLogicError
+
+        function = bound_function(self.chain.w3, self.address, self.abi, name, *args)
+        for pause_s in REPEAT_PAUSES_S:
+            with suppress(ContractLogicError):
+                return await function.call()
+            await trio.sleep(pause_s)
+        return await function.call()
 
 
 class ContractHarness:
