@@ -11,7 +11,7 @@ import pytest
 from keeper.contracts.releases import runtime_layout
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMITS = {1: "e64771d", 2: "57c5806", 3: "8f0754b9", 4: "e9c6f473", 5: "217e123b"}
+COMMITS = {1: "e64771d", 2: "57c5806", 3: "8f0754b9", 4: "e9c6f473", 5: "217e123b", 6: "d4fd431e"}
 
 
 def sample_code(creation: bytes) -> bytes:

@@ -16,10 +16,10 @@ from keeper.network.deploy.creation import (
 )
 from keeper.settings.network import CONTRACTS, ChainSpec
 from keeper.settings.parameters import Parameters
-from tests.support.released_contracts import released_code, released_creation, sample_code
+from tests.support.released_contracts import COMMITS, released_code, released_creation, sample_code
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("version", COMMITS)
 @pytest.mark.parametrize(
     "name", ["Awards", "Bonds", "Breaker", "Committee", "Escrow", "Intents", "Perps", "Vault"]
 )
@@ -53,8 +53,8 @@ def test_the_description_states_whether_real_money_is_at_risk():
     assert "lesser defects, which can still cost money" in describe(defects({"Breaker": 2}))
 
 
-@pytest.mark.parametrize("version", [4, 5])
-def test_an_older_chain_and_its_next_vault_have_the_released_creation_code(version):
+@pytest.mark.parametrize("version", [4, 5, 6])
+def test_a_chain_and_its_next_vault_have_the_released_creation_code(version):
     arguments = Arguments(b"\1" * 20, Delays(), True, (), {}, wrapped=b"\2" * 20).publish()
     chain = ChainSpec(1, (), (), (), version=version, arguments=arguments)
     made = chain_creations(bytes(32), Parameters.devnet([1]), chain, hub=True)
