@@ -16,9 +16,11 @@ from typing import Annotated, Any, ClassVar, TypeVar, cast, get_type_hints
 import msgspec
 
 from keeper.common.units import PPM, symbol
-from policies.api import Decision, Manifest, MarketView
 from policies.closer import Closer, CloserConfig
 from policies.filling import Filling, FillingConfig, OrderQuote, bid_on_orders
+from policies.interface.decisions import Decision
+from policies.interface.policy import Manifest
+from policies.interface.view import MarketView
 from policies.lib.bids import Bid
 from policies.lib.memory import WithMemory, store_memory_of
 from policies.liquidation import TaskQuote, bid_on_tasks

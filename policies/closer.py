@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from policies.api import Kind, Manifest
+from policies.interface.policy import Kind, Manifest
 from policies.liquidation import Liquidation, LiquidationConfig
 
 

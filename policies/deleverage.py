@@ -19,20 +19,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ppm_ceil, symbol_text
-from policies.api import (
-    PERP,
-    Account,
-    Act,
-    Decision,
-    Kind,
-    Leg,
-    Manifest,
-    MarketView,
-    PlanStep,
-    Skip,
-    Wide,
-    legs_of,
-)
+from policies.interface.decisions import Act, Decision, PlanStep, Skip
+from policies.interface.legs import PERP, Account, Leg, legs_of
+from policies.interface.policy import Kind, Manifest
+from policies.interface.units import Wide
+from policies.interface.view import MarketView
 from policies.lib import sizing
 from policies.lib.view_index import ViewIndex
 

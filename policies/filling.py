@@ -20,19 +20,10 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
-from policies.api import (
-    USD,
-    Act,
-    Decision,
-    Defer,
-    Kind,
-    Manifest,
-    MarketView,
-    Order,
-    PlanStep,
-    Skip,
-    Wide,
-)
+from policies.interface.decisions import Act, Decision, Defer, PlanStep, Skip
+from policies.interface.policy import Kind, Manifest
+from policies.interface.units import USD, Wide
+from policies.interface.view import MarketView, Order
 from policies.lib import sizing
 from policies.lib.bids import Bid, price_of
 from policies.lib.view_index import EVERYWHERE, active_stops

@@ -20,21 +20,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
-from policies.api import (
-    DEBT,
-    PERP,
-    Act,
-    Decision,
-    Kind,
-    Manifest,
-    MarketView,
-    PlanStep,
-    Price,
-    Skip,
-    Venue,
-    Wide,
-    legs_of,
-)
+from policies.interface.decisions import Act, Decision, PlanStep, Skip
+from policies.interface.legs import DEBT, PERP, legs_of
+from policies.interface.policy import Kind, Manifest
+from policies.interface.units import Wide
+from policies.interface.view import MarketView, Price, Venue
 from policies.lib import sizing
 from policies.lib.view_index import INCREASE, REDUCE, ViewIndex
 

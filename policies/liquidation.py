@@ -19,7 +19,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div
-from policies.api import USD, Account, Act, Decision, Kind, Manifest, MarketView, Skip, Task, Wide
+from policies.interface.decisions import Act, Decision, Skip
+from policies.interface.legs import Account
+from policies.interface.policy import Kind, Manifest
+from policies.interface.units import USD, Wide
+from policies.interface.view import MarketView, Task
 from policies.lib.bids import Bid, price_of
 from policies.lib.offers import CloseOffer, OfferLimits, best_offer, in_any_order, sale_of
 from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed

@@ -8,7 +8,9 @@ from typing import ClassVar
 
 import msgspec
 
-from policies.api import Decision, Kind, Manifest, MarketView, Skip
+from policies.interface.decisions import Decision, Skip
+from policies.interface.policy import Kind, Manifest
+from policies.interface.view import MarketView
 
 
 class ObserverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

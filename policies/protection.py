@@ -23,7 +23,10 @@ import msgspec
 from keeper.common.amounts import dollars, format_units
 from keeper.common.standby import RENEWAL_S, fill_fee, request_amount
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
-from policies.api import Act, Decision, Duty, Kind, Manifest, MarketView, Skip, Wide
+from policies.interface.decisions import Act, Decision, Skip
+from policies.interface.policy import Kind, Manifest
+from policies.interface.units import Wide
+from policies.interface.view import Duty, MarketView
 from policies.lib import sizing
 from policies.lib.duties import FEE_MULTIPLE, MAX_OVERPAYMENT, RETURN_PPM, crash_need, held_needs
 from policies.lib.view_index import EVERYWHERE, ViewIndex, active_stops

@@ -21,20 +21,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
-from policies.api import (
-    Act,
-    BridgeQuote,
-    Decision,
-    Holding,
-    Kind,
-    Manifest,
-    MarketView,
-    PlanStep,
-    Skip,
-    Wide,
-    decoder,
-    encoder,
-)
+from policies.interface.decisions import Act, Decision, PlanStep, Skip
+from policies.interface.frames import decoder, encoder
+from policies.interface.policy import Kind, Manifest
+from policies.interface.units import Wide
+from policies.interface.view import BridgeQuote, Holding, MarketView
 from policies.lib.duties import held_needs
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
 from policies.lib.view_index import EVERYWHERE, active_stops

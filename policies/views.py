@@ -14,7 +14,9 @@ from types import MappingProxyType
 
 import msgspec
 
-from policies.api import MAX_HISTORY, Kind, MarketView, PastPrices, Ready
+from policies.interface.frames import Ready
+from policies.interface.policy import Kind
+from policies.interface.view import MAX_HISTORY, MarketView, PastPrices
 
 DEFAULT_STEP_MS = 60_000
 """The sampling step of prices while the policy asks for no history, so that a later one is warm."""

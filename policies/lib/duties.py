@@ -12,7 +12,8 @@ from collections.abc import Iterable
 
 from keeper.common.standby import request_amount
 from keeper.common.units import PPM
-from policies.api import Act, Duty
+from policies.interface.decisions import Act
+from policies.interface.view import Duty
 
 RETURN_PPM = 500
 """The default cost of moving a repayment back to the loan's chain."""

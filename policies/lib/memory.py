@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from policies.api import MarketView
+from policies.interface.view import MarketView
 
 _PREFIX = b"\xc1memory"
 """No msgpack, JSON or UTF-8 state starts with this byte."""

@@ -21,19 +21,10 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
-from policies.api import (
-    COLLATERAL,
-    DEBT,
-    PERP,
-    Account,
-    Depth,
-    Leg,
-    PlanStep,
-    Price,
-    Task,
-    Term,
-    Wide,
-)
+from policies.interface.decisions import PlanStep
+from policies.interface.legs import COLLATERAL, DEBT, PERP, Account, Leg
+from policies.interface.units import Wide
+from policies.interface.view import Depth, Price, Task, Term
 from policies.lib import sizing
 from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
 

@@ -10,19 +10,8 @@ liquidation bonus per collateral asset or perpetual, and `loan` is the flash loa
 from collections.abc import Collection
 
 from keeper.common.units import PPM, symbol_text
-from policies.api import (
-    LEG_BYTES,
-    Account,
-    Breaker,
-    Depth,
-    Gas,
-    Holding,
-    Leg,
-    MarketView,
-    Price,
-    Task,
-    leg_at,
-)
+from policies.interface.legs import LEG_BYTES, Account, Leg, leg_at
+from policies.interface.view import Breaker, Depth, Gas, Holding, MarketView, Price, Task
 from policies.lib import sizing
 
 INCREASE, REDUCE, LIQUIDATE = 1, 3, 4

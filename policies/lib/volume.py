@@ -6,7 +6,7 @@ one task count once, and a lost bid stops counting. Without that evidence, every
 
 import msgspec
 
-from policies.api import MarketView, Task
+from policies.interface.view import MarketView, Task
 from policies.lib.memory import unpack_memory
 
 

@@ -74,9 +74,9 @@ def test_the_number_of_import_edges_is_bounded() -> None:
 
 
 def test_no_modules_import_each_other_in_a_cycle() -> None:
-    """Imports in functions and for types count too. `policies.api` gathers the released names."""
+    """Imports in functions and for types count too."""
     sources, imports = _sources(), {}
-    for module in sources.keys() - {"policies.api"}:
+    for module in sources:
         imports[module] = {
             f"{origin}.{name}" if f"{origin}.{name}" in sources else origin
             for origin, names in re.findall(
