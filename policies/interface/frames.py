@@ -4,7 +4,7 @@ Their layout has the version `API`. Appending a field with a default does not ch
 because older frames and recordings still decode.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Annotated, Any, SupportsIndex
 
 import msgspec
@@ -56,11 +56,13 @@ class Fault(msgspec.Struct, frozen=True, tag="fault", omit_defaults=True):
 Reply = Ready | Answer | Fault
 
 
-def _encode_wide(value: object) -> bytes | int:
+def _encode_wide(value: object) -> object:
     if isinstance(value, Wide):
         return int.to_bytes(value, 16, "big", signed=True)
     if isinstance(value, SupportsIndex):  # such as NumPy's integers
         return value.__index__()
+    if isinstance(value, Sequence):  # such as the accounts of a backtest's view
+        return tuple(value)
     raise TypeError(f"a policy frame holds integers, bytes and text, not {type(value).__name__}")
 
 

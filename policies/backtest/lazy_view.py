@@ -1,0 +1,74 @@
+"""A backtest's view, whose accounts are computed when somebody first reads them.
+
+Most policies read no account in a view without tasks, and valuing the accounts is most of a tick's
+work. `view.accounts` is a real tuple, as on a node.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from policies import api
+
+
+class _Accounts(Sequence[api.Account]):
+    """What the view's field holds. msgspec compares, prints and encodes the field directly."""
+
+    def __init__(self, make: Callable[[], Iterable[api.Account]]) -> None:
+        self._make = make
+
+    @cached_property
+    def rows(self) -> tuple[api.Account, ...]:
+        return tuple(self._make())
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def __getitem__(self, at: Any) -> Any:
+        return self.rows[at]
+
+    def __iter__(self) -> Iterator[api.Account]:
+        return iter(self.rows)
+
+    def __eq__(self, other: object) -> bool:
+        return self.rows == other
+
+    def __hash__(self) -> int:
+        return hash(self.rows)
+
+    def __repr__(self) -> str:
+        return repr(self.rows)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return tuple, (self.rows,)
+
+
+class MarketView(api.MarketView, frozen=True):
+    """A view that `with_accounts` can fill. `replace` keeps its accounts uncomputed."""
+
+
+_FIELD: Any = vars(api.MarketView)["accounts"]
+
+
+def _accounts_of(view: MarketView) -> tuple[api.Account, ...]:
+    held: _Accounts | tuple[api.Account, ...] = _FIELD.__get__(view)
+    return held.rows if isinstance(held, _Accounts) else held
+
+
+# msgspec treats an attribute in the class's body as the field's default.
+MarketView.accounts = property(_accounts_of)  # type: ignore[assignment]
+
+
+def lazy(view: api.MarketView) -> MarketView:
+    """Return a copy of a view that `with_accounts` can fill."""
+    return MarketView(**asdict(view))
+
+
+def with_accounts(
+    view: api.MarketView, make: Callable[[], Iterable[api.Account]], /, **changes: Any
+) -> api.MarketView:
+    """Return a view with changed fields, which calls `make` at the first read of its accounts."""
+    view = view if isinstance(view, MarketView) else lazy(view)
+    return replace(view, accounts=_Accounts(make), **changes)
