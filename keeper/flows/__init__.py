@@ -1,4 +1,4 @@
-"""A trader's cross-chain operations: the client, its page, the certified state, and atomic flows.
+"""Atomic flows and their makers' offers, and the certified state that they are planned on.
 
 A flow is a set of payments or trades (its legs) on several chains, which all happen or none does.
 

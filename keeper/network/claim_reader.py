@@ -34,7 +34,6 @@ from keeper.contracts.records.positions import (
     pool_account,
     system_account,
 )
-from keeper.flows.client.account import MAX_VAULTS
 from keeper.flows.vault_limits import DUST, read_limits, too_large_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.network.claims import ClaimKind, KeeperClaim
@@ -59,6 +58,7 @@ from keeper.snapshot.competition.payout_state import refunds_owed
 from keeper.snapshot.competition.reward_shares import RewardFunds, RewardShare
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
+from keeper.trader.account.state import MAX_VAULTS
 from keeper.transactions.session import Session
 from keeper.venues.port import outputs
 from policies.records.income import IncomeKind

@@ -9,11 +9,11 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import CHAINS, chain_name
 from keeper.common.units import PPM, symbol
 from keeper.contracts.standby import TYPICAL_GAS
-from keeper.flows.client import StandbyQuote
-from keeper.flows.client.account import prices
-from keeper.flows.client.connection import Connection
 from keeper.guard.loans.balances import ASSUMED_DOLLARS
 from keeper.guard.setup.plan import OPEN_FEE_PPM, OPEN_FIXED_FEE
+from keeper.trader import StandbyQuote
+from keeper.trader.account.state import prices
+from keeper.trader.connection.session import Connection
 from policies.api import Act, Duty, Gas, Holding, MarketView, Price, Wide
 from policies.protection import DAY_MS, Protection
 

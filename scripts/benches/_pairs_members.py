@@ -22,10 +22,10 @@ import trio
 
 from keeper.devnet import launch
 from keeper.devnet.scenarios.liquidation import all_sealed
-from keeper.flows.client.errors import StillPendingError
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.decisions import Context, Decision
+from keeper.trader.connection.errors import StillPendingError
 from scripts.benches._resource_usage import progress
 from scripts.benches._trader_waits import (
     DEPOSIT_USD,

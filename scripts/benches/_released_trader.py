@@ -11,7 +11,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 from greenlet import getcurrent, greenlet
 
-from keeper.flows.client import Client
+from keeper.trader import Client
 
 
 class ReleasedTrader:

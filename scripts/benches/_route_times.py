@@ -21,7 +21,7 @@ from keeper.devnet import cctp_attester, playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
-from keeper.flows.client import Client
+from keeper.trader import Client
 from scripts.benches._figure import at_most, figure
 from scripts.benches._resource_usage import progress
 from tests.support.anvil import CACHE

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import ChainId
-from keeper.flows.client import Client, RefusedError, TraderIntent
+from keeper.trader import Client, RefusedError, TraderIntent
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.bridged_chains import (
     ETHER_UUSD,

@@ -7,8 +7,8 @@ import pytest
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import symbol
-from keeper.flows.client.connection import Connection
-from keeper.flows.client.settler import gas_cost
+from keeper.trader.connection.session import Connection
+from keeper.trader.vault.settler import gas_cost
 from tests.support.amsterdam import assert_figures
 from tests.support.contract_gas import DOCS, documented, measure, measure_amsterdam
 

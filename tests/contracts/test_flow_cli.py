@@ -28,13 +28,13 @@ from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import Lender, PoolShares, pool_requests
 from keeper.flows import certified_state
-from keeper.flows.client.connection import Connection, MinedTransaction
-from keeper.flows.client.errors import refusal
-from keeper.flows.client.reader import Head
 from keeper.flows.terms import read_flow
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
+from keeper.trader.connection.errors import refusal
+from keeper.trader.connection.reader import Head
+from keeper.trader.connection.session import Connection, MinedTransaction
 from keeper.transactions.calls import BatchCall
 from tests.support.contracts import (
     E8,

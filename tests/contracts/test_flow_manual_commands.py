@@ -18,8 +18,8 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId, Wei
 from keeper.contracts import encode_call
 from keeper.contracts.records.intents import orders
-from keeper.flows.client.connection import Connection
 from keeper.settings import config
+from keeper.trader.connection.session import Connection
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
 from p2p.consensus.wal import StoreLog

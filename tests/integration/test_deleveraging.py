@@ -15,8 +15,8 @@ from keeper.contracts.records.positions import pool_account
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.playground import deposit_calls, faucet
-from keeper.flows.client import Client
 from keeper.network.deploy.contract_calls import view
+from keeper.trader import Client
 from keeper.web.client import get_json
 from tests.support.anvil import anvil_binary
 from tests.support.timeouts import fail_after

@@ -13,9 +13,11 @@ from keeper.cli.main import app
 from keeper.common.errors import UnreachableError
 from keeper.common.units import symbol
 from keeper.contracts import encode_call
-from keeper.flows.client import Client, RefusedError, StillPendingError, vault, withdrawal_parts
-from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contracts import deploy_chain
+from keeper.trader import Client, RefusedError, StillPendingError
+from keeper.trader.connection.session import ContractCall
+from keeper.trader.intents import withdrawal_parts
+from keeper.trader.vault import balances as vault
 from tests.support import trader_chains
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
@@ -89,7 +91,7 @@ def net(folder, tmp_path, monkeypatch):
         keeper.work()
 
     clock = SimpleNamespace(sleep=pause, monotonic=time.monotonic)
-    monkeypatch.setattr("keeper.flows.client.connection.time", clock)
+    monkeypatch.setattr("keeper.trader.connection.session.time", clock)
     with reverting(client):
         yield net
 
@@ -155,7 +157,7 @@ def test_a_request_whose_answer_was_lost_is_not_repeated(net, monkeypatch):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
-        patch.setattr("keeper.flows.client.vault.withdrawal_of", crash)
+        patch.setattr("keeper.trader.vault.balances.withdrawal_of", crash)
         net.client.execute(plan)
     net.keeper.work()
     assert net.cash() == 40_500 * USD

@@ -14,10 +14,10 @@ from keeper.cli.wallet import margin_parts
 from keeper.common.errors import LocalError
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
-from keeper.flows.client.connection import ContractCall
 from keeper.network.verify.pool_payout import ROW, lender_rows
 from keeper.settings import home as home_folder
 from keeper.settings import network
+from keeper.trader.connection.session import ContractCall
 from keeper.transactions.session import open_session
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import anvil_binary

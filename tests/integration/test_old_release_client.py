@@ -14,10 +14,11 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.devnet.chains import Anvil
-from keeper.flows.client import Client, RefusedError, perps
-from keeper.flows.client.connection import ContractCall
 from keeper.network.deploy.contract_calls import view
 from keeper.settings import network
+from keeper.trader import Client, RefusedError
+from keeper.trader.connection.session import ContractCall
+from keeper.trader.venue import perps
 from tests.integration.test_old_release_network import unpacked
 from tests.support.anvil import chain_of
 

@@ -22,11 +22,11 @@ from keeper.devnet import launch
 from keeper.devnet.aave_vault import deploy_stata, save
 from keeper.devnet.chains import free_port
 from keeper.devnet.lending import deploy_lending
-from keeper.flows.client import Client, RefusedError
-from keeper.flows.client.connection import Connection
-from keeper.flows.client.standby_orders import Duties, with_state
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.objects import DutyLiability, KeeperCapacity, SealedDuty, SealedStandby
+from keeper.trader import Client, RefusedError
+from keeper.trader.connection.session import Connection
+from keeper.trader.standby.orders import Duties, with_state
 from keeper.web.server import Server
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.lending import CACHE
@@ -179,7 +179,7 @@ def check_commands(world, client):
     as_for_weth = {
         token.asset: 2_500 * 10**8 for chain in client.connection.chains for token in chain.tokens
     }
-    with patch("keeper.flows.client.standby_quote.prices", lambda _: as_for_weth):
+    with patch("keeper.trader.standby.quote.prices", lambda _: as_for_weth):
         world.snapshots.capacity = 5_000 * USD
         dear = json.loads(keeper(f"quote 4 --venue {world.venue} --json")[1])
         world.snapshots.capacity = 10**12

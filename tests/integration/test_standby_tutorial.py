@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from keeper.flows.client import Client
+from keeper.trader import Client
 from tests.integration.test_devnet_scenarios import left_behind, up
 from tests.integration.test_trader_tutorials import Reader, until
 from tests.support.anvil import anvil_binary

@@ -13,7 +13,8 @@ from keeper.common.abi import word
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.contracts.order import decode_order
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, RefusedError, StillPendingError, settler
+from keeper.trader import Client, RefusedError, StillPendingError
+from keeper.trader.vault import settler
 from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import page_request
 from tests.support.trader_chains import HUB, KEY, USD, VENUE, reverting, running_chains

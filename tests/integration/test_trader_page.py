@@ -18,12 +18,12 @@ from keeper.common.amounts import dollars
 from keeper.contracts import encode_call, topic
 from keeper.devnet import control
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, IntentStep, OutcomeUnknownError, RefusedError, TraderIntent
-from keeper.flows.client.account_plans import AccountPlanner
-from keeper.flows.client.connection import ContractCall
-from keeper.flows.client.intent import IntentStore
-from keeper.flows.page import forms, jobs, prices
-from keeper.flows.page.exit_plan import exit_notices
+from keeper.trader import Client, IntentStep, OutcomeUnknownError, RefusedError, TraderIntent
+from keeper.trader.connection.session import ContractCall
+from keeper.trader.intents.intent import IntentStore
+from keeper.trader.page import forms, jobs, prices
+from keeper.trader.page.exit_plan import exit_notices
+from keeper.trader.plans.account import AccountPlanner
 from keeper.web import wallet_queue
 from tests.support.anvil import anvil_binary
 from tests.support.browser_wallet import PROVIDER, BrowserWallet, page_request, signer
@@ -57,7 +57,7 @@ def folder(anvil_binary, tmp_path_factory):
 @pytest.fixture
 def client(folder, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr("keeper.flows.page.sections.MAX_HEAD_AGE_S", 10**6)  # no empty blocks
+    monkeypatch.setattr("keeper.trader.page.sections.MAX_HEAD_AGE_S", 10**6)  # no empty blocks
     client = Client(folder, KEY)
     with reverting(client):
         yield client
@@ -268,8 +268,8 @@ def test_a_wallet_opens_with_stops_in_one_signature_and_changes_them(
 def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(
     folder, client, browser, monkeypatch
 ):
-    monkeypatch.setattr("keeper.flows.client.account.symbol_text", lambda _: MARKUP)
-    monkeypatch.setattr("keeper.flows.page.sections.MAX_HEAD_AGE_S", -(10**6))
+    monkeypatch.setattr("keeper.trader.account.state.symbol_text", lambda _: MARKUP)
+    monkeypatch.setattr("keeper.trader.page.sections.MAX_HEAD_AGE_S", -(10**6))
     client.deposit(5, chain=HUB)
     step = IntentStep("lend", VENUE, MARKUP, {"amount": "1"})
     IntentStore(client.state_dir / "intents").save(intent := TraderIntent("lend", MARKUP, [step]))
@@ -347,7 +347,7 @@ def test_a_close_has_no_limit_but_checks_the_feeds_and_a_cancellation_is_prompt(
             keeper.publish(VENUE, 2_800)
 
     with monkeypatch.context() as patch:
-        patch.setattr("keeper.flows.client.order_queue.SELF_FILL_S", 10**6)
+        patch.setattr("keeper.trader.account.order_queue.SELF_FILL_S", 10**6)
         patch.setattr(client.connection, "progress", progress)
         patch.setattr(client.connection, "timeout_s", 30)
         client.execute(limited)
@@ -477,7 +477,7 @@ def test_a_devnet_gets_its_own_funded_key_and_ctrl_c_names_what_it_ends(
 
 
 def test_the_chart_gets_the_newest_valid_rounds_within_a_budget(client, keeper, monkeypatch):
-    monkeypatch.setattr("keeper.flows.client.feed_rounds.MAX_ROUNDS", 4)
+    monkeypatch.setattr("keeper.trader.connection.feed_rounds.MAX_ROUNDS", 4)
     monkeypatch.setattr(prices, "MAX_ROUND_CALLS", 2)
     for price in (3_001, 3_002, 0, 3_004):
         keeper.publish(VENUE, price)

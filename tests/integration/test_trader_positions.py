@@ -16,19 +16,15 @@ from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.contracts import encode_call
 from keeper.devnet.chains import free_port
-from keeper.flows.client import (
-    Client,
-    RefusedError,
-    connection,
-    final_state,
-    order_queue,
-    perps,
-    protection,
-)
-from keeper.flows.client.feed_checks import close_warning
-from keeper.flows.client.statement import read_statement
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.objects import PoolStatus, SealedPools
+from keeper.trader import Client, RefusedError
+from keeper.trader.account import final_state, order_queue
+from keeper.trader.account.statement import read_statement
+from keeper.trader.connection import session as connection
+from keeper.trader.protection import watch as protection
+from keeper.trader.venue import perps
+from keeper.trader.venue.feed_checks import close_warning
 from keeper.transactions import session_sender
 from keeper.transactions.notes import PendingTransactions
 from keeper.web.server import Server
@@ -838,7 +834,7 @@ def test_protection_waits_for_the_close_of_a_stop_that_keepers_fired(net, monkey
         if "is closing" not in line:
             return
         if filler == "nobody":
-            monkeypatch.setattr("keeper.flows.client.fired_stops.OVERDUE_S", -3_600)
+            monkeypatch.setattr("keeper.trader.protection.fired_stops.OVERDUE_S", -3_600)
         elif filler == "keepers":
             keeper.work()
         else:

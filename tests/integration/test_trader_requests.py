@@ -9,10 +9,12 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.flows.client import Client, RefusedError, StillPendingError, pool_steps, request_delays
-from keeper.flows.client.statement import read_statement
-from keeper.flows.page import forms
 from keeper.snapshot.outcomes import Refusal, RequestState
+from keeper.trader import Client, RefusedError, StillPendingError
+from keeper.trader.account import request_delays
+from keeper.trader.account.statement import read_statement
+from keeper.trader.intents import pool_steps
+from keeper.trader.page import forms
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, sizes
 from tests.integration.test_trader_statement import answers, older, sealed
 from tests.support.anvil import anvil_binary

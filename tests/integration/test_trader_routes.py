@@ -14,10 +14,10 @@ from keeper.chain.evm.client import EvmChain
 from keeper.cli.main import app
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
-from keeper.flows.client import RefusedError, StillPendingError
-from keeper.flows.client.connection import Connection, hex_of
-from keeper.flows.client.errors import refusal
-from keeper.flows.client.intent import IntentStore
+from keeper.trader import RefusedError, StillPendingError
+from keeper.trader.connection.errors import refusal
+from keeper.trader.connection.session import Connection, hex_of
+from keeper.trader.intents.intent import IntentStore
 from keeper.transactions.notes import PendingTransactions
 from tests.support.bridged_chains import ETHEREUM, OTHER_ROLLUP, ROLLUP, bridged_chains
 from tests.support.trader_chains import KEY, USD, reverting

@@ -14,16 +14,16 @@ from keeper.common.legs import LegKind
 from keeper.common.units import symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
-from keeper.flows.client import Client
-from keeper.flows.client.account import read_newest
-from keeper.flows.client.connection import ContractCall
-from keeper.flows.client.final_state import read_final
-from keeper.flows.client.statement import read_statement
-from keeper.flows.page.forms import AnyForm
 from keeper.margin.cover import CoverLevel
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.objects import AccountPool, AccountRequest, CutBalance, CutChain, QueuePlace
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from keeper.trader import Client
+from keeper.trader.account.final_state import read_final
+from keeper.trader.account.state import read_newest
+from keeper.trader.account.statement import read_statement
+from keeper.trader.connection.session import ContractCall
+from keeper.trader.page.forms import AnyForm
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, publish, sizes
 from tests.support.anvil import anvil_binary
 from tests.support.loopback_server import LoopbackServer, QuietHandler

@@ -13,10 +13,12 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from keeper.contracts import encode_call, topic
 from keeper.devnet.chains import free_port
-from keeper.flows.client import Client, RefusedError, connection, protection
-from keeper.flows.client.account import read_venue
-from keeper.flows.client.connection import ContractCall
-from keeper.flows.client.intent import IntentStore
+from keeper.trader import Client, RefusedError
+from keeper.trader.account.state import read_venue
+from keeper.trader.connection import session as connection
+from keeper.trader.connection.session import ContractCall
+from keeper.trader.intents.intent import IntentStore
+from keeper.trader.protection import watch as protection
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,
@@ -352,7 +354,7 @@ def test_a_protection_is_shown_as_this_computers_only_while_it_checks(net, monke
     with pytest.raises(KeyboardInterrupt):
         client.execute(plan)
     assert [(one.kind, one.watcher) for one in seen] == [("stop", "this computer")]
-    monkeypatch.setattr("keeper.flows.client.trigger_watchers.GAP_S", -1)
+    monkeypatch.setattr("keeper.trader.protection.trigger_watchers.GAP_S", -1)
     assert stored(client) == {}
 
 

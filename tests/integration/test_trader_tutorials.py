@@ -13,7 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 from keeper.devnet.cluster import scaled_timeout
-from keeper.flows.client import Client
+from keeper.trader import Client
 from tests.support.anvil import anvil_binary
 from tests.support.shared_data import ROOT
 

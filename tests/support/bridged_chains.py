@@ -44,10 +44,11 @@ from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.contract_harness import Contract
 from keeper.devnet.sizing import DevnetSize
-from keeper.flows.client import Client, connection
-from keeper.flows.client.connection import hex_of
 from keeper.settings import network
 from keeper.settings.keys import address_of
+from keeper.trader import Client
+from keeper.trader.connection import session as connection
+from keeper.trader.connection.session import hex_of
 from keeper.web.server import Response, Route, Server
 from tests.support import ccip_contracts, hyperlane_contracts
 from tests.support.across_contracts import spoke

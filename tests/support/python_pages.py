@@ -5,8 +5,8 @@ import inspect
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from keeper.flows import client
-from keeper.flows.client.standby import Standby
+from keeper import trader as client
+from keeper.trader.standby.borrower import Standby
 from policies import api
 
 POLICY_OPENING = """\
@@ -28,7 +28,7 @@ POLICY_SECTIONS = {
 CLIENT_OPENING = """\
 # Client methods
 
-This page is generated from the declarations of `keeper.flows.client`.
+This page is generated from the declarations of `keeper.trader`.
 [Python client](client.md) has examples, and describes errors and interruptions.
 """
 

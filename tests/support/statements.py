@@ -6,13 +6,13 @@ from typing import Any
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol_text
-from keeper.flows.client.account import MarginAccountState, Newest, PerpPosition
-from keeper.flows.client.connection import Connection
-from keeper.flows.client.recent import Events
-from keeper.flows.client.sealed import SealedState, balance_key
-from keeper.flows.client.statement import Statement, continued
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.trader.account.recent import Events
+from keeper.trader.account.sealed import SealedState, balance_key
+from keeper.trader.account.state import MarginAccountState, Newest, PerpPosition
+from keeper.trader.account.statement import Statement, continued
+from keeper.trader.connection.session import Connection
 from tests.support.clearing_model import (
     E8,
     ETH,

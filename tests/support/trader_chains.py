@@ -19,14 +19,14 @@ from keeper.contracts.records.positions import pool_account
 from keeper.devnet import playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, mnemonic_key
-from keeper.flows.client import Client
-from keeper.flows.client.account import read_venue
-from keeper.flows.client.connection import ContractCall
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.trader import Client
+from keeper.trader.account.state import read_venue
+from keeper.trader.connection.session import ContractCall
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members
 

@@ -20,8 +20,8 @@ import trio
 from keeper.common.background import background_tasks
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
-from keeper.flows.client import Client
-from keeper.flows.page.server import TraderPage
+from keeper.trader import Client
+from keeper.trader.page.server import TraderPage
 from tests.support.browser import Browser
 from tests.support.browser_wallet import page_request
 

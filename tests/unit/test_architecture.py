@@ -109,7 +109,7 @@ def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:
     holder = r"\b(?:context|snapshot|newest|sealed|parent|book)\.(?:margins|legs)"
     loop = rf"{holder}\.(?:items|values|keys)\(|for \w+ in (?:\w+\.)*{holder}(?![\w.(\[])"
     looping = {module for module, text in _sources().items() if re.search(loop, text)}
-    looping = {module for module in looping if not module.startswith("keeper.flows.client.")}
+    looping = {module for module in looping if not module.startswith("keeper.trader.")}
     assert looping == {"keeper.devnet.drill.network"}  # a drill prepares each account of its fork
 
 
@@ -124,7 +124,7 @@ def test_commands_have_one_event_loop_and_one_sender() -> None:
     assert modules_with("trio.run(", *commands) == loops
     assert modules_with("EvmChain(", *commands, "keeper.flows") == set()
     assert modules_with("BatchSender", "keeper") == modules_with("BatchSender", "keeper.devnet")
-    assert modules_with(".submit(", *commands, "keeper.flows.client") == set()
+    assert modules_with(".submit(", *commands, "keeper.trader") == set()
 
 
 def test_only_the_settings_write_keeper_toml() -> None:

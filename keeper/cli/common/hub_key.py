@@ -24,8 +24,8 @@ def key_on_hub(descriptor: Path | None, rpc: list[str] | None, network: bytes, e
         raise ConfigError("no key to trust is given", remedy="add --network FILE or --group-key")
     # These imports are slow, and a check against --group-key does not need them.
     from keeper.cli.init import parse_endpoints
-    from keeper.flows.client.connection import Connection
-    from keeper.flows.client.network_file import load_network
+    from keeper.trader.connection.network_file import load_network
+    from keeper.trader.connection.session import Connection
 
     spec, endpoints = load_network(descriptor, parse_endpoints(rpc) if rpc else {})
     if spec.id != network or not 0 <= epoch < 2**32:

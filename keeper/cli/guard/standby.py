@@ -14,9 +14,10 @@ from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.guard import standby_text
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import gas
-from keeper.flows.client import Client, Release, StandbyQuote, standby
-from keeper.flows.client.connection import USDC
 from keeper.network.standby_costs import bid_warnings, compare_options, forecast_bids
+from keeper.trader import Client, Release, StandbyQuote
+from keeper.trader.connection.session import USDC
+from keeper.trader.standby import borrower as standby
 
 app = typer.Typer(
     no_args_is_help=True,

@@ -8,10 +8,10 @@ from typing import Any
 from keeper.cli.common.output import print_out
 from keeper.cli.guard import standby_text
 from keeper.common.errors import FlowkeeperError
-from keeper.flows.client import Client, LockedOrder
-from keeper.flows.client.standby_quote import CONTRACT
 from keeper.guard.portfolio import PortfolioOptions
 from keeper.settings.config import Config
+from keeper.trader import Client, LockedOrder
+from keeper.trader.standby.quote import CONTRACT
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,11 +11,11 @@ from keeper.common.formatting import chain_name, count, gas, utc_time
 from keeper.common.standby import owner_share
 from keeper.common.units import symbol_text
 from keeper.contracts.standby import StandbyProgress, StandbyTerms
-from keeper.flows.client import Client, LockedOrder, Release, StandbyQuote
-from keeper.flows.client.standby_evidence import UNKNOWABLE
-from keeper.flows.client.standby_quote import MORPHO_NOTE, LoanReading
 from keeper.guard.formatting import duration, percent, ratio
 from keeper.settings.network import Token
+from keeper.trader import Client, LockedOrder, Release, StandbyQuote
+from keeper.trader.standby.evidence import UNKNOWABLE
+from keeper.trader.standby.quote import MORPHO_NOTE, LoanReading
 
 Rows = list[tuple[str, str]]
 

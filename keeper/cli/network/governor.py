@@ -26,9 +26,9 @@ from keeper.cli.network.unsigned import (
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId, symbol_text
-from keeper.flows.client.connection import Connection
 from keeper.network.governor import NOBODY, Action, Governor
 from keeper.settings.network import Feed
+from keeper.trader.connection.session import Connection
 from keeper.transactions.session import Session
 
 app = typer.Typer(

@@ -42,9 +42,9 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts import encode_call
 from keeper.contracts.records.vault import balance, withdraw_requests
 from keeper.flows.certified_state import CertifiedState, account_id, load_state
-from keeper.flows.client.connection import Connection, ContractCall
 from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.trader.connection.session import Connection, ContractCall
 
 app = typer.Typer(no_args_is_help=True, help="Use coins (bitcoin or litecoin) as collateral.")
 

@@ -20,7 +20,7 @@ from keeper.cli.common.trader import (
 from keeper.cli.devnet.control import create_test_key, fund
 from keeper.common.errors import ConfigError
 from keeper.devnet import control
-from keeper.flows.page.server import TraderPage
+from keeper.trader.page.server import TraderPage
 
 app = typer.Typer()
 

@@ -42,17 +42,6 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_account
 from keeper.flows.certified_state import account_id, load_state
-from keeper.flows.client import Client, RefusedError
-from keeper.flows.client.account_plans import (
-    check_loan,
-    leaving_warning,
-    loan_dangers,
-    sent_request,
-)
-from keeper.flows.client.connection import Connection, ContractCall
-from keeper.flows.client.rates import volatile_text, volatile_warning
-from keeper.flows.client.statement import read_statement
-from keeper.flows.client.steps import PoolAction
 from keeper.margin.book import Book
 from keeper.margin.cover import cover_text
 from keeper.network.status.pools import pool_status
@@ -67,6 +56,17 @@ from keeper.snapshot.clearing.pool_value import (
 from keeper.snapshot.clearing.share_price import book_at, share_value
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import PoolStatus
+from keeper.trader import Client, RefusedError
+from keeper.trader.account.rates import volatile_text, volatile_warning
+from keeper.trader.account.statement import read_statement
+from keeper.trader.connection.session import Connection, ContractCall
+from keeper.trader.intents.steps import PoolAction
+from keeper.trader.plans.account import (
+    check_loan,
+    leaving_warning,
+    loan_dangers,
+    sent_request,
+)
 
 app = typer.Typer(
     no_args_is_help=True, help="Deposit into or withdraw from a venue's liquidity pool."

@@ -40,7 +40,6 @@ from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_json, read_text
 from keeper.common.hashing import keccak
-from keeper.flows.client.figure_text import dollars_down, health_text
 from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
@@ -50,6 +49,7 @@ from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings import config
 from keeper.settings import network as descriptor
+from keeper.trader.account.figure_text import dollars_down, health_text
 
 app = typer.Typer(
     no_args_is_help=True,

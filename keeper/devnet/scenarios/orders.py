@@ -34,9 +34,9 @@ from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.liquidation import MARKET, Announce, all_sealed, until
 from keeper.devnet.scenarios.report import conserved
-from keeper.flows.client import Client, TraderIntent
 from keeper.settings import config
 from keeper.snapshot.competition.order_state import AwardOutcome
+from keeper.trader import Client, TraderIntent
 
 JOIN = "keeper network join . --name custom --policy rebates.py:Rebates"
 MIN_KEEPERS = 3

@@ -6,7 +6,7 @@ import trio
 
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
-from keeper.flows.client.keeper_answers import MAX_KEEPERS, STALE_S, TIMEOUT_S, distinct_keepers
+from keeper.trader.account.keeper_answers import MAX_KEEPERS, STALE_S, TIMEOUT_S, distinct_keepers
 from keeper.web.client import request
 
 API_ROW = "keepers for traders"

@@ -194,7 +194,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "unknown-error@hub@eth_getTransactionReceipt@6+inf"
         "@transactions/session_sender.py:_receipts,cli/guard/standby.py:run",
         "unknown-error@venue@eth_call:7aebd2a8@6+inf"
-        "@flows/client/reader.py:checked,cli/guard/standby.py:run",
+        "@trader/connection/reader.py:checked,cli/guard/standby.py:run",
     ),
     "standby-cancel": ("http-429@venue@eth_feeHistory@6+60",),
     "standby-browser-lock": ("alternating-nodes@hub@eth_getBalance@6+60",),

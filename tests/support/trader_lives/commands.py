@@ -42,7 +42,7 @@ def _sleep(seconds: float) -> None:
 def commands_in_loop() -> Iterator[None]:
     """Let `run` work inside the context."""
     with (
-        patch("keeper.flows.client.connection.BlockingSession", _session),
+        patch("keeper.trader.connection.session.BlockingSession", _session),
         patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
         patch("time.sleep", _sleep),
         patch("trio.run", in_loop),

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import trio
 
 from keeper.common.units import PPM, ChainId
-from keeper.flows.client.intent import FINAL_STATES
+from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
 from tests.support.trader_lives.keeper_urls import Conduct

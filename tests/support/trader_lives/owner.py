@@ -10,9 +10,9 @@ import msgspec
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.common.errors import FlowkeeperError
 from keeper.common.hashing import keccak
-from keeper.flows.client import Client, TraderIntent
-from keeper.flows.page.forms import AnyForm
 from keeper.settings.keys import address_of
+from keeper.trader import Client, TraderIntent
+from keeper.trader.page.forms import AnyForm
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives import commands
 from tests.support.trader_lives.chains import hex_of

@@ -58,5 +58,5 @@ def test_an_empty_result_is_not_padded():
 
 @pytest.mark.slow
 def test_importing_the_client_does_not_import_web3():
-    code = "import sys, keeper.flows.client; sys.exit('web3' in sys.modules)"
+    code = "import sys, keeper.trader; sys.exit('web3' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -11,9 +11,11 @@ from keeper.cli.network.bond import parse_wei
 from keeper.cli.trade.bitcoin import parse_coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.flows.client import Client, cash_out, vault
-from keeper.flows.client.errors import RefusedError
 from keeper.settings.network import Token
+from keeper.trader import Client
+from keeper.trader.connection.errors import RefusedError
+from keeper.trader.vault import balances as vault
+from keeper.trader.vault import cash_out
 from tests.support.statements import statement_of
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from keeper.flows.client.keepers_view import KeepersView
-from keeper.flows.client.standing import first_liquidation_price
 from keeper.margin.engine import Engine
+from keeper.trader.account.keepers_view import KeepersView
+from keeper.trader.standing import first_liquidation_price
 from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
 from tests.support.slow_finality import SlowNetwork
 

@@ -9,8 +9,8 @@ from keeper.cli.common.options import CHAIN
 from keeper.cli.common.output import JsonFlag, print_json, printable_lines
 from keeper.cli.common.trader import with_client
 from keeper.common.errors import ConfigError
-from keeper.flows.client import Client
-from keeper.flows.client.vault_exit import NEEDS_ATTENTION
+from keeper.trader import Client
+from keeper.trader.vault.exit import NEEDS_ATTENTION
 
 
 @with_client(index=0, timeout="1h", address="")

@@ -7,15 +7,15 @@ from keeper.common.amounts import dollars, format_units
 from keeper.common.clock import CLOCK
 from keeper.common.formatting import rate_text, utc_time
 from keeper.common.units import ChainId
-from keeper.flows.client import MarginAccountState, PerpPosition, TradeHistory
-from keeper.flows.client.figure_text import dollars_down, health_text
-from keeper.flows.client.figures import OPEN_STATES
-from keeper.flows.client.history import ProfitTotals
-from keeper.flows.client.sealed import unknown_parts
-from keeper.flows.client.triggers import TRIGGER_NAMES
 from keeper.settings.waits import wait_text
 from keeper.snapshot.objects import AccountRequest, CoinPayment
 from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.trader import MarginAccountState, PerpPosition, TradeHistory
+from keeper.trader.account.figure_text import dollars_down, health_text
+from keeper.trader.account.figures import OPEN_STATES
+from keeper.trader.account.sealed import unknown_parts
+from keeper.trader.account.triggers import TRIGGER_NAMES
+from keeper.trader.history.fills import ProfitTotals
 
 REFUSED_S = 7 * 86_400
 """The time for which a refused request is listed."""

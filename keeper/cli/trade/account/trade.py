@@ -38,11 +38,11 @@ from keeper.cli.trade.intent.outcomes import Dry, confirm_and_run
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.text import printable
-from keeper.flows.client import Client, OrderPreview, TradeQuote
-from keeper.flows.client.connection import USDC
-from keeper.flows.client.vault import amount_text
-from keeper.flows.client.waits import waits_on
 from keeper.settings.waits import wait_text
+from keeper.trader import Client, OrderPreview, TradeQuote
+from keeper.trader.connection.session import USDC
+from keeper.trader.connection.waits import waits_on
+from keeper.trader.vault.balances import amount_text
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
 VenueChain = Annotated[

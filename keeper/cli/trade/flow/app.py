@@ -51,8 +51,6 @@ from keeper.contracts.records.escrow import (
     FlowTerms,
 )
 from keeper.flows.certified_state import CertifiedState, latest_table, load_state, open_archive
-from keeper.flows.client.connection import Connection, ContractCall
-from keeper.flows.client.flow_legs import pledge_or_lock, stage_of
 from keeper.flows.payments import ALREADY_PAID, payments
 from keeper.flows.terms import (
     MAX_LEGS,
@@ -67,6 +65,8 @@ from keeper.flows.terms import (
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decision_fields import FlowOutcomeFields, fields_of
 from keeper.snapshot.flow_state import FlowState
+from keeper.trader.connection.session import Connection, ContractCall
+from keeper.trader.venue.flow_legs import pledge_or_lock, stage_of
 
 app = typer.Typer(
     no_args_is_help=True, help="Run atomic flows, which settle on all chains or on none."

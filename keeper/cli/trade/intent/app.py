@@ -47,12 +47,12 @@ from keeper.contracts import encode_call
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
-from keeper.flows.client.connection import Connection, ContractCall
-from keeper.flows.client.planning import Planner
-from keeper.flows.client.settler import open_call
-from keeper.flows.client.transfer_plans import order_fee_note
 from keeper.flows.terms import read_token
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.trader.connection.session import Connection, ContractCall
+from keeper.trader.plans.planner import Planner
+from keeper.trader.plans.transfers import order_fee_note
+from keeper.trader.vault.settler import open_call
 
 app = typer.Typer(no_args_is_help=True, help="State an outcome across chains, and track it.")
 

@@ -29,9 +29,9 @@ from keeper.common.ecdsa import signer_of
 from keeper.common.errors import ConfigError
 from keeper.contracts import encode_call
 from keeper.contracts.order import GaslessOrder, OnchainOrder, ResolvedOrder, decode_order, resolve
-from keeper.flows.client.connection import ContractCall
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
+from keeper.trader.connection.session import ContractCall
 
 _INTEGER_FIELDS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
 _BYTES_FIELDS = ("origin_settler", "user", "order_data", "order_data_type")

@@ -15,9 +15,9 @@ from keeper.cli.common.output import JsonFlag, print_json, printable_lines
 from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.trade.intent.notifications import notifications
 from keeper.common.errors import ConfigError
-from keeper.flows.client import Client, TraderIntent
-from keeper.flows.client.connection import USDC
-from keeper.flows.client.protection import Notification
+from keeper.trader import Client, TraderIntent
+from keeper.trader.connection.session import USDC
+from keeper.trader.protection.watch import Notification
 
 Amount = Annotated[str, typer.Argument(help="Whole tokens that must arrive, such as 1000.")]
 Destination = Annotated[str, typer.Option("--chain", help="Id or name of the destination chain.")]

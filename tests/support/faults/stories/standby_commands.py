@@ -33,10 +33,10 @@ from keeper.devnet.aave_vault import deploy_stata, save
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.contract_harness import automining
 from keeper.devnet.lending import deploy_lending
-from keeper.flows.client.connection import hex_of
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.objects import SealedDuty, SealedStandby
+from keeper.trader.connection.session import hex_of
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.contracts import NETWORK, voted

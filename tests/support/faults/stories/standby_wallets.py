@@ -16,7 +16,7 @@ from eth_abi.abi import encode
 from keeper.cli.common import trader
 from keeper.common.hashing import keccak
 from keeper.devnet.contract_harness import ZERO_ADDRESS, automining
-from keeper.flows.client.connection import hex_of
+from keeper.trader.connection.session import hex_of
 from tests.support.faults.anvil_client import NodeError
 from tests.support.faults.owner import CONFIRM_S, Request, SafeWallet, Wallet
 from tests.support.faults.stories.standby_commands import (

@@ -20,9 +20,10 @@ from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
-from keeper.flows.client import Client, RefusedError, connection
-from keeper.flows.client.connection import hex_of
-from keeper.flows.client.intent import TraderIntent
+from keeper.trader import Client, RefusedError
+from keeper.trader.connection import session as connection
+from keeper.trader.connection.session import hex_of
+from keeper.trader.intents.intent import TraderIntent
 from keeper.transactions.session import Session
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.faults.blocking import in_loop, run_blocking

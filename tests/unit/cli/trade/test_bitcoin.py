@@ -18,10 +18,10 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import KEY_REVOKED
 from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
-from keeper.flows.client.connection import Connection
 from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.trader.connection.session import Connection
 from tests.support.bitcoin_model import ACCOUNTS, COMMITTEE, KEYS, CoinEnv
 from tests.support.bitcoin_model import CHAIN as CHAIN_OF_ENV
 

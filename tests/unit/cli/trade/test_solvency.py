@@ -173,8 +173,8 @@ def test_without_a_group_key_the_hub_provides_it(
 
     hub = SimpleNamespace(contract={"Committee": b"\xab" * 20}.get)
     loaded = SimpleNamespace(id=network, hub=1, chain={1: hub}.get), {1: ("http://127.0.0.1:1",)}
-    monkeypatch.setattr("keeper.flows.client.network_file.load_network", lambda *_: loaded)
-    monkeypatch.setattr("keeper.flows.client.connection.Connection.call", respond)
+    monkeypatch.setattr("keeper.trader.connection.network_file.load_network", lambda *_: loaded)
+    monkeypatch.setattr("keeper.trader.connection.session.Connection.call", respond)
     monkeypatch.setattr(standing, "_check_date", lambda *_: ("today", None))
     file = proven(tmp_path)
     result = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)

@@ -1,0 +1,1 @@
+"""Read a margin account's statement, which all commands use. This package sends nothing."""

@@ -1,0 +1,394 @@
+"""Describe a margin account, and read it at the chains' heads. statement.py adds its margin.
+
+A `Leg` here is one collateral balance or position. An upgrade replaces a vault with a successor.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any
+
+from keeper.common.amounts import format_units
+from keeper.common.errors import ConfigError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
+from keeper.margin.feeds import FeedComparison
+from keeper.settings.network import ChainSpec, Token
+from keeper.settings.parameters import Parameters
+from keeper.settings.rules import Rules, rules_of
+from keeper.settings.waits import expected_waits
+from keeper.snapshot.clearing.outstanding import Place
+from keeper.snapshot.objects import (
+    AccountLoan,
+    AccountPool,
+    AccountRequest,
+    CoinPayment,
+    QueuePlace,
+)
+from keeper.trader.account.triggers import PositionTrigger, read_triggers
+from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.feed_prices import read_prices
+from keeper.trader.connection.reader import Head
+from keeper.trader.connection.rule_set import rule_set_in_force
+from keeper.trader.connection.session import Connection
+
+KEPT_CREDIT_PPM = 50_000
+"""A lowered credit stays this far above its use, because the price moves meanwhile."""
+MAX_VAULTS = 8
+"""Bound on a chain of successor vaults; each migration takes two weeks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Balance:
+    """One token on one chain, in its smallest unit.
+
+    `value_uusd` is that of the deposited part. `withdrawable` is the most that keepers would
+    release, after a move of the prices by 1 %.
+    """
+
+    chain: ChainId
+    token: str
+    decimals: int
+    deposited: int
+    wallet: int
+    value_uusd: int | None = None
+    withdrawable: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class PerpPosition:
+    """A position.
+
+    Args:
+        size: in 10**-decimals, and negative for a short.
+        profit_uusd: the profit from `entry_price_e8` to `price_e8`.
+        entry_price_e8: the average price, with the funding up to the position's last change.
+        liquidation_price_e8: where keepers begin to liquidate the account if only this underlying
+            moves. It is None if no price does that, or if a price is missing.
+        funding_uusd: the funding since that change, negative if the position pays it.
+        fees_uusd: the fees of opening this size and of closing it now.
+        net_profit_uusd: the profit after both. The borrowing fee is paid from the balance.
+        total_profit_uusd: the profit that remains after a close now: also after the spread, the
+            borrowing fee and the discount on tokens that pay a loss. Positions share the account's
+            borrowing fee by their value and time. It is None if that fee is not known apart.
+        triggers: its stop losses and take profits, with who watches each.
+    """
+
+    chain: ChainId
+    market: str
+    decimals: int
+    size: int
+    price_e8: int
+    profit_uusd: int
+    notional_uusd: int = 0
+    entry_price_e8: int = 0
+    liquidation_price_e8: int | None = None
+    funding_uusd: int = 0
+    fees_uusd: int = 0
+    net_profit_uusd: int | None = None
+    total_profit_uusd: int | None = None
+    triggers: tuple[PositionTrigger, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class UnfinalEvent:
+    """An event of the account that is expected to be final in `final_in_s`.
+
+    `kind` is "deposit", "withdrawal", "credit", "order", "trade" or "liquidation".
+    """
+
+    chain: ChainId
+    kind: str
+    text: str
+    transaction: str
+    final_in_s: int
+
+
+@dataclass(frozen=True, slots=True)
+class UnpaidWithdrawal:
+    """An open or queued withdrawal, and why it is not paid. `amount` is None if it is unknown.
+
+    Without `is_delayed`, it is expected to be paid in the usual time.
+    """
+
+    chain: ChainId
+    vault: str
+    token: str
+    decimals: int
+    amount: int | None = None
+    reason: str = ""
+    is_delayed: bool = False
+
+    def __str__(self) -> str:
+        amount = "" if self.amount is None else f"{format_units(self.amount, self.decimals)} "
+        return f"the withdrawal of {amount}{self.token} on chain {self.chain} waits: {self.reason}"
+
+
+@dataclass(frozen=True, slots=True)
+class VenueState:
+    """An account's unexpired credit and pending orders at one venue."""
+
+    chain: ChainId
+    credit_uusd: int
+    credit_expiry: int
+    pending_orders: int
+
+
+@dataclass(frozen=True, slots=True)
+class MarginAccountState:
+    """A margin account. The margin figures are None where a price is missing.
+
+    `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
+    counts each unexpired credit as fully used, and open `requests` as served. `lendable_uusd` is
+    the largest loan, after a move of the prices by 1 %. `coins` are on Bitcoin-family chains.
+    `withdrawals` are the unpaid ones, and a delayed one is also among the `warnings`.
+
+    `unknown` gives the cause of each part that the figures lack: "coins", "cover" (also in
+    `cover_unknown`), "parameters", "debts", "requests", "confirmation" by a second keeper, or the
+    "final_state" of the `unread_chains`.
+
+    Keepers liquidate by `keepers_health_ppm`, which differs from `health_ppm` while events are
+    `in_flight`. `keepers_health_unknown` and `in_flight_unknown` say why either could not be read.
+
+    `total_profit_uusd` is the account's profit since its start, after all costs and a close of its
+    positions now. Without it, `total_profit_unknown` gives the cause.
+    """
+
+    account: bytes
+    balances: tuple[Balance, ...]
+    positions: tuple[PerpPosition, ...]
+    venues: tuple[VenueState, ...]
+    equity_uusd: int | None
+    requirement_uusd: int | None
+    free_collateral_uusd: int | None
+    health_ppm: int | None
+    unread_chains: tuple[ChainId, ...] = ()
+    pools: tuple[AccountPool, ...] = ()
+    deleveraging: tuple[QueuePlace, ...] = ()
+    warnings: tuple[str, ...] = ()
+    cover_unknown: str = ""
+    keepers_health_ppm: int | None = None
+    keepers_health_unknown: str = ""
+    in_flight: tuple[UnfinalEvent, ...] = ()
+    in_flight_unknown: str = ""
+    unknown: Mapping[str, str] = field(default_factory=dict, hash=False)
+    lendable_uusd: int = 0
+    coins: tuple[Balance, ...] = ()
+    coin_payments: tuple[CoinPayment, ...] = ()
+    loans: tuple[AccountLoan, ...] = ()
+    requests: tuple[AccountRequest, ...] = ()
+    withdrawals: tuple[UnpaidWithdrawal, ...] = ()
+    total_profit_uusd: int | None = None
+    total_profit_unknown: str = ""
+
+    def json(self) -> dict[str, Any]:
+        """Return the values of `keeper trade account show --json`, apart from its history."""
+        objects = "pools", "deleveraging", "coin_payments", "loans", "requests"
+        return asdict(self) | {key: [row.json() for row in getattr(self, key)] for key in objects}
+
+
+@dataclass
+class Newest:
+    """An account at the chains' heads.
+
+    Args:
+        state: its balances, positions and venues, without margin figures.
+        feeds: the comparison of each market's and token's feeds.
+        heads: each chain's newest block before the account was read.
+        ages: the usual age of each chain's final block, with which the margin of a credit grows.
+        credits, needed_credits: the unexpired limits in µUSD, and the parts that positions need.
+        credit_nonces: the last request for credit that each venue shows as answered.
+        realised: the sum of the account's results at each venue.
+        fees_ppm: the trading fee of each position's market, by chain and market.
+    """
+
+    state: MarginAccountState
+    rules: Rules
+    feeds: Mapping[bytes, FeedComparison]
+    prices: Mapping[bytes, int]
+    heads: dict[ChainId, Head] = field(default_factory=dict)
+    ages: dict[ChainId, int] = field(default_factory=dict)
+    vaults: dict[ChainId, Sequence[bytes]] = field(default_factory=dict)
+    venues: list[Place] = field(default_factory=list)
+    legs: list[Leg] = field(default_factory=list)
+    funding: dict[tuple[ChainId, bytes, bytes], int] = field(default_factory=dict)
+    credits: dict[Place, int] = field(default_factory=dict)
+    needed_credits: dict[Place, int] = field(default_factory=dict)
+    credit_nonces: dict[ChainId, int] = field(default_factory=dict)
+    realised: dict[ChainId, int] = field(default_factory=dict)
+    fees_ppm: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
+
+    @property
+    def traded(self) -> frozenset[ChainId]:
+        """The chains on which it has a position or has ever realised a result."""
+        held = {leg.chain for leg in self.legs if leg.kind is LegKind.PERP}
+        return frozenset(held | {chain for chain, total in self.realised.items() if total})
+
+
+def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
+    """Return a chain's vault and its successors, oldest first."""
+    addresses = [connection.address(chain, "Vault")]
+    while len(addresses) < MAX_VAULTS:
+        try:
+            successor, ready_at, _ = connection.read(chain.id, addresses[-1], "Vault", "successor")
+        except RefusedError:  # a vault of the first release has no successors
+            break
+        if not ready_at or connection.head(chain.id).timestamp < ready_at:
+            break
+        addresses.append(bytes.fromhex(successor[2:]))
+    return addresses
+
+
+def prices(connection: Connection) -> dict[bytes, int]:
+    """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
+    return {market: feeds.median.price_e8 for market, feeds in compared_feeds(connection).items()}
+
+
+def compared_feeds(connection: Connection) -> dict[bytes, FeedComparison]:
+    """Return the comparison of each market's and token's feeds."""
+    limits = parameters(connection) if connection.spec.parameters else Parameters.devnet(())
+    return read_prices(connection, limits)
+
+
+def parameters(connection: Connection) -> Parameters:
+    """Return the parameters with which the network was founded.
+
+    Raises:
+        ConfigError: `network.json` has none.
+    """
+    if not connection.spec.parameters:
+        raise ConfigError("network.json has no parameters", remedy="get the file that was deployed")
+    return Parameters.decode(connection.spec.parameters)
+
+
+def read_newest(connection: Connection) -> Newest:
+    """Read the account on every chain."""
+    rules, feeds = rules_of(rule_set_in_force(connection)), compared_feeds(connection)
+    state = MarginAccountState(
+        connection.account,
+        balances=(),
+        positions=(),
+        venues=(),
+        equity_uusd=None,
+        requirement_uusd=None,
+        free_collateral_uusd=None,
+        health_ppm=None,
+    )
+    newest = Newest(state, rules, feeds, {name: feeds[name].median.price_e8 for name in feeds})
+    for chain in connection.chains:
+        head = newest.heads[chain.id] = connection.head(chain.id)
+        newest.ages[chain.id] = _final_age_s(connection, chain, head)
+        newest.vaults[chain.id] = vaults(connection, chain) if chain.vault else []
+        _add_balances(connection, chain, newest)
+        if chain.contract("Perps") is not None:
+            _add_venue(connection, chain, newest)
+    return newest
+
+
+def _final_age_s(connection: Connection, chain: ChainSpec, head: Head) -> int:
+    """Return the usual age of the final block, from the blocks that it usually lies back."""
+    usual = connection.head(chain.id, max(0, head.number - chain.finality_depth))
+    age_s = head.timestamp - usual.timestamp
+    waits = expected_waits(connection.spec).get(chain.id) if connection.spec.parameters else None
+    if waits and age_s > waits.longest_final_s:  # the blocks can span a halt that is final by now
+        true_s = head.timestamp - connection.final_head(chain.id).timestamp
+        age_s = min(age_s, max(true_s, waits.final_s))
+    return age_s + 2
+
+
+def _add_balances(connection: Connection, chain: ChainSpec, newest: Newest) -> None:
+    for token in chain.tokens:
+        total = 0
+        getter = ("Vault", "balance_of", connection.account, token.address)
+        for vault in newest.vaults[chain.id]:
+            (deposited,) = connection.read(chain.id, vault, *getter)
+            total += deposited
+            if deposited:
+                newest.legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, deposited))
+        wallet = connection.token_balance(chain.id, token)
+        balance = token_balance(chain, token, total, wallet, newest.prices)
+        newest.state = replace(newest.state, balances=(*newest.state.balances, balance))
+
+
+def token_balance(
+    chain: ChainSpec, token: Token, deposited: int, wallet: int, prices: Mapping[bytes, int]
+) -> Balance:
+    """Return a balance with its value."""
+    price = prices.get(token.asset, 0)
+    value = deposited * price // 10 ** (token.decimals + 2) if price else None
+    return Balance(chain.id, symbol_text(token.asset), token.decimals, deposited, wallet, value)
+
+
+def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None:
+    account = connection.account
+    head = newest.heads[chain.id]
+    newest.venues.append(place := (chain.id, connection.address(chain, "Perps")))
+    ((limit, nonce, expiry, held_markets),) = read_venue(connection, chain, "credit", account)
+    newest.credit_nonces[chain.id] = nonce
+    if not limit or connection.spec.clock(head.number, head.timestamp) > expiry:
+        limit = expiry = 0
+    else:
+        newest.credits[place] = limit
+    if limit and held_markets:
+        try:
+            newest.needed_credits[place] = min(limit, needed_credit(connection, chain))
+        except RefusedError:  # the feed is stale
+            newest.needed_credits[place] = limit
+    venue = VenueState(chain.id, limit, expiry, pending_orders(connection, chain))
+    (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
+    markets = read_venue(connection, chain, "markets")[0] if held_markets else []
+    positions = [
+        _add_position(connection, chain, market, at, newest)
+        for at, market in enumerate(markets)
+        if held_markets >> at & 1  # one bit for each market with a position
+    ]
+    state = newest.state
+    newest.state = replace(
+        state, venues=(*state.venues, venue), positions=(*state.positions, *positions)
+    )
+
+
+def _add_position(
+    connection: Connection, chain: ChainSpec, market: bytes, place: int, newest: Newest
+) -> PerpPosition:
+    # `quote` is the position's µUSD balance, and `index` its last funding index.
+    ((size, quote, index),) = read_venue(connection, chain, "position", connection.account, market)
+    ((_, _, _, decimals, _, _, fee_ppm, *_),) = read_venue(connection, chain, "market", market)
+    try:
+        (current,) = read_venue(connection, chain, "funding_index", market)
+    except RefusedError:  # the feed is stale
+        current = index
+    venue = connection.address(chain, "Perps")
+    newest.funding[chain.id, venue, market] = current
+    newest.legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
+    price = newest.prices.get(market, 0)
+    profit = size * price // 10 ** (decimals + 2) + quote if price else 0
+    newest.fees_ppm[chain.id, market] = fee_ppm
+    name = symbol_text(market)
+    triggers = tuple(read_triggers(connection, chain, connection.account, name, place, size))
+    return PerpPosition(chain.id, name, decimals, size, price, profit, triggers=triggers)
+
+
+def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
+    """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
+    ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
+    return int(initial + max(0, -unrealised))
+
+
+def needed_credit(connection: Connection, chain: ChainSpec) -> int:
+    """Return the limit to which a credit can be lowered without exposing the venue's positions."""
+    return ppm_ceil(credit_in_use(connection, chain), PPM + KEPT_CREDIT_PPM)
+
+
+def pending_orders(connection: Connection, chain: ChainSpec) -> int:
+    """Return the number of the account's unfilled orders at a venue."""
+    try:
+        return int(read_venue(connection, chain, "waiting", connection.account)[0])
+    except RefusedError:  # a venue of the first release trades at once
+        return 0
+
+
+def read_venue(
+    connection: Connection, chain: ChainSpec, function: str, *args: object
+) -> tuple[Any, ...]:
+    """Return the results of a view function of a chain's venue."""
+    return connection.read(chain.id, connection.address(chain, "Perps"), "Perps", function, *args)

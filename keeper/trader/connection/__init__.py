@@ -1,0 +1,1 @@
+"""Reach a network's chains for a trader: endpoints, feeds, wallets, waits and errors."""

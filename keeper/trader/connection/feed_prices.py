@@ -1,0 +1,85 @@
+"""Read all feeds, and compute each asset's price with the keepers' function."""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import cache
+
+from keeper.common.clock import CLOCK
+from keeper.common.units import ChainId
+from keeper.margin.feeds import (
+    FeedAnswer,
+    FeedComparison,
+    compare,
+    exclusion_scope,
+    feeds_by_asset,
+    halted_chains,
+)
+from keeper.settings.network import Feed
+from keeper.settings.parameters import Parameters
+from keeper.settings.rules import rules_of
+from keeper.snapshot.prices import is_recent
+from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.rule_set import rule_set_in_force
+from keeper.trader.connection.session import Connection
+
+
+def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, FeedComparison]:
+    """Compare the feeds of each market and token that has a readable one.
+
+    Stale and excluded feeds, and those of halted chains, count only if an asset has no others. The
+    client has no previous price, so of two feeds that disagree the lower is the `median`.
+    Before rule set 5, keepers compare no feeds, and the newest answer is the price.
+    """
+    hub, age_s = connection.spec.chain(connection.spec.hub), parameters.breakers.oracle_age_s
+    listed = [(chain.id, feed) for chain in connection.chains for feed in chain.feeds]
+    rounds: dict[tuple[ChainId, bytes], tuple[int, int]] = {}
+    for key in dict.fromkeys((chain, feed.address) for chain, feed in listed):
+        with suppress(RefusedError):
+            rounds[key] = connection.feed_round(*key)
+
+    if not rules_of(rule_set_in_force(connection)).compares_feeds:
+        return _newest_answers(listed, rounds)
+
+    @cache
+    def block_times() -> dict[ChainId, int]:
+        return {chain.id: connection.head(chain.id).timestamp for chain in connection.chains}
+
+    @cache
+    def is_excluded(scope: bytes) -> bool:
+        breaker = None if hub.id in connection.skipped else hub.contract("Breaker")
+        return bool(breaker and connection.read(hub.id, breaker, "Breaker", "paused", scope)[0])
+
+    prices = {}
+    for market, feeds in feeds_by_asset(listed, parameters).items():
+        answers = {
+            FeedAnswer(*latest, chain, feed.threshold_ppm): feed
+            for chain, feed in feeds.items()
+            if (latest := rounds.get((chain, feed.address))) and latest[0] > 0
+        }
+        counted = []
+        if len({answer.price_e8 for answer in answers}) > 1:  # equal answers need no further call
+            now_ms = 1000 * max(block_times().values())
+            halted = halted_chains(block_times(), CLOCK.unix_s())
+            counted = [
+                answer
+                for answer, feed in answers.items()
+                if is_recent(answer.published_at, 1000 * (age_s + feed.heartbeat_s), now_ms)
+                and answer.chain not in halted
+                and not is_excluded(exclusion_scope(answer.chain, feed))
+            ]
+        if answers:
+            prices[market] = compare(counted or list(answers))
+    return prices
+
+
+def _newest_answers(
+    listed: Iterable[tuple[ChainId, Feed]], rounds: Mapping[tuple[ChainId, bytes], tuple[int, int]]
+) -> dict[bytes, FeedComparison]:
+    """Return each market's newest answer. Of equally new ones the first counts, as for keepers."""
+    newest: dict[bytes, FeedAnswer] = {}
+    for chain, feed in listed:
+        if (latest := rounds.get((chain, feed.address))) and latest[0] > 0:
+            answer = FeedAnswer(*latest, chain, feed.threshold_ppm)
+            if feed.market not in newest or answer.published_at > newest[feed.market].published_at:
+                newest[feed.market] = answer
+    return {market: compare([answer]) for market, answer in newest.items()}

@@ -1,0 +1,299 @@
+"""List an account's fills, fees and liquidations from its venues' events.
+
+A venue logs these events of the account, in this order:
+
+    a fill           Realised (the fill fee), Position, Realised (result less trading fee), Filled
+    a cancellation   Realised (any fees), Filled
+    a liquidation    Position, Realised (result less bonus), and the Awards contract's Executed
+"""
+
+import csv
+import io
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from functools import lru_cache, partial
+
+from keeper.chain.port import Log
+from keeper.common.amounts import dollars, format_units
+from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.formatting import utc_time
+from keeper.common.text import printable
+from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ppm_ceil
+from keeper.contracts.records.events import signed, unsigned
+from keeper.contracts.records.perps import (
+    FILLED_TOPIC,
+    FUNDING_TOPIC,
+    POSITION_TOPIC,
+    REALISED_TOPIC,
+)
+from keeper.margin.engine import FUNDING_UNIT
+from keeper.settings.network import ChainSpec
+from keeper.trader.account.logs import AccountLogs, ChainLogs
+from keeper.trader.account.state import read_venue
+from keeper.trader.account.triggers import TRIGGER_NAMES
+from keeper.trader.connection.session import hex_of
+from keeper.trader.history.movements import BalanceMovement
+from keeper.trader.history.triggers import TriggerEvents, trigger_events
+from keeper.trader.venue.perps import market_terms
+
+DEFAULT_ENTRIES, MAX_ENTRIES = 20, 1_000
+"""Each entry costs a request for its time."""
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryEntry:
+    """A fill, a cancelled order or a liquidation. A figure is None if the events do not show it.
+
+    Args:
+        kind: "open", "close", "cancelled" or "liquidation", which includes deleveraging.
+        size: the signed change of the position.
+        fee_uusd: the trading and fill fees, or a liquidation's bonus.
+        realised_uusd: the profit with funding, before that fee.
+        note: the cause of a cancellation, and the triggers that placed or ended with the entry.
+        trigger: "stop" or "take" if a stop loss or a take profit placed the order, or else empty.
+    """
+
+    chain: ChainId
+    block: int
+    time: int
+    transaction: str
+    kind: str
+    market: str
+    decimals: int
+    size: int | None = None
+    price_e8: int | None = None
+    fee_uusd: int | None = None
+    realised_uusd: int | None = None
+    note: str = ""
+    trigger: str = ""
+
+    def __str__(self) -> str:
+        size = f"{format_units(abs(self.size), self.decimals)} " if self.size else ""
+        price = f" at {dollars(self.price_e8 // 100)}" if self.price_e8 else ""
+        fee = f", for a fee of {dollars(self.fee_uusd)}" if self.fee_uusd else ""
+        kind = f"{self.kind} ({TRIGGER_NAMES[self.trigger]})" if self.trigger else self.kind
+        return f"{kind}: {size}{self.market} on chain {self.chain}{price}{fee}"
+
+
+@dataclass(frozen=True, slots=True)
+class ProfitTotals:
+    """An account's profit since its start, without its open positions.
+
+    Args:
+        trades_uusd: the realised results with funding, after trading fees.
+        discount_uusd: the cost of paying with other tokens than dollars.
+        borrowing_fee_uusd: None for an account that has lent. It includes the keepers' corrections
+            of a liquidation, such as the debt from an outvoted feed.
+        pools_uusd: a lender's result from its loans, after that fee; None for other accounts.
+        lent_uusd: the present value of the loans.
+        profit_uusd: the trades and the pools' result, less the discount and the borrowing fee.
+        spread_uusd: the cost of fills at quiet feeds, which `trades_uusd` includes; None if unread.
+    """
+
+    trades_uusd: int
+    discount_uusd: int
+    borrowing_fee_uusd: int | None
+    pools_uusd: int | None
+    lent_uusd: int
+    profit_uusd: int
+    spread_uusd: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TradeHistory:
+    """An account's `entries`, newest first. `notes` say which blocks were not read, and why.
+
+    `movements` are the changes of its balances, newest first. The `totals` need a keeper's answer
+    and all events; `totals_unknown` says why they are missing.
+    """
+
+    entries: tuple[HistoryEntry, ...]
+    notes: tuple[str, ...]
+    movements: tuple[BalanceMovement, ...] = ()
+    totals: ProfitTotals | None = None
+    totals_unknown: str = ""
+
+    def csv(self) -> str:
+        """Return the entries as CSV, in whole units and dollars."""
+
+        def number(value: int | None, decimals: int = QUOTE_DECIMALS) -> str:
+            return "" if value is None else f"{Decimal(value).scaleb(-decimals):f}"
+
+        def text(value: str) -> str:  # a spreadsheet must not read it as a formula
+            return f"'{value}" if value.lstrip().startswith(tuple("=+-@")) else value
+
+        file = io.StringIO()
+        file.write("time,chain,kind,market,size,price_usd,fee_usd,realised_usd,transaction,note\n")
+        csv.writer(file, lineterminator="\n").writerows(
+            (
+                utc_time(entry.time), entry.chain, entry.kind, text(entry.market),
+                number(entry.size, entry.decimals), number(entry.price_e8, PRICE_DECIMALS),
+                number(entry.fee_uusd), number(entry.realised_uusd), entry.transaction,
+                text(entry.note),
+            )
+            for entry in self.entries
+        )  # fmt: skip
+        return file.getvalue()
+
+
+@dataclass(frozen=True, slots=True)
+class _VenueChange:
+    """One entry's events. `before` and `after` are `Position` events, and `last` ends the entry.
+
+    `paid` is what the account paid just before, and `result` what the trade then added to its
+    realised total. `is_from_start` means that all earlier events were read.
+    """
+
+    last: Log
+    before: Log | None
+    after: Log | None
+    paid: int | None
+    result: int | None
+    is_from_start: bool = False
+
+
+def _changes(run: Sequence[Log], *, is_from_start: bool) -> Iterator[_VenueChange]:
+    """Group the events of an unbroken range of blocks."""
+    logs = [log for log in run if log.topics[0] in (POSITION_TOPIC, REALISED_TOPIC, FILLED_TOPIC)]
+    positions, index = dict[bytes, Log](), 0
+    total = 0 if is_from_start else None
+    earlier: int | None = None  # the realised total before the present entry
+    while index < len(logs):
+        log = logs[index]
+        if not index or logs[index - 1].transaction != log.transaction:
+            earlier = total
+        index += 1
+        paid = None if earlier is None or total is None else earlier - total
+        if log.topics[0] == REALISED_TOPIC:
+            total = signed(log.data, 0)
+            continue
+        if log.topics[0] == FILLED_TOPIC:
+            yield _VenueChange(log, None, None, paid, 0)
+        else:
+            before, positions[log.topics[2]] = positions.get(log.topics[2]), log
+            rest = [
+                later for later in logs[index : index + 2] if later.transaction == log.transaction
+            ]
+            is_resized = not before or signed(before.data, 0) != signed(log.data, 0)
+            if not (is_resized and rest and rest[0].topics[0] == REALISED_TOPIC):
+                continue  # only funding was settled
+            if rest[-1].topics[0] != FILLED_TOPIC or not signed(rest[-1].data, 2):
+                del rest[1:]
+            result = None if total is None else signed(rest[0].data, 0) - total
+            total, index = signed(rest[0].data, 0), index + len(rest)
+            yield _VenueChange(rest[-1], before, log, paid, result, is_from_start)
+        earlier = total
+
+
+def _with_triggers(entry: HistoryEntry, events: TriggerEvents) -> HistoryEntry:
+    if entry.kind == "cancelled":
+        note = events.note(None, reason=entry.note or "no reason given")
+    else:
+        note = "; ".join(filter(None, (entry.note, events.note(entry.size))))
+    return replace(entry, note=note, trigger=events.placed_by() or "")
+
+
+class HistoryReader:
+    """Reads the history of one account. It requests nothing twice for an entry."""
+
+    def __init__(self, logs: AccountLogs) -> None:
+        self.logs, self._connection = logs, logs.connection
+        self.market = lru_cache(partial(market_terms, logs.connection))
+        self._entry = lru_cache(4 * MAX_ENTRIES)(self._read_entry)
+
+    def read(self, limit: int) -> TradeHistory:
+        """Return the newest entries of all venues. A chain that fails gets a note."""
+        if not 0 <= limit <= MAX_ENTRIES:
+            raise ConfigError(f"the history has from 0 to {MAX_ENTRIES} entries", where="--history")
+        connection, entries, notes = self._connection, list[HistoryEntry](), []
+        for chain in connection.venues if limit else ():
+            try:
+                ((_, credit_nonce, *_),) = read_venue(
+                    connection, chain, "credit", connection.account
+                )
+                if not credit_nonce:  # it has never been able to trade here
+                    continue
+                logs = self.logs.read(chain)
+                newest = self.entries(chain, logs, limit=limit)
+            except FlowkeeperError as error:
+                notes.append(f"the history of chain {chain.id} is unknown: {error}")
+                continue
+            entries += newest
+            if logs.unread is not None and (len(newest) < limit or newest[0].block < logs.unread):
+                notes.append(
+                    f"chain {chain.id} may have more entries up to block {logs.unread}; each call"
+                    " reads further back, as far as the endpoint's limit on log queries allows"
+                )
+        entries.sort(key=lambda entry: entry.time)
+        return TradeHistory(tuple(entries[::-1][:limit]), tuple(notes))
+
+    def entries(
+        self, chain: ChainSpec, logs: ChainLogs, first: int = 0, limit: int = MAX_ENTRIES
+    ) -> list[HistoryEntry]:
+        """Return a chain's last entries from block `first` on, oldest first."""
+        changes = list[tuple[_VenueChange, TriggerEvents]]()
+        for run in logs.runs:
+            found = list(_changes(run, is_from_start=logs.is_from_start))
+            changes += zip(found, trigger_events(run, [one.last for one in found]), strict=True)
+        return [
+            _with_triggers(self._entry(chain, change), events)
+            for change, events in changes[-limit:]
+            if change.last.block.number >= first
+        ]
+
+    def _read_entry(self, chain: ChainSpec, change: _VenueChange) -> HistoryEntry:
+        last, after = change.last, change.after
+        market = self.market(chain, after.topics[2] if after else last.data[32:64])[0]
+        block = self._connection.head(chain.id, last.block.number)
+        entry = HistoryEntry(
+            chain.id, last.block.number, block.timestamp,
+            hex_of(last.transaction), "cancelled", market.name, market.decimals,
+        )  # fmt: skip
+        # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.
+        if after is None:
+            reason = printable(last.data[128:160].rstrip(b"\0").decode(errors="replace"))
+            return replace(entry, size=0, fee_uusd=change.paid, realised_uusd=0, note=reason)
+        if last.topics[0] != FILLED_TOPIC:
+            return self._without_order(chain, entry, change, after)
+        size, price = signed(last.data, 2), unsigned(last.data, 3)
+        fee = ppm_ceil(replace(market, price_e8=price).notional(size), market.fee_ppm)
+        return replace(
+            entry,
+            kind="open" if signed(after.data, 0) * size > 0 else "close",
+            size=size,
+            price_e8=price,
+            fee_uusd=fee + (market.fill_fee or 0 if change.paid is None else change.paid),
+            realised_uusd=None if change.result is None else change.result + fee,
+        )
+
+    def _without_order(
+        self, chain: ChainSpec, entry: HistoryEntry, change: _VenueChange, after: Log
+    ) -> HistoryEntry:
+        """Complete the entry of a liquidation, or of a trade at a venue of the first release."""
+        (_, account, market), before, held = after.topics, change.before, signed(after.data, 0)
+        size = held - signed(before.data, 0) if before else None
+        entry = replace(entry, kind="liquidation", size=size, realised_uusd=change.result)
+        funding = signed((after if held else before or after).data, 2)  # a full close resets it
+        for log in self._connection.receipt(chain.id, entry.transaction).logs:
+            if (log.address, log.topics) == (after.address, (FUNDING_TOPIC, market)):
+                funding = signed(log.data, 0)
+            # `Executed` of every version begins with the words rank, market, size and bonus.
+            is_award = log.address == chain.contract("Awards") and log.data[32:64] == market
+            if not (is_award and log.topics[2:3] == (account,) and log.position > after.position):
+                continue
+            closed, bonus = unsigned(log.data, 2), unsigned(log.data, 3)
+            if not (before and size) or change.result is None:
+                size = size or (None if not held else -closed if held > 0 else closed)
+                return replace(entry, size=size, fee_uusd=bonus, realised_uusd=None)
+            old_size, quote, index = (signed(before.data, word) for word in range(3))
+            quote += -old_size * (funding - index) // FUNDING_UNIT - signed(after.data, 1)
+            profit = change.result + bonus
+            price = (quote - profit) * 10 ** (entry.decimals + 2) // size
+            return replace(entry, price_e8=price, fee_uusd=bonus, realised_uusd=profit)
+        if self._connection.spec.contracts.takes_orders:
+            return replace(entry, note="by the public, or after its feed ended; net of any bonus")
+        if size is None and change.is_from_start:
+            entry = replace(entry, size=held)
+        kind = "open" if held * (size or held) > 0 else "close"
+        return replace(entry, kind=kind, note="the result is net of fees")

@@ -1,0 +1,221 @@
+"""Plan the orders that change an account's positions."""
+
+from collections.abc import Mapping
+
+from keeper.common.amounts import (
+    dollars,
+    format_units,
+    parse_units,
+)
+from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.formatting import count
+from keeper.common.units import PPM, ChainId, symbol
+from keeper.trader.account import closing, rates
+from keeper.trader.account import state as account
+from keeper.trader.account.order_queue import stop_warning
+from keeper.trader.account.statement import read_statement
+from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
+from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.waits import fill_s, slowest_decision_s
+from keeper.trader.intents.intent import TraderIntent
+from keeper.trader.intents.steps import (
+    TradeTerms,
+    Units,
+    UnwindTerms,
+    planned_step,
+)
+from keeper.trader.intents.unwinding import Orders, planned_rounds
+from keeper.trader.plans.builder import PlanBuilder
+from keeper.trader.vault import settler
+from keeper.trader.venue import perps
+from keeper.trader.venue.feed_checks import close_warning
+from keeper.trader.venue.largest_order import pool_room
+from keeper.trader.venue.trigger_review import review_trades
+
+
+class PositionPlanner(PlanBuilder):
+    """Builds an intent that trades."""
+
+    def hold(self, name: str, size: str, slippage_ppm: int) -> TraderIntent:
+        """Plan the trades after which the account holds a net size, all on one side."""
+        markets = self._markets(name)
+        decimals, name = markets[0].decimals, markets[0].name
+        digits = size.strip().removeprefix("-")
+        target = 0 if digits and not digits.strip("0.") else parse_units(digits, decimals, "SIZE")
+        target = -target if size.strip().startswith("-") else target
+        inputs = read_statement(self.connection)
+        state, closes = inputs.state, []
+        if any(venue.pending_orders for venue in state.venues):
+            raise RefusedError(
+                "the account has pending orders",
+                remedy="wait for their fills or run `keeper trade account fill`, and try again",
+            )
+        size_by_chain = {
+            position.chain: position.size for position in state.positions if position.market == name
+        }
+        retained = sum(
+            abs(chain_size) for chain_size in size_by_chain.values() if chain_size * target > 0
+        )
+        for market in sorted(markets, key=lambda market: market.fee_ppm):
+            position = size_by_chain.get(market.chain.id, 0)
+            closed = abs(position)
+            if position * target > 0:
+                closed = min(closed, max(0, retained - abs(target)))
+                retained -= closed
+            if closed:
+                closes.append((market, closed))
+        risk = closing.close_risk(inputs, closes)
+        if risk.text and self.check and (rounds := planned_rounds(risk.reading, closes)):
+            self._add_unwinding(closes, size_by_chain, slippage_ppm, rounds)
+        elif risk.is_confirmed and self.check:
+            raise RefusedError(risk.text, remedy="deposit collateral and wait until it is final")
+        else:
+            self.warn(risk.text)
+            for market, closed in closes:
+                buys = size_by_chain[market.chain.id] < 0
+                self._add_trade(market, closed, slippage_ppm, buys=buys, close=True)
+        trades = [
+            (market, closed if size_by_chain[market.chain.id] < 0 else -closed)
+            for market, closed in closes
+        ]
+        if retained >= abs(target):
+            self.add_review(review_trades(self.connection, trades, statement=inputs))
+        else:
+            more = target - retained if target > 0 else target + retained
+            market = self._cheapest(markets, more)
+            if self.check and not self.steps:
+                limit = perps.credit_needed(self.connection, market, more)
+                perps.check_collateral(self.connection, market.chain, limit)
+            review = review_trades(self.connection, [*trades, (market, more)], statement=inputs)
+            self._add_trade(
+                market,
+                more,
+                slippage_ppm,
+                buys=more > 0,
+                close=False,
+                keeps_triggers=review.keeps_triggers,
+            )
+            self.add_review(review)
+        return self._finish("hold", f"hold {format_units(target, decimals)} {name}")
+
+    def _add_unwinding(
+        self, closes: Orders, held: Mapping[ChainId, int], slippage_ppm: int, rounds: int
+    ) -> None:
+        """Add the closes of a hedge as one step of several rounds."""
+        sizes = {}
+        parts = []
+        for market, closed in closes:
+            size = held[market.chain.id]
+            sizes[str(market.chain.id)] = (
+                Units(size),
+                Units(size - closed if size > 0 else size + closed),
+            )
+            parts.append(f"{market.describe(closed, close=True)} on chain {market.chain.id}")
+            self.fees_uusd += market.fees(closed) + (rounds - 1) * (market.fill_fee or 0)
+        first = closes[0][0]
+        terms = UnwindTerms(
+            market=first.name, sizes=sizes, slippage_ppm=slippage_ppm, rounds=rounds
+        )
+        text = f"{' and '.join(parts)}, in {count(rounds, 'round')} at the present price"
+        self.steps.append(step := planned_step("unwind", first.chain.id, text, terms))
+        waits = max(1, rounds - 1) * slowest_decision_s(self.connection)
+        step.expected_s = waits + rounds * fill_s(self.connection, first.chain)
+        self.warn(
+            "closing this hedge at once could make keepers liquidate one side, so each round waits"
+            " until they see the account's earlier trades. Keep the command running"
+        )
+
+    def _markets(self, name: str) -> list[perps.Market]:
+        markets, errors = [], []
+        for chain in self.connection.venues:
+            try:
+                markets.append(perps.read_market(self.connection, chain, name))
+            except ConfigError as error:
+                errors.append(error)
+        if not markets:
+            raise errors[0] if errors else ConfigError("the network has no venue")
+        return markets
+
+    def _add_trade(
+        self,
+        market: perps.Market,
+        size: int,
+        slippage_ppm: int | None,
+        *,
+        buys: bool,
+        close: bool,
+        closed: int = 0,
+        triggers: TriggerPrices = NO_TRIGGERS,
+        keeps_triggers: bool = False,
+    ) -> None:
+        """Add an order. Without `slippage_ppm`, it accepts any price.
+
+        `closed` is the size that an earlier step closes in the same market.
+        """
+        worst, limit = 0, "with no price limit"
+        if slippage_ppm is not None:
+            worst = market.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
+            limit = f"and no worse than {dollars(worst // 100)}"
+        text = (
+            f"{market.describe(size, close)} on chain {market.chain.id} at about"
+            f" {dollars(market.price_e8 // 100)}, {limit}"
+        )
+        text += f", with {triggers}" if triggers.sets_any else ""
+        venue = market.chain, market.name, market.price_e8
+        if close and (warning := close_warning(self.connection, *venue)):
+            if not worst:
+                raise RefusedError(warning, remedy="wait, or accept it with a maximum slippage")
+            self.warn(f"FEEDS DISAGREE: {warning}")
+        if close:
+            self.warn(stop_warning(self.connection, market.chain, market.name))
+        if self.check and not close:
+            inputs = read_statement(self.connection)
+            credit = perps.credit_for(self.connection, inputs, market, size, closed)
+            self.warn(credit.warning if credit else "")
+        terms = TradeTerms(
+            market=market.name,
+            size=Units(size),
+            close=close,
+            worst_e8=worst,
+            stop_e8=triggers.stop_e8,
+            take_e8=triggers.take_e8,
+            keeps_triggers=keeps_triggers or None,
+        )
+        self.steps.append(planned_step("trade", market.chain.id, text, terms))
+        self.fees_uusd += market.fees(size)
+
+    def _cheapest(self, markets: list[perps.Market], size: int) -> perps.Market:
+        """Return the usable venue with the lowest sum of fees, gas, price and a day's holding."""
+        costs, side = [], 1 if size > 0 else -1
+        best_price = min(side * market.price_e8 for market in markets)
+        pools = rates.read_pools(self.connection.spec.id, self.api)
+        for market in markets:
+            try:
+                self._check_opening(market, size)
+                quote = rates.quote_order(self.connection, market, size, pools)
+                cost = settler.gas_cost(self.connection, market.chain, "trade", self.prices)
+            except (RefusedError, UnreachableError) as error:
+                self.notes.append(f"chain {market.chain.id} is not usable: {error.what}")
+                continue
+            cost += quote.fees_uusd + quote.daily_uusd
+            cost += (side * market.price_e8 - best_price) * abs(size) // 10 ** (market.decimals + 2)
+            costs.append((cost, market.chain.id, market))
+            self.notes.append(
+                f"chain {market.chain.id} costs {dollars(cost)} with gas and the first day; {quote}"
+            )
+        if not costs:
+            raise RefusedError(f"no venue can open the position: {'; '.join(self.notes)}")
+        return min(costs, key=lambda entry: entry[:2])[2]
+
+    def _check_opening(self, market: perps.Market, size: int) -> None:
+        connection, chain, name = self.connection, market.chain, symbol(market.name)
+        if not connection.gas_balance(chain.id):
+            raise RefusedError("the wallet has no native token to pay for gas")
+        account.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
+        room = pool_room(connection, market, 1 if size > 0 else -1)
+        if room is not None and abs(size) > room:
+            most = f"{format_units(room, market.decimals)} {market.name}"
+            raise RefusedError(
+                "its liquidity pool cannot cover the position",
+                remedy=f"it covers at most {most}" if room else "",
+            )

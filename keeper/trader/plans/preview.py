@@ -1,0 +1,197 @@
+"""Show what an order would cost, where it would leave the account, and how long it would take."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from keeper.common.amounts import dollars
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import ChainId, ppm_ceil, symbol
+from keeper.settings.waits import DECISION_S, wait_text
+from keeper.snapshot.outcomes import RequestKind
+from keeper.trader.account.discount import discount_on, payment_text
+from keeper.trader.account.figure_text import health_text
+from keeper.trader.account.keepers_view import KeepersView
+from keeper.trader.account.order_queue import stop_warning
+from keeper.trader.account.rates import TradeQuote, quote_order, read_pools
+from keeper.trader.account.sealed import Missing, unknown_text
+from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.connection.errors import refusal
+from keeper.trader.connection.session import Connection
+from keeper.trader.connection.waits import fill_s, order_s, waits_on
+from keeper.trader.intents.intent import IntentStep
+from keeper.trader.intents.steps import (
+    DeliveryStep,
+    MonitorStep,
+    Step,
+    TradeStep,
+    WithdrawalStep,
+    read_step,
+)
+from keeper.trader.standing import first_liquidation_price
+from keeper.trader.vault.balances import largest_balance
+from keeper.trader.venue import perps
+
+
+@dataclass(frozen=True, slots=True)
+class OrderPreview:
+    """An order as if it were filled at the venue's present price, and final.
+
+    Args:
+        size: the signed change of the position.
+        rates: the cost of holding an opening; None for a close.
+        health_ppm, liquidation_price_e8: those of `MarginAccountState` afterwards.
+        missing_collateral_uusd: if this is positive, the client refuses the order.
+        wait_s: the expected time until the fill, including any wait for credit.
+        spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
+        warning: names a conflict with an open withdrawal or loan, or a close's stopped market.
+        unknown: that of `MarginAccountState`.
+        payment: how losses are paid, if the account holds other tokens than dollars.
+        discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
+        trigger_notes: the warnings and notes on the account's stop losses and take profits.
+    """
+
+    chain: ChainId
+    market: str
+    size: int
+    price_e8: int
+    notional_uusd: int
+    fees_uusd: int
+    rates: TradeQuote | None
+    health_ppm: int | None
+    liquidation_price_e8: int | None
+    missing_collateral_uusd: int
+    wait_s: int
+    spread_uusd: int = 0
+    warning: str = ""
+    unknown: Mapping[str, str] = field(default_factory=dict, hash=False)
+    payment: str = ""
+    discount_uusd: int = 0
+    trigger_notes: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        if self.missing_collateral_uusd:
+            return f"the order needs about {dollars(self.missing_collateral_uusd)} more collateral"
+        parts = [f"the order takes {wait_text(self.wait_s)} and costs {dollars(self.fees_uusd)}"]
+        if self.spread_uusd:
+            parts[0] += f", or {dollars(self.spread_uusd)} more if the feed publishes no new price"
+        if self.health_ppm is not None:
+            parts.append(f"the health is then {health_text(self.health_ppm)}")
+        if self.liquidation_price_e8:
+            parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
+        if self.discount_uusd:
+            parts.append(f"paying with tokens costs {dollars(self.discount_uusd)} more")
+        parts.append(self.payment)
+        return "; ".join(filter(None, [*parts, self.warning, unknown_text(self.unknown)]))
+
+
+def preview_order(
+    connection: Connection, market: perps.Market, size: int, *, close: bool
+) -> OrderPreview:
+    """Return the preview of an order, whose arguments are those of `perps.place_order`.
+
+    Raises:
+        RefusedError: the order does not fit the position.
+    """
+    return _preview(connection, market, size, close=close)
+
+
+def preview_reversal(
+    connection: Connection, market: perps.Market, held: int, size: int
+) -> OrderPreview:
+    """Return the preview of a close of the signed size `held`, and then an opening of `size`."""
+    return _preview(connection, market, size, close=False, closed=held)
+
+
+def _preview(
+    connection: Connection, market: perps.Market, size: int, *, close: bool, closed: int = 0
+) -> OrderPreview:
+    chain = market.chain
+    name = symbol(market.name)
+    inputs = read_statement(connection)
+    empty = Leg(chain.id, connection.address(chain, "Perps"), name, LegKind.PERP, 0)
+    legs = {leg.key: leg for leg in inputs.after_requests({RequestKind.LEND}).legs}
+    held, quote, credit = legs.get(empty.key, empty), None, None
+    if close:
+        if size > abs(held.size):
+            raise refusal("perps: size exceeds position", chain.id)
+        size = -size if held.size > 0 else size
+    elif (held.size - closed) * size < 0:
+        raise refusal("perps: reduce first", chain.id)
+    else:
+        quote = quote_order(
+            connection, market, size, read_pools(connection.spec.id, connection.api)
+        )
+        credit = perps.credit_for(connection, inputs, market, size, abs(closed))
+    held = inputs.engine.with_funding(held) if held.size and inputs.margin() else held
+    orders = [order for order in (-closed, size) if order]
+    fees = sum(map(market.fees, orders))
+    owed = sum(max(0, -leg.quote) for leg in inputs.legs if not leg.size)
+    loss = fees - _result(market, held, -size if close else closed)
+    size = sum(orders)
+    cost = market.notional(size) * (1 if size > 0 else -1) + fees
+    legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
+    after = replace(inputs, legs=tuple(legs.values()))
+    margin = None if Missing.COINS in after.unknown else after.margin()
+    price = _liquidation_price(after, name) if held.size + size else None
+    stop = stop_warning(connection, chain, market.name) if close or closed else ""
+    return OrderPreview(
+        chain.id, market.name, size, market.price_e8, market.notional(size), fees,
+        rates=quote,
+        health_ppm=margin.health_ppm if margin and margin.requirement else None,
+        liquidation_price_e8=price,
+        missing_collateral_uusd=credit.missing if credit else 0,
+        wait_s=len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
+        spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
+        warning=(credit.warning if credit else "") or stop,
+        unknown=inputs.state.unknown,
+        payment=payment_text(inputs),
+        discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),
+    )  # fmt: skip
+
+
+def _result(market: perps.Market, held: Leg, closed: int) -> int:
+    """Return the µUSD that closing a signed part of a position realises."""
+    value = market.notional(held.size) * (1 if held.size > 0 else -1)
+    return (value + held.quote) * closed // held.size if held.size else 0
+
+
+def _liquidation_price(after: Statement, market: bytes) -> int | None:
+    """Return the price at which keepers liquidate once a statement's legs are final."""
+    if Missing.COINS in after.unknown:
+        return None
+    return first_liquidation_price(KeepersView(after.engine, after.legs), after.legs, market)
+
+
+def withdrawal_effect(connection: Connection, steps: Sequence[IntentStep]) -> list[str]:
+    """Return notes on the liquidation prices after the withdrawals among some steps."""
+    after = read_statement(connection).after_requests({RequestKind.LEND})
+    for step in map(read_step, steps):
+        if isinstance(step, WithdrawalStep):
+            chain = connection.chain(step.record.chain)
+            token = connection.token(chain, step.terms.token)
+            address = largest_balance(connection, chain, token)[1]
+            after = after.without(chain.id, address, token.asset, int(step.terms.amount))
+    return [
+        f"afterwards, the liquidation of {market} begins at {dollars(price // 100)}"
+        for market in dict.fromkeys(position.market for position in after.state.positions)
+        if (price := _liquidation_price(after, symbol(market)))
+    ]
+
+
+def step_duration_s(connection: Connection, step: Step, *, check: bool) -> int:
+    """Return how long a step usually takes. With `check`, the account's collateral is read."""
+    if isinstance(step, MonitorStep):
+        return step.terms.duration_s
+    chain = connection.chain(step.record.chain)
+    waits = waits_on(connection, chain.id)
+    if isinstance(step, TradeStep):
+        if step.terms.close or not check:
+            return fill_s(connection, chain) + (0 if step.terms.close else waits.credit_s)
+        market = perps.read_market(connection, chain, step.terms.market)
+        credit = perps.credit_for(
+            connection, read_statement(connection), market, int(step.terms.size)
+        )
+        return fill_s(connection, chain) + (credit.wait_s if credit else 0)
+    if isinstance(step, DeliveryStep):
+        return order_s(waits, step.terms.within_s)
+    return waits.decision_s if isinstance(step, WithdrawalStep) else DECISION_S

@@ -1,0 +1,516 @@
+"""Keep an account's health above a floor: deposit from the wallet, then reduce positions.
+
+This is the "monitor" step of the trader's client (`keeper trade intent protect`).
+It also closes a position at its stop loss or take profit (price_exits.py).
+Margin spans all chains, so a deposit on any chain helps and no bridge is needed.
+
+Health is equity divided by the maintenance margin requirement.
+"""
+
+import math
+import time
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
+
+from keeper.common.amounts import dollars
+from keeper.common.clock import CLOCK
+from keeper.common.errors import FlowkeeperError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ceil_div, symbol, symbol_text
+from keeper.flows.deleverage import Reducer
+from keeper.flows.migration import collateral_shortfall
+from keeper.margin.marks import Unpriced
+from keeper.trader.account.closing import changes_are_final, close_risk
+from keeper.trader.account.figure_text import health_text
+from keeper.trader.account.logs import AccountLogs
+from keeper.trader.account.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
+from keeper.trader.account.sealed import Missing, unknown_text
+from keeper.trader.account.state import vaults
+from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.connection.errors import RefusedError, StillPendingError
+from keeper.trader.connection.session import Connection
+from keeper.trader.intents.intent import Condition
+from keeper.trader.intents.steps import MonitorProgress, MonitorStep
+from keeper.trader.protection.fired_stops import FiredStops
+from keeper.trader.protection.gas import gas_warning
+from keeper.trader.protection.liquidation_watch import AccountLiquidations
+from keeper.trader.protection.position_watch import PositionWatch
+from keeper.trader.protection.watch_gaps import GapWatch
+from keeper.trader.vault import balances as vault
+from keeper.trader.venue import perps
+from keeper.trader.venue.feed_checks import at_best_feeds, doubt_text
+
+POLL_S = 3.0
+REPEAT_S = 600
+"""The least time from a warning to its all-clear, so that a wavering health sends no flood."""
+MAX_WARNINGS = 8
+"""Warnings with different causes between two all-clears."""
+STALE_S = 120
+"""The time without a current block after which a chain's prices are not trusted."""
+_PENDING = "earlier orders are still pending"
+Notification = Callable[[str, str], None]
+"""Receives a title and a body. It must not block."""
+Report = Callable[[Condition, str], None]
+"""Saves the step, and records the intent's condition and detail."""
+Problems = dict[Hashable, str]
+"""The description of each reason why the account is unprotected, by a key for its cause."""
+
+
+def monitor(
+    connection: Connection,
+    step: MonitorStep,
+    report: Report,
+    notify: Notification | None = None,
+) -> str:
+    """Protect the account until the step's end, and return a summary.
+
+    A failed round is reported and retried, because giving up would leave the account unprotected.
+
+    Raises:
+        RefusedError: the account was liquidated. Or at the end the health was below the floor or
+            unknown, a close was still due or had been missed, or keepers could still liquidate it.
+    """
+    terms, progress = step.terms, step.progress
+    if progress.until is None:
+        progress.until = CLOCK.unix_s() + terms.duration_s
+    step.record.state = "sent"
+    watch, logs = AccountLiquidations(connection, progress), AccountLogs(connection)
+    read = partial(read_statement, connection, logs, with_requests=False)
+    notices = _Notices(notify or (lambda *_: None), progress)
+    began, position = CLOCK.unix_s(), PositionWatch(logs, step)
+    held_back = ""
+    gaps = GapWatch(connection, step)
+    fired = FiredStops(connection, step)
+    inputs: Statement | None = None
+
+    def act(condition: Condition, detail: str) -> None:
+        gaps.acted()
+        report(condition, detail)
+
+    while True:
+        doubt = unknown = ""
+        closing = ""
+        checked_at = CLOCK.unix_s()
+        is_last = CLOCK.unix() >= progress.until
+        had_exit = bool(progress.exit)
+        try:
+            watch.begin(inputs := read())
+            gaps.saw(checked_at, POLL_S)
+            exit_error = held_back = position.check(inputs)
+            if not held_back:
+                exit_error, inputs = _exit(connection, step, inputs, act)
+                if exit_error and (closing := fired.closing_text(inputs.state)):
+                    exit_error = ""
+                    is_last = False  # the outcome is awaited, like that of an own close
+            health_error, inputs = _round(connection, step, inputs, act)
+            problems = (
+                _problem("exit", exit_error)
+                or _problem(_health_cause(inputs), health_error)
+                or _problem("feeds", doubt_text(inputs))
+            )
+            if not problems and inputs.state.positions:
+                final_error, doubt = _judge_final(inputs, terms.floor_ppm)
+                if terms.floor_ppm > PPM or Missing.COINS in inputs.unknown:
+                    unknown = unknown_text(inputs.unknown)
+                problems = _problem("keepers", final_error)
+            problems |= _problem("lag", _lag(inputs, began))
+            problems |= _problem("gas", gas_warning(connection, step, inputs.state))
+            if unexplained := watch.check(inputs.state, is_last=is_last):
+                doubt = unexplained
+                if not (had_exit or progress.is_filled):  # the endpoint may only lag
+                    progress.exit = None
+            # Without a health level, nothing is left to do once the position is closed.
+            is_last |= bool(progress.exit) and terms.floor_ppm == PPM and not doubt
+        except FlowkeeperError as failure:
+            problems = _problem(type(failure).__name__, str(failure))
+            if inputs and step.open_exits and not held_back:
+                with suppress(FlowkeeperError):
+                    _exit_during_outage(connection, step, inputs, report)
+        error = "; ".join(problems.values())
+        progress.unprotected_checks += bool(error)
+        lost = "".join(f"LIQUIDATED ({text}); " for text in watch.liquidations.values())
+        gap_title = gaps.judge(is_last=is_last)
+        missed = "" if progress.exit else progress.missed or ""
+        gap = missed or (progress.gap or "" if gaps.is_recent and not progress.exit else "")
+        doubts = "; ".join(filter(None, (gap, doubt, unknown)))
+        summary = _summary(progress, error, doubts)
+        detail = summary if doubts else f"the health is above the level; {summary}"
+        detail = f"{closing}; {summary}" if closing else detail
+        detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
+        detail += f"; {progress.exit}" if error and progress.exit else ""
+        report(_condition(error, lost, doubts, closing), detail)
+        notices.send(detail, problems, doubt or closing)
+        if gap_title and notify:
+            notify(gap_title, progress.gap or "")
+        if is_last:
+            if error or lost or missed:
+                raise RefusedError(lost + (f"{error}; {summary}" if error else summary))
+            return summary
+        time.sleep(POLL_S if closing else min(POLL_S, max(0.0, progress.until - CLOCK.unix())))
+
+
+def _problem(cause: Hashable, text: str) -> Problems:
+    return {cause: text} if text else {}
+
+
+def _health_cause(inputs: Statement) -> Hashable:
+    """Return a cause that changes with the health's whole part, so that a fall is notified."""
+    health = inputs.state.health_ppm
+    return "health", None if health is None else health // PPM
+
+
+def _condition(error: str, lost: str, doubt: str, closing: str) -> Condition:
+    if error:
+        return "unprotected"
+    if lost:
+        return "liquidated"
+    if doubt:
+        return "unconfirmed"
+    return "acting" if closing else "protected"
+
+
+def _lag(inputs: Statement, began: int) -> str:
+    """Name the chains that have shown no current block for too long since the command began."""
+    now = CLOCK.unix_s()
+    return "; ".join(
+        f"chain {chain} has halted, or its endpoint lags: it is over {STALE_S} s behind"
+        for chain, head in inputs.heads.items()
+        if now - max(began, head.timestamp) > STALE_S
+    )
+
+
+def _summary(progress: MonitorProgress, error: str, doubt: str) -> str:
+    parts = [f"NOT CONFIRMED: {doubt}"] if doubt else []
+    parts += [progress.exit] if progress.exit else []
+    parts.append(f"deposited {dollars(progress.deposited_uusd)}; reductions: {progress.reductions}")
+    parts += [progress.gap] if progress.gap and progress.gap not in doubt else []
+    if progress.unprotected_checks and not error:
+        parts.append(f"unprotected at {progress.unprotected_checks} earlier checks")
+    return "; ".join(parts)
+
+
+class _Notices:
+    """Notifies the owner of each action and liquidation, and while the account is unprotected."""
+
+    def __init__(self, notify: Notification, progress: MonitorProgress) -> None:
+        self._notify = notify
+        self._progress = progress
+        self._sent = self._events()
+        self._causes: set[Hashable] = set()
+        self._warned_at = -math.inf
+
+    def _events(self) -> dict[str, object]:
+        return {
+            "Account liquidated": len(self._progress.liquidations),
+            "Position closed": self._progress.exit,
+            "Collateral deposited": self._progress.deposited_uusd,
+            "Positions reduced": self._progress.reductions,
+        }
+
+    def send(self, detail: str, problems: Problems, doubt: str) -> None:
+        """Send what has changed since the last round."""
+        before, self._sent = self._sent, self._events()
+        titles = [title for title, value in self._sent.items() if value != before[title]]
+        is_due = time.monotonic() >= self._warned_at + REPEAT_S
+        # Each new cause is notified, because a failed request must not hide a later danger.
+        if problems.keys() - self._causes and len(self._causes) < MAX_WARNINGS:
+            self._causes.update(problems)
+            self._warned_at = time.monotonic()
+            titles.append("Account not protected")
+        elif self._causes and is_due and not (problems or doubt):
+            self._causes.clear()
+            titles.append("Account protected again")
+        for title in titles:
+            self._notify(title, detail)
+
+
+def _read_again(connection: Connection) -> Statement:
+    """Read the chains without asking keepers, for which a stop loss must not wait."""
+    return read_statement(connection, ask=False, with_requests=False)
+
+
+def _exit_during_outage(
+    connection: Connection, step: MonitorStep, whole: Statement, report: Report
+) -> None:
+    """Apply the limits on the chains that answer. `whole` is the last reading of all chains."""
+    skipped = set()
+    for chain in connection.chains:
+        try:
+            connection.head(chain.id)
+            vaults(connection, chain)
+        except FlowkeeperError:
+            skipped.add(chain.id)
+    assert step.terms.exits is not None
+    venues = {held.chain for held in step.terms.exits.positions(whole.state)}
+    # A feed that was in doubt must not decide alone.
+    if skipped and venues - skipped and not whole.doubted:
+        rest = replace(connection, skipped=frozenset(skipped))
+        _exit(rest, step, _read_again(rest), report, whole)
+        if venues & skipped or not step.progress.is_filled:
+            step.progress.exit = None
+
+
+def _exit(
+    connection: Connection,
+    step: MonitorStep,
+    inputs: Statement,
+    report: Report,
+    whole: Statement | None = None,
+) -> tuple[str, Statement]:
+    """Close the position if its limit is reached. Return why it is still open, and a reading.
+
+    If the connection skips chains, the earlier reading `whole` shows whether it is a hedge.
+    """
+    progress, exits = step.progress, step.open_exits
+    if exits is None:
+        return "", inputs
+    if exits.positions(inputs.state) and not (progress.reached or exits.confirmed(inputs)):
+        return "", inputs
+    is_unmined, problems = _has_unmined_order(connection, inputs), []
+    inputs = _read_again(connection)  # one answer of an endpoint must not close a position
+    progress.reached = limit = progress.reached or exits.confirmed(inputs)
+    if limit and (positions := exits.positions(inputs.state)):
+        orders = [
+            (
+                perps.read_market(connection, connection.chain(held.chain), held.market),
+                abs(held.size),
+            )
+            for held in positions
+        ]
+        queues = [read_queue(connection, market.chain) for market, _ in orders]
+        # The venue cancels another market's stalled order once this close is due.
+        ahead = [one for one in queues if one.is_moving or symbol(exits.market) in one.stalled]
+        if is_unmined or ahead:
+            fired = (one for held in positions for one in held.triggers if one.is_fired)
+            problems = [queue.cause for queue in ahead if queue.cause]
+            problems = problems or [f"{one} is closing it" for one in fired] or [_PENDING]
+            for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
+                with suppress(RefusedError):
+                    fill_oldest(connection, connection.chain(queue.chain))
+            inputs = _read_again(connection)
+        elif (risk := close_risk(whole or inputs, orders)).is_confirmed:
+            problems = [risk.text]
+        else:
+            warning = risk.text and f"; warning: {risk.text}"
+            report("acting", f"the price has reached {limit}; closing the position{warning}")
+            problems = _close(connection, orders)
+            progress.is_filled = not problems
+            inputs = _read_again(connection)
+    if exits.positions(inputs.state):
+        return limit and "; ".join([f"the position is still open at {limit}", *problems]), inputs
+    progress.exit = f"{exits.market} was closed {f'after {limit}' if limit else 'before any limit'}"
+    return "", inputs
+
+
+def _judge_final(inputs: Statement, floor: int) -> tuple[str, str]:
+    """Return an error and a doubt about the margin that keepers see. At least one is empty."""
+    if Missing.COINS in inputs.unknown:
+        return "", ""
+    if isinstance(margin := inputs.keepers_margin(), str):
+        return "", "the health that keepers see is unknown, because a final block cannot be read"
+    seen = (
+        f"keepers see a health of {health_text(margin.health_ppm)} until the latest deposits and"
+        " trades are final"
+    )
+    if not margin.healthy:
+        return f"{seen}, and can liquidate the account", ""
+    return "", seen if margin.health_ppm < floor else ""
+
+
+def _is_below(inputs: Statement, floor: int) -> bool:
+    return inputs.state.health_ppm is not None and inputs.state.health_ppm < floor
+
+
+def _round(
+    connection: Connection, step: MonitorStep, inputs: Statement, report: Report
+) -> tuple[str, Statement]:
+    """Restore the health if necessary. Return why it is still too low, and the last reading.
+
+    A deposit follows the lowest reading, and a reduction only a confirmed one.
+    """
+    terms, floor = step.terms, step.terms.floor_ppm
+    if inputs.state.equity_uusd is None:
+        return "the health is unknown because a price is missing", inputs
+    if not _is_below(inputs.lowest(), floor) or (floor == PPM and Missing.COINS in inputs.unknown):
+        return "", inputs
+    problems = _deposit(connection, step, inputs.lowest(), report)
+    # Asked before the account is read, so that an order that is mined meanwhile is seen.
+    is_unmined = terms.reduce and _has_unmined_order(connection, inputs)
+    inputs = read_statement(connection, with_requests=False)
+    confirmed = inputs.confirmed() if terms.reduce else None
+    if confirmed and _is_below(at_best_feeds(confirmed), floor):
+        problems += _reduce_unless_busy(connection, step, inputs, report, is_unmined=is_unmined)
+        inputs = read_statement(connection, with_requests=False)
+    elif terms.reduce:
+        problems.append("nothing is reduced, because no second source confirms that health")
+    lowest = at_best_feeds(inputs.lowest())
+    if not _is_below(lowest, floor):
+        return "", inputs
+    problems = problems or ["the budget or the wallet is exhausted"]
+    causes = "; ".join(filter(None, (*problems, unknown_text(inputs.unknown))))
+    health = health_text(lowest.state.health_ppm or 0)
+    health += " without any bitcoin" if Missing.COINS in inputs.unknown else ""
+    return f"the health is {health}: {causes}", inputs
+
+
+def _reduce_unless_busy(
+    connection: Connection,
+    step: MonitorStep,
+    inputs: Statement,
+    report: Report,
+    *,
+    is_unmined: bool,
+) -> list[str]:
+    """Reduce unless an earlier order may still be filled, and return the problems."""
+    busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
+    queues = [read_queue(connection, chain) for chain in busy]
+    problems = [queue.cause for queue in queues if queue.cause]
+    counts = [venue.pending_orders for venue in inputs.state.venues if venue.pending_orders]
+    # An order that was filled since the account was read counts as pending too.
+    if is_unmined or counts != [len(queue.stalled) for queue in queues]:
+        problems.append(_PENDING)
+    else:
+        problems += _reduce(connection, step, inputs, queues, report)
+    for chain in () if is_unmined else busy:
+        fill_if_unpaid(connection, chain)
+    return problems
+
+
+def _deposit(
+    connection: Connection, step: MonitorStep, inputs: Statement, report: Report
+) -> list[str]:
+    """Deposit from the wallets, smallest haircut first, and return the errors.
+
+    A token's `rate` values it: µUSD = amount · price / divisor. `weight` is the share of that
+    value, in ppm, that counts as collateral.
+    """
+    state = inputs.state
+    progress = step.progress
+    problems = []
+    missing = collateral_shortfall(
+        state.equity_uusd or 0, state.requirement_uusd or 0, step.terms.target_ppm
+    )
+    sources = []
+    for balance in state.balances:
+        chain = connection.chain(balance.chain)
+        token = connection.token(chain, balance.token)
+        try:
+            rate = inputs.engine.marks.rate(
+                Leg(chain.id, chain.vault, token.asset, LegKind.COLLATERAL, 1)
+            )
+        except Unpriced:
+            continue
+        if balance.wallet and rate.weight:
+            sources.append((rate, chain, token, balance.wallet))
+    for rate, chain, token, wallet_balance in sorted(sources, key=lambda source: -source[0].weight):
+        budget = step.terms.budget_uusd - progress.deposited_uusd
+        needed = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
+        amount = min(wallet_balance, needed, budget * rate.divisor // rate.price)
+        if amount <= 0:
+            continue
+        value = ceil_div(amount * rate.price, rate.divisor)
+        # Saved before sending: a deposit with an unknown outcome must count against the budget.
+        progress.deposited_uusd += value
+        report(
+            "acting",
+            f"the health is {health_text(state.health_ppm or 0)}; depositing {dollars(value)}",
+        )
+        try:
+            vault.deposit(connection, chain, token, amount)
+        except RefusedError as error:
+            progress.deposited_uusd -= value
+            problems.append(str(error))
+            continue
+        except FlowkeeperError as error:
+            problems.append(str(error))
+            continue
+        missing -= value * rate.weight // PPM
+    return problems
+
+
+def _has_unmined_order(connection: Connection, inputs: Statement) -> bool:
+    """Return whether an order that was sent earlier may still be mined, and reduce a position."""
+    targets = {to for to, _ in connection.pending.calls()} if connection.pending else None
+    return any(
+        connection.has_unmined(chain)
+        for chain in {position.chain for position in inputs.state.positions}
+        if targets is None or connection.address(connection.chain(chain), "Perps") in targets
+    )
+
+
+def _reduce(
+    connection: Connection,
+    step: MonitorStep,
+    inputs: Statement,
+    queues: Sequence[OrderQueue],
+    report: Report,
+) -> list[str]:
+    """Execute the next step of a reduction, and return what keeps it from reaching the target.
+
+    It leaves out the positions that have a stalled order. Of each position it closes no more than
+    two readings ask for, so that one keeper cannot enlarge a sale.
+    """
+    stalled = {(queue.chain, market) for queue in queues for market in queue.stalled}
+    markets = {
+        leg: perps.read_market(connection, connection.chain(leg.chain), symbol_text(leg.market))
+        for leg in inputs.legs
+        if leg.kind is LegKind.PERP and leg.size and (leg.chain, leg.market) not in stalled
+    }
+    if stalled and not markets:
+        return []
+    readings = [at_best_feeds(reading) for reading in inputs.readings or (inputs,)]
+    low = [reading for reading in readings if _is_below(reading, step.terms.floor_ppm)]
+    is_final = cache(partial(changes_are_final, connection, inputs))
+    plans = [_plan(reading, markets, step.terms.target_ppm, is_final) for reading in low]
+    needed = min(2, len(readings))
+    plans += [({}, "")] * (needed - len(plans))
+    asked = {leg: sorted(sizes.get(leg, 0) for sizes, _ in plans) for leg in markets}
+    orders = [(markets[leg], sizes[-needed]) for leg, sizes in asked.items() if sizes[-needed]]
+    problems = list(dict.fromkeys(problem for _, problem in plans if problem))
+    if not orders:
+        return problems or ["the sources disagree on the reduction"]
+    if (risk := close_risk(inputs, orders)).is_confirmed and not is_final():
+        return [risk.text]
+    health = max(reading.state.health_ppm or 0 for reading in low)
+    report("acting", f"the health is {health_text(health)}; reducing positions")
+    errors = _close(connection, orders)
+    step.progress.reductions += len(orders) - len(errors)
+    return problems + errors
+
+
+def _plan(
+    reading: Statement,
+    markets: Mapping[Leg, perps.Market],
+    target: int,
+    is_final: Callable[[], bool],
+) -> tuple[dict[Leg, int], str]:
+    """Return the sizes to close by one reading, and what keeps them from reaching the target."""
+    fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
+    reducer = Reducer(reading.engine, reading.counted_legs, fees)
+    reduction = reducer.next_step(list(markets), target, is_final=False)
+    if not reduction.reaches_target and is_final():
+        reduction = reducer.next_step(list(markets), target)
+    if reduction.reaches_target:
+        return dict(reduction.closes), ""
+    waits = "the next reduction waits until earlier deposits and trades are final"
+    if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
+        return {}, "no reduction is safe without more collateral" if is_final() else waits
+    return dict(reduction.closes), waits
+
+
+def _close(connection: Connection, orders: Sequence[tuple[perps.Market, int]]) -> list[str]:
+    """Close some sizes, and return one error for each order that was not filled."""
+    problems, trades = [], []
+    for market, size in orders:  # placed before any wait, so that hedges shrink together
+        try:
+            trades.append(perps.place_order(connection, market, size, close=True))
+        except FlowkeeperError as error:
+            problems.append(str(error))
+    for trade in trades:
+        try:
+            perps.wait_for_fill(connection, trade, until_stalled=True)  # deposits must continue
+        except (RefusedError, StillPendingError) as error:
+            problems.append(str(error))
+    return problems

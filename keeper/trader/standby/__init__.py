@@ -1,0 +1,1 @@
+"""Quote, place and release a borrower's standby orders."""

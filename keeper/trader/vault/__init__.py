@@ -1,0 +1,1 @@
+"""Deposit into a vault, withdraw from it with or without keepers, and open cross-chain orders."""

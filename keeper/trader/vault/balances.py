@@ -1,0 +1,295 @@
+"""Deposit into and withdraw from a vault, the contract that holds a chain's collateral.
+
+An upgrade adds a successor vault, so a chain can have several. An owner can have several margin
+accounts, and `connection.index` is the number of the one in use.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.web3_contracts import call_data
+from keeper.common.amounts import dollars
+from keeper.common.errors import FlowkeeperError
+from keeper.common.units import ChainId, symbol_text
+from keeper.contracts import topic
+from keeper.contracts.records.events import unsigned
+from keeper.flows.vault_limits import DUST, delay_text, read_limits, too_large_text
+from keeper.flows.vault_limits import amount_text as amount_text
+from keeper.margin.withdrawal_limits import VaultLimits, largest_payment
+from keeper.settings.network import ChainSpec, Token
+from keeper.snapshot.dust import DUST_UUSD
+from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
+from keeper.trader.account.state import vaults
+from keeper.trader.account.statement import Missing, Statement, read_statement
+from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
+from keeper.trader.connection.waits import waits_on
+from keeper.trader.venue.credit import lower_credit, without_unused
+from keeper.trader.venue.trigger_review import danger_texts
+
+
+class BalanceTooLowError(RefusedError):
+    """The vault holds less than a withdrawal asks for."""
+
+
+class AboveLimitError(RefusedError):
+    """A request is larger than any payment that the circuit breaker allows."""
+
+
+@dataclass(frozen=True, slots=True)
+class Withdrawal:
+    """A withdrawal. `state` is "requested" or "paid"; `amount` is in the token's smallest unit."""
+
+    chain: ChainId
+    vault: str
+    token: str
+    amount: int
+    to: str
+    transaction: str
+    block: int
+    nonce: int
+    state: str = "requested"
+
+
+def check_wallet(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> None:
+    """Refuse to spend more than the wallet holds.
+
+    Raises:
+        RefusedError: the wallet holds less than `amount`.
+    """
+    balance = connection.token_balance(chain.id, token)
+    if balance < amount:
+        raise RefusedError(
+            f"the wallet holds {amount_text(balance, token)}, not {amount_text(amount, token)}",
+            where=f"chain {chain.id}",
+            remedy=f"fund {to_checksum_address(connection.owner)}; on a devnet, run"
+            " `keeper devnet fund ADDRESS`",
+        )
+
+
+def paying_calls(
+    connection: Connection, chain: ChainSpec, token: Token, amount: int, call: ContractCall
+) -> list[ContractCall]:
+    """Return a call that takes tokens from the wallet, after the approvals that it needs.
+
+    Raises:
+        RefusedError: the wallet holds too little, and no interrupted attempt has spent the amount.
+    """
+    if not connection.resumes(chain.id, [call]):
+        check_wallet(connection, chain, token, amount)
+    return [*connection.approval(chain.id, token.address, call.to, amount), call]
+
+
+def deposit(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> str:
+    """Approve and deposit tokens, and return the deposit's transaction hash."""
+    vault = vaults(connection, chain)[-1]
+    data = call_data("Vault", "deposit", connection.index, token.address, amount)
+    calls = paying_calls(connection, chain, token, amount, ContractCall(vault, data))
+    return connection.send(chain.id, calls, f"deposit {amount_text(amount, token)}").transaction
+
+
+def largest_balance(connection: Connection, chain: ChainSpec, token: Token) -> tuple[int, bytes]:
+    """Return the account's largest balance among a chain's vaults, and that vault."""
+    arguments = ("Vault", "balance_of", connection.account, token.address)
+    return max(
+        (int(connection.read(chain.id, vault, *arguments)[0]), vault)
+        for vault in vaults(connection, chain)
+    )
+
+
+def whole_balance(connection: Connection, chain: ChainSpec, token: Token) -> int:
+    """Return the account's balance of a token on a chain.
+
+    Raises:
+        RefusedError: it is zero, or it is spread over vaults and needs several withdrawals.
+    """
+    arguments = ("Vault", "balance_of", connection.account, token.address)
+    read = (connection.read(chain.id, vault, *arguments) for vault in vaults(connection, chain))
+    balances = [int(balance) for (balance,) in read if balance]
+    if not balances:
+        raise RefusedError(f"the account has no {symbol_text(token.asset)} on chain {chain.id}")
+    if len(balances) > 1:
+        parts = " and ".join(amount_text(amount, token) for amount in balances)
+        raise RefusedError("the balance is in several vaults", remedy=f"withdraw {parts} in turn")
+    return balances[0]
+
+
+def holds_only_dust(statement: Statement) -> bool:
+    """Return whether the rules ignore the account, because each of its balances is too small."""
+    if not statement.rules.omits_dust or Missing.COINS in statement.unknown:
+        return False
+    values = [balance.value_uusd for balance in statement.state.balances if balance.deposited]
+    has_only_balances = len(values) == len(statement.legs) > 0
+    least = DUST_UUSD * 99 // 100  # a dollar token's price varies a little
+    return has_only_balances and all(value is not None and value < least for value in values)
+
+
+def after_withdrawals(
+    connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]]
+) -> Statement:
+    """Read the account, and return it as it would be after some withdrawals."""
+    statement = read_statement(connection)
+    for chain, token, amount in parts:
+        vault = largest_balance(connection, chain, token)[1]
+        statement = statement.without(chain.id, vault, token.asset, amount)
+    return statement
+
+
+def credits_to_lower(
+    connection: Connection, inputs: Statement, *, check: bool
+) -> dict[ChainId, int]:
+    """Return the lower credit limits that withdrawals need; keepers count a credit as fully used.
+
+    `inputs` is the result of `after_withdrawals`.
+
+    Raises:
+        RefusedError: with `check`, the positions need the collateral even then, or it is dust.
+    """
+    # `inputs.credits` maps (chain, venue) to a credit limit, and `shortfall` returns the µUSD of
+    # collateral that such limits lack.
+    if check and holds_only_dust(inputs):
+        raise RefusedError(DUST, remedy="`keeper trade account exit` pays any amount")
+    if not inputs.shortfall(inputs.credits):
+        return {}
+    lowered = without_unused(connection, inputs.credits)
+    if check and (missing := inputs.missing({**inputs.credits, **lowered})):
+        if not inputs.state.positions:
+            raise RefusedError(
+                f"unsettled losses and fees need about {dollars(missing)} of this collateral",
+                remedy="withdraw that much less, or use `keeper trade account withdraw all`",
+            )
+        raise RefusedError(
+            f"the open positions need about {dollars(missing)} of this collateral",
+            remedy="withdraw that much less, or close positions first",
+        )
+    return {place[0]: limit for place, limit in lowered.items()}
+
+
+def limits_of(connection: Connection, chain: ChainSpec, vault: bytes, token: Token) -> VaultLimits:
+    """Read the limits on a vault's payments of a token."""
+    read = partial(
+        read_limits,
+        spec=connection.spec,
+        chain=chain.with_vault(vault),
+        token=token,
+        waits=waits_on(connection, chain.id),
+    )
+    return connection.run(chain.id, read)
+
+
+def above_limit(
+    connection: Connection, chain: ChainSpec, token: Token, amount: int, largest: int, to: bytes
+) -> AboveLimitError:
+    """Return the error for a request above the largest payment."""
+    tokens = amount_text(amount, token).replace(",", "")
+    command = f"keeper trade intent withdraw {tokens} --chain {chain.id}"
+    if connection.index:
+        command += f" --index {connection.index}"
+    if to != connection.owner:
+        command += f" --to {to_checksum_address(to)}"
+    return AboveLimitError(
+        too_large_text(amount, largest, token),
+        where=f"chain {chain.id}",
+        remedy=f"`{command}` withdraws all of it in parts",
+    )
+
+
+def check_receiver(connection: Connection, to: bytes) -> None:
+    """Raise `RefusedError` for a token or contract of the network, which could not return funds."""
+    for chain in connection.chains:
+        if to in (*(token.address for token in chain.tokens), *dict(chain.contracts).values()):
+            raise RefusedError(
+                f"{to_checksum_address(to)} is a token or a contract of the network",
+                where="--to",
+                remedy="give a wallet's address",
+            )
+
+
+def request_withdrawal(
+    connection: Connection, chain: ChainSpec, token: Token, amount: int, to: bytes, *, check: bool
+) -> Withdrawal:
+    """Give back credit that would block a withdrawal, and request the withdrawal.
+
+    Raises:
+        RefusedError: the vault holds less or can never pay it, or positions need the collateral.
+    """
+    check_receiver(connection, to)
+    balance, vault = largest_balance(connection, chain, token)
+    if balance < amount:
+        raise BalanceTooLowError(
+            f"the account holds {amount_text(balance, token)} here,"
+            f" not {amount_text(amount, token)}",
+            where=f"chain {chain.id}",
+            remedy="withdraw less, or use collateral of other chains with"
+            " `keeper trade intent withdraw`",
+        )
+    limits = limits_of(connection, chain, vault, token)
+    largest = largest_payment(limits, limits.waits.decision_s)
+    if largest is not None and amount > largest:
+        raise above_limit(connection, chain, token, amount, largest, to)
+    if delay := delay_text(limits, amount, limits.waits.decision_s):
+        connection.progress(f"warning: {delay}")
+    after = after_withdrawals(connection, [(chain, token, amount)])
+    lowered = credits_to_lower(connection, after, check=check)
+    for danger in danger_texts(after):
+        connection.progress(f"warning: {danger}")
+    for venue, limit in lowered.items():
+        connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
+        lower_credit(connection, connection.chain(venue), limit)
+    data = withdrawal_data(connection, token, amount, to)
+    description = f"request a withdrawal of {amount_text(amount, token)}"
+    receipt = connection.send(chain.id, [ContractCall(vault, data)], description)
+    return withdrawal_of(chain, token, amount, to, receipt)
+
+
+def withdrawal_data(connection: Connection, token: Token, amount: int, to: bytes) -> bytes:
+    """Return the call data that requests a withdrawal."""
+    return call_data("Vault", "request_withdraw", connection.index, token.address, amount, to)
+
+
+def withdrawal_of(
+    chain: ChainSpec, token: Token, amount: int, to: bytes, receipt: MinedTransaction
+) -> Withdrawal:
+    """Return the withdrawal that a transaction requested."""
+    log = receipt.log(topic("Vault", "WithdrawRequested"))
+    return Withdrawal(
+        chain.id, hex_of(log.address), symbol_text(token.asset), amount, to_checksum_address(to),
+        receipt.transaction, receipt.block, unsigned(log.data, 2),
+    )  # fmt: skip
+
+
+def _cancellation(connection: Connection, vault: bytes, token: Token) -> ContractCall:
+    data = call_data("Vault", "cancel_withdraw", connection.index, token.address)
+    return ContractCall(vault, data)
+
+
+def has_open_request(connection: Connection, chain: ChainSpec, vault: bytes, token: Token) -> bool:
+    """Return whether a request is open. A vault shows that only by accepting its cancellation."""
+    try:
+        connection.call(chain.id, vault, _cancellation(connection, vault, token).data)
+    except RefusedError:
+        return False
+    return True
+
+
+def cancel_withdrawal(
+    connection: Connection, chain: ChainSpec, token: Token, vault: bytes = b""
+) -> str:
+    """Cancel the pending withdrawal of a token, and return the transaction's hash.
+
+    By default, the vault is the newest one with an open request.
+    """
+    if not vault:
+        first, *successors = vaults(connection, chain)
+        is_open = partial(has_open_request, connection, chain, token=token)
+        vault = next(filter(is_open, reversed(successors)), first)
+    call = _cancellation(connection, vault, token)
+    receipt = connection.send(chain.id, [call], "cancel the withdrawal")
+    with suppress(FlowkeeperError):  # the cancellation has succeeded, and `show` warns too
+        if warning := cancelled_withdrawals(connection, read_statement(connection))[1]:
+            connection.progress(f"warning: {warning}")
+    return receipt.transaction

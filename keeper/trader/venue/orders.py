@@ -1,0 +1,83 @@
+"""Review and send one order without an intent, as `Client.order` does."""
+
+from dataclasses import dataclass, replace
+from functools import partial
+
+from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.units import symbol
+from keeper.trader.account.closing import close_risk
+from keeper.trader.account.state import read_venue
+from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
+from keeper.trader.connection.session import Connection
+from keeper.trader.venue import perps
+from keeper.trader.venue.credit import release_after_close
+from keeper.trader.venue.order_outcomes import follow_order
+from keeper.trader.venue.trigger_review import TriggerReview, review_trades
+
+
+@dataclass(frozen=True, slots=True)
+class DirectOrder:
+    """An order with the arguments of `perps.place_order`. `force` is that of `review_trades`."""
+
+    connection: Connection
+    market: perps.Market
+    size: int
+    close: bool
+    triggers: TriggerPrices
+    force: bool
+
+    def __post_init__(self) -> None:
+        is_removal = any(not price for _, price in self.triggers)
+        if is_removal or (self.close and self.triggers != NO_TRIGGERS):
+            raise ConfigError(
+                "only an opening takes a stop loss or a take profit, and it removes none",
+                remedy="change those of a position with `keeper trade account triggers`",
+            )
+
+    def review(self, statement: Statement | None = None) -> TriggerReview:
+        """Return the order's effect on the account's triggers."""
+        change = self.size
+        if self.close:
+            position = "position", self.connection.account, symbol(self.market.name)
+            ((held, _, _),) = read_venue(self.connection, self.market.chain, *position)
+            change = min(self.size, abs(held)) * (-1 if held > 0 else 1)
+        trades = [(self.market, change)]
+        return review_trades(
+            self.connection, trades, self.triggers, force=self.force, statement=statement
+        )
+
+    def send(self, worst_e8: int, *, check: bool, wait: bool) -> perps.Trade:
+        """Report the warnings, place the order, and with `wait` see it filled."""
+        connection = self.connection
+        review = TriggerReview()
+        if check or self.triggers.sets_any:
+            review = self._close_review() if self.close else self.review()
+        for line in review.lines():
+            connection.progress(line)
+        keeps = review.keeps_triggers
+        # `renew` also replaces a credit that suffices now but might not at the fill.
+        place = partial(
+            perps.place_order, connection, self.market, self.size,
+            close=self.close, worst_e8=worst_e8, check=check, renew=wait, triggers=self.triggers,
+            keeps_triggers=keeps,
+        )  # fmt: skip
+        trade = place()
+        if wait:
+            trade, warning = follow_order(
+                connection, trade, place, self.triggers, keeps_triggers=keeps
+            )
+            if warning:
+                connection.progress(f"warning: {warning}")
+            if self.close:
+                release_after_close(connection, self.market.chain)
+        return trade
+
+    def _close_review(self) -> TriggerReview:
+        try:
+            statement = read_statement(self.connection, with_requests=False)
+            risk = close_risk(statement, [(self.market, self.size)]).text
+            review = self.review(statement)
+        except FlowkeeperError as error:  # another chain's outage must not prevent a close
+            return TriggerReview(cautions=[f"the health after this close is unknown: {error}"])
+        return replace(review, cautions=[*filter(None, [risk]), *review.cautions])
