@@ -25,6 +25,7 @@ from keeper.snapshot.objects import PoolStatus
 from keeper.trader.account import arguments, rates
 from keeper.trader.account.arguments import Amount, Chain, Duration
 from keeper.trader.account.logs import AccountLogs
+from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import fill_oldest
 from keeper.trader.account.past_values import PastValueStore
 from keeper.trader.account.state import MarginAccountState
@@ -226,7 +227,7 @@ class Client:
 
     def _order_terms(
         self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
-    ) -> tuple[perps.Market, int]:
+    ) -> tuple[Market, int]:
         if short and close:
             raise ConfigError("choose either --short or --close", where="SIZE")
         listed = perps.read_market(self.connection, self._venue(chain), market)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from keeper.chain.port import Log
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
-from keeper.common.legs import Leg, LegKind
+from keeper.common.legs import LegKind
 from keeper.common.units import symbol
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import (
@@ -17,13 +17,11 @@ from keeper.contracts.records.perps import (
     ORDERED_TOPIC,
 )
 from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOPIC
-from keeper.margin.engine import FUNDING_UNIT, Engine
-from keeper.margin.liquidation_price import liquidation_price
-from keeper.margin.marks import Unpriced
+from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.final_state import FinalValues
-from keeper.trader.account.keepers_view import KeepersView
+from keeper.trader.account.keepers_view import first_liquidation_price
 from keeper.trader.account.order_queue import read_queue
 from keeper.trader.account.state import (
     Balance,
@@ -103,19 +101,6 @@ def _coins(connection: Connection, statement: Statement) -> Iterator[Balance]:
     for chain in connection.spec.chains:
         if chain.ledger and chain.id in sizes:
             yield token_balance(chain, chain.tokens[0], sizes[chain.id], 0, statement.newest.prices)
-
-
-def first_liquidation_price(view: KeepersView, newest: Sequence[Leg], market: bytes) -> int | None:
-    """Return the price at which keepers liquidate, now or once the `newest` legs are final."""
-
-    def is_safe(engine: Engine) -> bool:
-        return view.is_healthy(engine) and engine.margin(engine.rows(newest)).healthy
-
-    try:
-        view.engine.rows(newest)
-        return liquidation_price(view.engine.marks, market, is_safe)
-    except Unpriced:
-        return None
 
 
 def _priced(history: HistoryReader, inputs: Statement, position: PerpPosition) -> PerpPosition:

@@ -16,10 +16,10 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.figure_text import health_text
+from keeper.trader.account.markets import Market
 from keeper.trader.account.sealed import Missing
 from keeper.trader.account.statement import Statement
 from keeper.trader.connection.session import Connection
-from keeper.trader.venue.perps import Market
 
 _WAIT = "wait until the account's latest deposits and trades are final"
 

@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.liquidation_price import liquidation_price
+from keeper.margin.marks import Unpriced
 from keeper.snapshot.reports.answers import VenueChange, answered_legs, judged_legs
 
 
@@ -53,3 +55,16 @@ def venue_change(
         return None
     closed = {key: replace(leg, size=0, quote=0) for key, leg in before.items()}
     return VenueChange(list((closed | after).values()), realised)
+
+
+def first_liquidation_price(view: KeepersView, newest: Sequence[Leg], market: bytes) -> int | None:
+    """Return the price at which keepers liquidate, now or once the `newest` legs are final."""
+
+    def is_safe(engine: Engine) -> bool:
+        return view.is_healthy(engine) and engine.margin(engine.rows(newest)).healthy
+
+    try:
+        view.engine.rows(newest)
+        return liquidation_price(view.engine.marks, market, is_safe)
+    except Unpriced:
+        return None

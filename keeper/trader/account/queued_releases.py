@@ -6,15 +6,18 @@ The vault has debited them, and shows one only by its leaf, which the release's 
 import time
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 
 from keeper.contracts import topic
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
-from keeper.margin.withdrawal_limits import can_queue
+from keeper.flows.vault_limits import amount_text as amount_text
+from keeper.flows.vault_limits import read_limits
+from keeper.margin.withdrawal_limits import VaultLimits, can_queue
 from keeper.settings.network import ChainSpec, Token
 from keeper.trader.account.logs import AccountLogs
-from keeper.trader.connection.session import hex_of
-from keeper.trader.vault.balances import limits_of
+from keeper.trader.connection.session import Connection, hex_of
+from keeper.trader.connection.waits import waits_on
 
 MAX_RELEASES = 16
 """The newest releases whose receipts are read. Each took a finality period to request."""
@@ -83,3 +86,15 @@ def queued_releases(logs: AccountLogs, chain: ChainSpec, vault: bytes) -> Iterat
             # Word 5 of a queue's entry is its receiver, which is 0 for a transfer or no entry.
             if token and connection.read_word(chain.id, vault, "queued(bytes32)", leaf, index=5):
                 yield QueuedRelease(leaf, token, unsigned(log.data, 1), transaction)
+
+
+def limits_of(connection: Connection, chain: ChainSpec, vault: bytes, token: Token) -> VaultLimits:
+    """Read the limits on a vault's payments of a token."""
+    read = partial(
+        read_limits,
+        spec=connection.spec,
+        chain=chain.with_vault(vault),
+        token=token,
+        waits=waits_on(connection, chain.id),
+    )
+    return connection.run(chain.id, read)

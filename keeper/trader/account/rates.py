@@ -21,10 +21,10 @@ from keeper.margin.cover import is_notable
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import PoolStatus
+from keeper.trader.account.keeper_answers import MAX_KEEPERS, STALE_S
+from keeper.trader.account.markets import Market
 from keeper.trader.account.state import parameters, read_venue
 from keeper.trader.connection.session import Connection, hex_of
-from keeper.trader.standby.orders import MAX_KEEPERS, STALE_S
-from keeper.trader.venue.perps import Market
 from keeper.web.client import request_sync
 
 TIMEOUT_S = 3.0

@@ -30,12 +30,12 @@ from keeper.contracts.records.perps import (
 from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.logs import AccountLogs, ChainLogs
+from keeper.trader.account.markets import market_terms
 from keeper.trader.account.state import read_venue
 from keeper.trader.account.triggers import TRIGGER_NAMES
 from keeper.trader.connection.session import hex_of
 from keeper.trader.history.movements import BalanceMovement
 from keeper.trader.history.triggers import TriggerEvents, trigger_events
-from keeper.trader.venue.perps import market_terms
 
 DEFAULT_ENTRIES, MAX_ENTRIES = 20, 1_000
 """Each entry costs a request for its time."""

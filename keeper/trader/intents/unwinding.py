@@ -15,6 +15,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.flows.deleverage import Closes, Reducer
 from keeper.trader.account.closing import close_risk, closed_legs
 from keeper.trader.account.final_state import read_final
+from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import wait_for_orders
 from keeper.trader.account.sealed import positions_among
 from keeper.trader.account.statement import Statement, read_statement
@@ -28,7 +29,7 @@ from keeper.trader.venue.displaced_closes import wait_or_repeat
 
 MAX_ROUNDS = 16
 """Each round takes one finality period, so these take about five hours on Ethereum's rollups."""
-Orders = Sequence[tuple[perps.Market, int]]
+Orders = Sequence[tuple[Market, int]]
 
 
 def planned_rounds(statement: Statement, orders: Orders) -> int:
@@ -78,13 +79,11 @@ def unwind(connection: Connection, step: UnwindStep, report: Callable[[str], Non
             wait_or_repeat(connection, trade, send)
 
 
-def _close(
-    connection: Connection, step: UnwindStep, market: perps.Market, size: int
-) -> perps.Trade:
+def _close(connection: Connection, step: UnwindStep, market: Market, size: int) -> perps.Trade:
     return perps.place_order(connection, market, size, close=True, worst_e8=_worst(step, market))
 
 
-def _worst(step: UnwindStep, market: perps.Market) -> int:
+def _worst(step: UnwindStep, market: Market) -> int:
     held, _ = step.terms.sizes[str(market.chain.id)]
     slippage_ppm = step.terms.slippage_ppm
     return market.price_e8 * (PPM + (slippage_ppm if held < 0 else -slippage_ppm)) // PPM

@@ -24,6 +24,7 @@ from keeper.margin.withdrawal_limits import (
 )
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
+from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.state import parameters, prices, vaults
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
@@ -70,7 +71,7 @@ def plan_withdrawal(
         RefusedError: the limits do not let the amount out, even in parts.
     """
     address = vault.largest_balance(connection, chain, token)[1]
-    limits = vault.limits_of(connection, chain, address, token)
+    limits = limits_of(connection, chain, address, token)
     largest = largest_payment(limits, limits.waits.decision_s)
     parts = schedule(_with_keepers_threshold(connection, token, limits), amount)
     if (possible := sum(part.amount for part in parts)) < amount:
@@ -360,7 +361,7 @@ class PartRequests:
             wanted = max(0, min(wanted, free))
             if not (wanted or self._progress.parts):
                 raise RefusedError("the balance has left, or unsettled losses and fees need it")
-        limits = vault.limits_of(connection, chain, address, token)
+        limits = limits_of(connection, chain, address, token)
         return wanted, _with_keepers_threshold(connection, token, limits)
 
     def _wait_until(self, due_at: int, now: int) -> None:

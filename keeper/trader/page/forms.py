@@ -19,6 +19,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, symbol
 from keeper.trader import Client, RefusedError, TraderIntent
 from keeper.trader.account.arguments import trigger_prices
 from keeper.trader.account.closing import close_risk
+from keeper.trader.account.markets import Market
 from keeper.trader.account.state import read_venue
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import TriggerPrices
@@ -149,7 +150,7 @@ class _OrderForm(_Form, tag="trade"):
             return None if close else OPENING_SLIPPAGE_PPM
         return min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
 
-    def _open(self, client: Client, market: perps.Market, held: int) -> Planned:
+    def _open(self, client: Client, market: Market, held: int) -> Planned:
         sign, planner = 1 if self.side == "long" else -1, _planner(client)
         if held * sign < 0:
             raise RefusedError(
@@ -168,7 +169,7 @@ class _OrderForm(_Form, tag="trade"):
         _refuse_uncovered(client, market, order, sign)
         return intent, order
 
-    def _reverse(self, client: Client, market: perps.Market, held: int) -> Planned:
+    def _reverse(self, client: Client, market: Market, held: int) -> Planned:
         connection = client.connection
         planner = _planner(client)
         sign = -1 if held > 0 else 1
@@ -188,7 +189,7 @@ class _OrderForm(_Form, tag="trade"):
         )
         return intent, order
 
-    def _close(self, client: Client, market: perps.Market, held: int) -> Planned:
+    def _close(self, client: Client, market: Market, held: int) -> Planned:
         if self._triggers().sets_any:
             raise ConfigError("a close takes no stop loss or take profit", remedy="use Stops")
         connection, size = client.connection, _amount(self.size, market.decimals, abs(held), "Size")
@@ -210,9 +211,7 @@ class _OrderForm(_Form, tag="trade"):
         change = -size if held > 0 else size
         return planner.trade(market, change, self._slippage_ppm(close=True), close=True), order
 
-    def _opening_size(
-        self, client: Client, market: perps.Market, side: int, closed: int = 0
-    ) -> int:
+    def _opening_size(self, client: Client, market: Market, side: int, closed: int = 0) -> int:
         """Return the size of `0.5`, of `$1500`, of `2x`, which is twice the equity, or of `max`."""
         text = self.size.strip().lower()
         if text == "max":
@@ -240,13 +239,13 @@ def _rounded(size: int) -> int:
     return size - size % step
 
 
-def _largest(client: Client, market: perps.Market, side: int, closed: int) -> int:
+def _largest(client: Client, market: Market, side: int, closed: int) -> int:
     statement = read_statement(client.connection)
     return _rounded(largest_opening(client.connection, statement, market, side, closed))
 
 
 def _refuse_uncovered(
-    client: Client, market: perps.Market, order: OrderPreview, side: int, closed: int = 0
+    client: Client, market: Market, order: OrderPreview, side: int, closed: int = 0
 ) -> None:
     if order.missing_collateral_uusd and _planner(client).check:
         largest = _largest(client, market, side, closed)

@@ -11,6 +11,7 @@ from keeper.settings.waits import wait_text
 from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader.account.figures import with_result
+from keeper.trader.account.markets import Market
 from keeper.trader.account.rates import volatile_warning
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
@@ -28,7 +29,6 @@ from keeper.trader.intents.steps import (
 )
 from keeper.trader.plans.planner import Planner
 from keeper.trader.vault import balances as vault
-from keeper.trader.venue import perps
 from keeper.trader.venue.trigger_review import TriggerReview, danger_texts, review_trades
 
 
@@ -49,7 +49,7 @@ class AccountPlanner(Planner):
 
     def trade(
         self,
-        market: perps.Market,
+        market: Market,
         change: int,
         slippage_ppm: int | None,
         *,
@@ -82,7 +82,7 @@ class AccountPlanner(Planner):
 
     def reverse(
         self,
-        market: perps.Market,
+        market: Market,
         held: int,
         size: int,
         slippages: tuple[int | None, int | None],

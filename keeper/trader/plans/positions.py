@@ -12,6 +12,7 @@ from keeper.common.formatting import count
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.trader.account import closing, rates
 from keeper.trader.account import state as account
+from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
@@ -125,7 +126,7 @@ class PositionPlanner(PlanBuilder):
             " until they see the account's earlier trades. Keep the command running"
         )
 
-    def _markets(self, name: str) -> list[perps.Market]:
+    def _markets(self, name: str) -> list[Market]:
         markets, errors = [], []
         for chain in self.connection.venues:
             try:
@@ -138,7 +139,7 @@ class PositionPlanner(PlanBuilder):
 
     def _add_trade(
         self,
-        market: perps.Market,
+        market: Market,
         size: int,
         slippage_ppm: int | None,
         *,
@@ -184,7 +185,7 @@ class PositionPlanner(PlanBuilder):
         self.steps.append(planned_step("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)
 
-    def _cheapest(self, markets: list[perps.Market], size: int) -> perps.Market:
+    def _cheapest(self, markets: list[Market], size: int) -> Market:
         """Return the usable venue with the lowest sum of fees, gas, price and a day's holding."""
         costs, side = [], 1 if size > 0 else -1
         best_price = min(side * market.price_e8 for market in markets)
@@ -207,7 +208,7 @@ class PositionPlanner(PlanBuilder):
             raise RefusedError(f"no venue can open the position: {'; '.join(self.notes)}")
         return min(costs, key=lambda entry: entry[:2])[2]
 
-    def _check_opening(self, market: perps.Market, size: int) -> None:
+    def _check_opening(self, market: Market, size: int) -> None:
         connection, chain, name = self.connection, market.chain, symbol(market.name)
         if not connection.gas_balance(chain.id):
             raise RefusedError("the wallet has no native token to pay for gas")

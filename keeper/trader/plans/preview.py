@@ -10,7 +10,8 @@ from keeper.settings.waits import DECISION_S, wait_text
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.discount import discount_on, payment_text
 from keeper.trader.account.figure_text import health_text
-from keeper.trader.account.keepers_view import KeepersView
+from keeper.trader.account.keepers_view import KeepersView, first_liquidation_price
+from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.rates import TradeQuote, quote_order, read_pools
 from keeper.trader.account.sealed import Missing, unknown_text
@@ -27,7 +28,6 @@ from keeper.trader.intents.steps import (
     WithdrawalStep,
     read_step,
 )
-from keeper.trader.standing import first_liquidation_price
 from keeper.trader.vault.balances import largest_balance
 from keeper.trader.venue import perps
 
@@ -85,7 +85,7 @@ class OrderPreview:
 
 
 def preview_order(
-    connection: Connection, market: perps.Market, size: int, *, close: bool
+    connection: Connection, market: Market, size: int, *, close: bool
 ) -> OrderPreview:
     """Return the preview of an order, whose arguments are those of `perps.place_order`.
 
@@ -95,15 +95,13 @@ def preview_order(
     return _preview(connection, market, size, close=close)
 
 
-def preview_reversal(
-    connection: Connection, market: perps.Market, held: int, size: int
-) -> OrderPreview:
+def preview_reversal(connection: Connection, market: Market, held: int, size: int) -> OrderPreview:
     """Return the preview of a close of the signed size `held`, and then an opening of `size`."""
     return _preview(connection, market, size, close=False, closed=held)
 
 
 def _preview(
-    connection: Connection, market: perps.Market, size: int, *, close: bool, closed: int = 0
+    connection: Connection, market: Market, size: int, *, close: bool, closed: int = 0
 ) -> OrderPreview:
     chain = market.chain
     name = symbol(market.name)
@@ -149,7 +147,7 @@ def _preview(
     )  # fmt: skip
 
 
-def _result(market: perps.Market, held: Leg, closed: int) -> int:
+def _result(market: Market, held: Leg, closed: int) -> int:
     """Return the µUSD that closing a signed part of a position realises."""
     value = market.notional(held.size) * (1 if held.size > 0 else -1)
     return (value + held.quote) * closed // held.size if held.size else 0

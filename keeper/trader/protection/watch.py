@@ -25,6 +25,7 @@ from keeper.margin.marks import Unpriced
 from keeper.trader.account.closing import changes_are_final, close_risk
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.logs import AccountLogs
+from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
 from keeper.trader.account.sealed import Missing, unknown_text
 from keeper.trader.account.state import vaults
@@ -482,7 +483,7 @@ def _reduce(
 
 def _plan(
     reading: Statement,
-    markets: Mapping[Leg, perps.Market],
+    markets: Mapping[Leg, Market],
     target: int,
     is_final: Callable[[], bool],
 ) -> tuple[dict[Leg, int], str]:
@@ -500,7 +501,7 @@ def _plan(
     return dict(reduction.closes), waits
 
 
-def _close(connection: Connection, orders: Sequence[tuple[perps.Market, int]]) -> list[str]:
+def _close(connection: Connection, orders: Sequence[tuple[Market, int]]) -> list[str]:
     """Close some sizes, and return one error for each order that was not filled."""
     problems, trades = [], []
     for market, size in orders:  # placed before any wait, so that hedges shrink together

@@ -11,10 +11,10 @@ from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import utc_time
 from keeper.common.units import ChainId, symbol
+from keeper.trader.account.markets import market_terms
 from keeper.trader.connection.feed_rounds import MAX_ROUNDS, FeedRounds
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.steps import MonitorStep
-from keeper.trader.venue.perps import market_terms
 from keeper.trader.venue.price_exits import PriceExits
 
 GAP_S = 30

@@ -17,17 +17,17 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
-from keeper.flows.vault_limits import DUST, delay_text, read_limits, too_large_text
+from keeper.flows.vault_limits import DUST, delay_text, too_large_text
 from keeper.flows.vault_limits import amount_text as amount_text
-from keeper.margin.withdrawal_limits import VaultLimits, largest_payment
+from keeper.margin.withdrawal_limits import largest_payment
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.dust import DUST_UUSD
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
+from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
-from keeper.trader.connection.waits import waits_on
 from keeper.trader.venue.credit import lower_credit, without_unused
 from keeper.trader.venue.trigger_review import danger_texts
 
@@ -167,18 +167,6 @@ def credits_to_lower(
             remedy="withdraw that much less, or close positions first",
         )
     return {place[0]: limit for place, limit in lowered.items()}
-
-
-def limits_of(connection: Connection, chain: ChainSpec, vault: bytes, token: Token) -> VaultLimits:
-    """Read the limits on a vault's payments of a token."""
-    read = partial(
-        read_limits,
-        spec=connection.spec,
-        chain=chain.with_vault(vault),
-        token=token,
-        waits=waits_on(connection, chain.id),
-    )
-    return connection.run(chain.id, read)
 
 
 def above_limit(

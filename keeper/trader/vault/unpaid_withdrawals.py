@@ -19,7 +19,7 @@ from keeper.settings.waits import wait_text
 from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.trader.account.keeper_silence import silence_text
 from keeper.trader.account.logs import AccountLogs
-from keeper.trader.account.queued_releases import polled_releases
+from keeper.trader.account.queued_releases import limits_of, polled_releases
 from keeper.trader.account.state import UnpaidWithdrawal
 from keeper.trader.account.statement import Statement
 from keeper.trader.connection.session import hex_of
@@ -121,7 +121,7 @@ class _OpenRequest:
             return f"the account has only {vault.amount_text(held, token)} there; request less"
         if vault.holds_only_dust(self._statement):
             return f"{DUST}; `keeper trade account exit` pays any amount"
-        limits = vault.limits_of(connection, chain, self._vault, token)
+        limits = limits_of(connection, chain, self._vault, token)
         largest = largest_payment(limits, 0)
         if largest is not None and amount > largest:
             error = vault.above_limit(connection, chain, token, amount, largest, to)

@@ -18,6 +18,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.flows.vault_limits import delay_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.snapshot.outcomes import RequestKind
+from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.request_delays import RequestDelay
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
@@ -192,7 +193,7 @@ class _PaymentWatch:
                 raise obstacle
             return None
 
-        limits = vault.limits_of(connection, self._chain, self._vault, self._token)
+        limits = limits_of(connection, self._chain, self._vault, self._token)
         return self._until(
             "the vault's queue, which delays amounts above its hourly limit",
             poll,
@@ -226,7 +227,7 @@ class _PaymentWatch:
         if self._wait and not (is_due or self._obstacles):
             return None
         connection, chain, amount = self._connection, self._chain, self._withdrawal.amount
-        limits = vault.limits_of(connection, chain, self._vault, self._token)
+        limits = limits_of(connection, chain, self._vault, self._token)
         largest = largest_payment(replace(limits, hourly=0) if is_queued else limits, 0)
         if largest is not None and amount > largest:
             to = bytes.fromhex(self._withdrawal.to[2:])

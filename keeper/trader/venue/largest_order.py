@@ -6,6 +6,7 @@ from keeper.common.units import PPM, symbol
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.figures import RESERVE_MOVE_PPM
+from keeper.trader.account.markets import Market
 from keeper.trader.account.state import read_venue
 from keeper.trader.account.statement import Missing, Statement
 from keeper.trader.connection.errors import RefusedError
@@ -13,7 +14,7 @@ from keeper.trader.connection.session import Connection
 from keeper.trader.venue import credit, perps
 
 
-def pool_room(connection: Connection, market: perps.Market, side: int) -> int | None:
+def pool_room(connection: Connection, market: Market, side: int) -> int | None:
     """Return the largest size that the pool covers on a side (1 or -1), or None for any size."""
     chain = market.chain
     if market.fill_fee is None:  # a venue of the first release has no such limit
@@ -34,7 +35,7 @@ def pool_room(connection: Connection, market: perps.Market, side: int) -> int | 
 
 
 def largest_opening(
-    connection: Connection, statement: Statement, market: perps.Market, side: int, closed: int = 0
+    connection: Connection, statement: Statement, market: Market, side: int, closed: int = 0
 ) -> int:
     """Return the largest size to open on a side, after a close of `closed` in the same market.
 

@@ -6,6 +6,7 @@ from functools import partial
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import symbol
 from keeper.trader.account.closing import close_risk
+from keeper.trader.account.markets import Market
 from keeper.trader.account.state import read_venue
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
@@ -21,7 +22,7 @@ class DirectOrder:
     """An order with the arguments of `perps.place_order`. `force` is that of `review_trades`."""
 
     connection: Connection
-    market: perps.Market
+    market: Market
     size: int
     close: bool
     triggers: TriggerPrices

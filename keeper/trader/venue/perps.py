@@ -6,7 +6,6 @@ order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─�
 from dataclasses import dataclass, replace
 
 from keeper.chain.web3_contracts import call_data
-from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts import topic
@@ -15,6 +14,7 @@ from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.contracts.triggers import order_call as order_data
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind
+from keeper.trader.account.markets import Market, market_terms
 from keeper.trader.account.order_queue import OwnFills, stop_warning, wait_for_orders
 from keeper.trader.account.state import read_venue
 from keeper.trader.account.statement import Statement, read_statement
@@ -42,51 +42,6 @@ MAX_CREDIT_REQUESTS = 3
 CREDIT_LEFT_S = 60
 """A credit must outlast the fill, and an order's price can take 40 s."""
 _NO_CREDIT = ("perps: credit expired", "perps: above the credit")
-
-
-@dataclass(frozen=True, slots=True)
-class Market:
-    """A market at one venue, with its latest price.
-
-    Args:
-        initial_ppm: the initial margin ratio.
-        max_funding_ppm: the daily funding rate once longs less shorts reach `skew_scale`.
-        gap_ppm: the price jump that the venue's liquidity pool must be able to cover.
-        fill_fee: µUSD paid to the caller that executes an order at the next oracle price. It is
-            None at a venue of the first release, where orders trade at once.
-        threshold_ppm: how much worse than the last price a fill is if the feed stays quiet.
-    """
-
-    chain: ChainSpec
-    name: str
-    decimals: int
-    price_e8: int
-    initial_ppm: int
-    fee_ppm: int
-    max_funding_ppm: int
-    skew_scale: int
-    gap_ppm: int
-    fill_fee: int | None
-    threshold_ppm: int = 0
-
-    def notional(self, size: int) -> int:
-        """Return the value of a size in µUSD."""
-        return ceil_div(abs(size) * self.price_e8, 10 ** (self.decimals + 2))
-
-    def size_for(self, value_uusd: int) -> int:
-        """Return the largest size that is worth at most a value, or 0 without a price."""
-        if self.price_e8 <= 0:
-            return 0
-        return int(value_uusd * 10 ** (self.decimals + 2) // self.price_e8)
-
-    def fees(self, size: int) -> int:
-        """Return the trading and fill fees of an order in µUSD."""
-        return ppm_ceil(self.notional(size), self.fee_ppm) + (self.fill_fee or 0)
-
-    def describe(self, size: int, close: bool) -> str:
-        """Return an order in words."""
-        action = "close" if close else "open a long of" if size > 0 else "open a short of"
-        return f"{action} {format_units(abs(size), self.decimals)} {self.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,18 +81,6 @@ def read_market(connection: Connection, chain: ChainSpec, name: str) -> Market:
         )
     market, feed = market_terms(connection, chain, symbol(market_name))
     return replace(market, price_e8=connection.feed_answer(chain.id, feed))
-
-
-def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple[Market, bytes]:
-    """Return a listed market with a price of 0, and the address of its feed."""
-    (row,) = read_venue(connection, chain, "market", name)
-    _, feed, _, decimals, initial, _, fee, _, max_funding, skew_scale, threshold, gap = row
-    try:
-        (fill_fee,) = read_venue(connection, chain, "fill_fee")
-    except RefusedError:
-        fill_fee = None
-    terms = initial, fee, max_funding, skew_scale, gap, fill_fee, threshold
-    return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])
 
 
 @dataclass(frozen=True, slots=True)

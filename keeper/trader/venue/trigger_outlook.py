@@ -17,6 +17,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.liquidation_price import engine_at, liquidation_price
 from keeper.margin.marks import Unpriced
 from keeper.trader.account.closing import closed_legs, hedge_warning
+from keeper.trader.account.markets import Market
 from keeper.trader.account.statement import Missing, Statement
 from keeper.trader.account.triggers import (
     TRIGGER_NAMES,
@@ -25,7 +26,6 @@ from keeper.trader.account.triggers import (
     described,
     encoded,
 )
-from keeper.trader.venue.perps import Market
 
 NEAR_LIQUIDATION_PPM = 20_000
 """A stop loss is filled about a minute after its price, and a crash moves this far meanwhile."""

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from keeper.common.errors import FlowkeeperError
 from keeper.snapshot.outcomes import RequestKind
+from keeper.trader.account.markets import Market
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import (
     LOCAL_STOP,
@@ -18,7 +19,6 @@ from keeper.trader.account.triggers import (
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue.flow_triggers import refuse_beside_flow
-from keeper.trader.venue.perps import Market
 from keeper.trader.venue.trigger_limits import gwei_text, limit_of
 from keeper.trader.venue.trigger_outlook import TriggerDanger, TriggerOutlook
 

@@ -3,8 +3,7 @@
 import pytest
 
 from keeper.margin.engine import Engine
-from keeper.trader.account.keepers_view import KeepersView
-from keeper.trader.standing import first_liquidation_price
+from keeper.trader.account.keepers_view import KeepersView, first_liquidation_price
 from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
 from tests.support.slow_finality import SlowNetwork
 

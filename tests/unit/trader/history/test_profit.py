@@ -25,12 +25,12 @@ from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader import RefusedError, TradeHistory
 from keeper.trader.account.discount import discount_on, payment_text
 from keeper.trader.account.logs import ChainLogs
+from keeper.trader.account.markets import Market
 from keeper.trader.account.past_values import PastValues, PastValueStore
 from keeper.trader.account.sealed import Missing
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import hex_of
 from keeper.trader.history import profit
-from keeper.trader.venue.perps import Market
 from tests.support.clearing_model import E8, ETH, UNIT, USD, USDC, WETH, A, B, address, chain_spec
 from tests.support.statements import cash, ether, position, statement_of, unsettled
 

@@ -1,0 +1,67 @@
+"""Read the terms of a market at one venue."""
+
+from dataclasses import dataclass
+
+from keeper.common.amounts import format_units
+from keeper.common.units import ceil_div, ppm_ceil, symbol_text
+from keeper.settings.network import ChainSpec
+from keeper.trader.account.state import read_venue
+from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.session import Connection
+
+
+@dataclass(frozen=True, slots=True)
+class Market:
+    """A market at one venue, with its latest price.
+
+    Args:
+        initial_ppm: the initial margin ratio.
+        max_funding_ppm: the daily funding rate once longs less shorts reach `skew_scale`.
+        gap_ppm: the price jump that the venue's liquidity pool must be able to cover.
+        fill_fee: µUSD paid to the caller that executes an order at the next oracle price. It is
+            None at a venue of the first release, where orders trade at once.
+        threshold_ppm: how much worse than the last price a fill is if the feed stays quiet.
+    """
+
+    chain: ChainSpec
+    name: str
+    decimals: int
+    price_e8: int
+    initial_ppm: int
+    fee_ppm: int
+    max_funding_ppm: int
+    skew_scale: int
+    gap_ppm: int
+    fill_fee: int | None
+    threshold_ppm: int = 0
+
+    def notional(self, size: int) -> int:
+        """Return the value of a size in µUSD."""
+        return ceil_div(abs(size) * self.price_e8, 10 ** (self.decimals + 2))
+
+    def size_for(self, value_uusd: int) -> int:
+        """Return the largest size that is worth at most a value, or 0 without a price."""
+        if self.price_e8 <= 0:
+            return 0
+        return int(value_uusd * 10 ** (self.decimals + 2) // self.price_e8)
+
+    def fees(self, size: int) -> int:
+        """Return the trading and fill fees of an order in µUSD."""
+        return ppm_ceil(self.notional(size), self.fee_ppm) + (self.fill_fee or 0)
+
+    def describe(self, size: int, close: bool) -> str:
+        """Return an order in words."""
+        action = "close" if close else "open a long of" if size > 0 else "open a short of"
+        return f"{action} {format_units(abs(size), self.decimals)} {self.name}"
+
+
+def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple[Market, bytes]:
+    """Return a listed market with a price of 0, and the address of its feed."""
+    (row,) = read_venue(connection, chain, "market", name)
+    _, feed, _, decimals, initial, _, fee, _, max_funding, skew_scale, threshold, gap = row
+    try:
+        (fill_fee,) = read_venue(connection, chain, "fill_fee")
+    except RefusedError:
+        fill_fee = None
+    terms = initial, fee, max_funding, skew_scale, gap, fill_fee, threshold
+    return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])
