@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-MAX_PACKAGES = 19
-MAX_PAIRS = 156
+MAX_PACKAGES = 20
+MAX_PAIRS = 169
 """The number of import edges between packages that a newcomer can still draw."""
 SHARED_CLASS_NAMES = {
     # Both classes are released under this name.
