@@ -26,15 +26,13 @@ from keeper.bridges.port import (
 from keeper.bridges.shipments import ChainAsset, Shipment
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step
+from keeper.common.routing_limits import LimitUse, RoutingLimits, SendingRoom, sending_room
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.route.graph import Lane
-from keeper.settings.sections import RoutingLimits
 
 USD = 10**6
 """µUSD in a dollar."""
 _PRICE_UNITS_PER_MICRO_USD = 100
-MAX_SHIPMENTS_PER_WINDOW = 256
-"""Shipments per window, whatever their outcome. This bounds the stored history."""
 MAX_TASK_BYTES = 64
 """Bytes of a policy's task ID, which is usually a hash."""
 STEP_ARGS = {"amount", "asset", "destination", "least_out", "recipient"}
@@ -218,11 +216,8 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
         )
     if crossing.origin in state.busy_chains:
         raise ValueError(f"another transfer is being sent on chain {crossing.origin}")
-    if sum(shipment.open for shipment in state.shipments) >= limits.transfers:
-        raise ValueError(f"{limits.transfers} transfers are under way, which is the limit")
-    count, _ = shipments.sent_since(state.shipments, state.now_ms - limits.window_s * 1000)
-    if count >= MAX_SHIPMENTS_PER_WINDOW:
-        raise ValueError(f"{count} transfers were tried within {limits.window_s} s")
+    if (room := _room(state, quoted.lane.verifier)).setting in ("transfers", "window_s"):
+        raise ValueError(room.text)
     price = state.prices.get(crossing.asset)
     if price is None or price.price <= 0:
         raise ValueError("the asset has no price, so the USD limits cannot be checked")
@@ -231,16 +226,15 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     return price
 
 
-def _remaining_limit(state: RoutingState, verifier: bytes) -> tuple[int, str]:
+def _room(state: RoutingState, verifier: bytes) -> SendingRoom:
     """Return the µUSD that may still depend on a verifier, and the limit that applies."""
-    limits = state.limits
-    _, recent = shipments.sent_since(state.shipments, state.now_ms - limits.window_s * 1000)
-    exposure = shipments.exposure(state.shipments, verifier)
-    return min(
-        (limits.transfer_usd * USD, f"{limits.transfer_usd} USD a transfer"),
-        (limits.window_usd * USD - recent, f"{limits.window_usd} USD in {limits.window_s} s"),
-        (limits.exposure_usd * USD - exposure, f"{limits.exposure_usd} USD behind one verifier"),
+    since_ms = state.now_ms - state.limits.window_s * 1000
+    use = LimitUse(
+        sum(shipment.open for shipment in state.shipments),
+        *shipments.sent_since(state.shipments, since_ms),
+        shipments.exposure(state.shipments, verifier),
     )
+    return sending_room(state.limits, use)
 
 
 def max_sendable(state: RoutingState, quoted: QuotedLane) -> int:
@@ -249,8 +243,8 @@ def max_sendable(state: RoutingState, quoted: QuotedLane) -> int:
         price = _check_lane(state, quoted)
     except ValueError:
         return 0
-    remaining, _ = _remaining_limit(state, quoted.lane.verifier)
-    units: int = max(remaining, 0) * _PRICE_UNITS_PER_MICRO_USD * 10**price.decimals // price.price
+    remaining = _room(state, quoted.lane.verifier).value
+    units: int = remaining * _PRICE_UNITS_PER_MICRO_USD * 10**price.decimals // price.price
     return min(quoted.lane.available, units)
 
 
@@ -277,9 +271,9 @@ def _checked_calls(
 def _checked_value(state: RoutingState, quoted: QuotedLane, price: AssetPrice, amount: int) -> int:
     """Return the µUSD an amount is worth, within the operator's limits."""
     value = price.value(amount)
-    remaining, limit = _remaining_limit(state, quoted.lane.verifier)
+    remaining, _, limit = _room(state, quoted.lane.verifier)
     if value > remaining:
         raise ValueError(
-            f"the transfer is worth {value} µUSD, but only {max(remaining, 0)} are left of {limit}"
+            f"the transfer is worth {value} µUSD, but only {remaining} are left of {limit}"
         )
     return value

@@ -15,6 +15,7 @@ import msgspec
 
 from keeper.common.endpoint_url import redact_url
 from keeper.common.hex_input import read_bytes
+from keeper.common.routing_limits import RoutingLimits as RoutingLimits
 from keeper.common.sections import Section as Section
 
 MODES = ("off", "shadow", "dry", "live")
@@ -333,52 +334,3 @@ class FillingLimits(Section, frozen=True):
             " all of it. With 0, the policy sees only final orders.",
         ),
     ] = 0
-
-
-class RoutingLimits(Section, frozen=True):
-    """Limits on the transfers that a routing policy makes with your funds."""
-
-    transfer_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum value of one transfer.")
-    ] = 10_000
-    window_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum total value of the transfers in one window.")
-    ] = 50_000
-    window_s: Annotated[
-        int, msgspec.Meta(ge=1, le=7 * 86_400, description="Length of that window.")
-    ] = 3_600
-    exposure_usd: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1, description="Maximum value in flight on bridges that share their signers."
-        ),
-    ] = 50_000
-    transfers: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1, le=64, description="Maximum concurrent transfers. Each costs two reads per poll."
-        ),
-    ] = 4
-    deadline_s: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum 95th-percentile latency of a bridge route.")
-    ] = 3_600
-    cost_ppm: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1,
-            description="Maximum cost of a transfer in ppm of its value: bridge fee, native fee "
-            "and gas.",
-        ),
-    ] = 3_000
-    coin_wei: Annotated[
-        int,
-        msgspec.Meta(
-            ge=0, description="Maximum native-token fee that a bridge may charge, excluding gas."
-        ),
-    ] = 10**16
-    late_after: Annotated[
-        int,
-        msgspec.Meta(
-            ge=1, description="A transfer is late after this many times its route's p95 latency."
-        ),
-    ] = 4

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from keeper.bridges.limits import (
-    MAX_SHIPMENTS_PER_WINDOW,
     ApprovedShipment,
     AssetPrice,
     QuotedLane,
@@ -23,6 +22,7 @@ from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
+from keeper.common.routing_limits import MAX_SHIPMENTS_PER_WINDOW
 from keeper.common.units import ChainId
 from keeper.settings import config, template
 from keeper.settings.sections import POLICY_KINDS, RoutingLimits
