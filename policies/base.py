@@ -18,7 +18,7 @@ import msgspec
 from keeper.common.units import PPM, symbol
 from policies.closer import Closer, CloserConfig
 from policies.filling import Filling, FillingConfig, OrderQuote, bid_on_orders
-from policies.interface.decisions import Decision
+from policies.interface.decisions import Act, Decision
 from policies.interface.policy import Manifest
 from policies.interface.view import MarketView
 from policies.lib.bids import Bid
@@ -117,15 +117,27 @@ class LiquidationPolicy(_BasePolicy):
     """Bids for liquidations. A subclass implements `bid`."""
 
     manifest: ClassVar[Manifest] = _manifest_like(Closer.manifest, ("bid_share_ppm", "min_profit"))
+    fixed_bids = setting(False, "Bid fixed amounts, instead of shares of a bonus that can change.")
 
     @abstractmethod
     def bid(self, quote: TaskQuote, view: MarketView) -> Bid:
-        """Return the µUSD to bid for a task. A reason or None declines it."""
+        """Return the µUSD to bid for a task. A reason or None declines it.
+
+        On a network, the bid keeps its share of the bonus: if the bonus doubles before the award,
+        so does the bid. With the setting `fixed_bids`, a win costs at most this amount. Either bid
+        is lowered to the bonus, and to what the free bond covers.
+        """
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per open task."""
         limits = self._limits(CloserConfig)
-        return bid_on_tasks(view, lambda quote: self.bid(quote, view), limits, state)
+        decisions, state = bid_on_tasks(view, lambda quote: self.bid(quote, view), limits, state)
+        if getattr(self.config, "fixed_bids", False):  # a subclass may have its own manifest
+            decisions = [
+                msgspec.structs.replace(one, fixed=True) if isinstance(one, Act) else one
+                for one in decisions
+            ]
+        return decisions, state
 
 
 class FillingPolicy(_BasePolicy):

@@ -14,14 +14,15 @@ from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from policies.api import Act, Kind
-from policies.records.auction import AuctionRecord
+from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
+from policies.records.bid_steps import BidSteps
 from policies.records.format import (
     Decided,
     Entry,
     ReceiptEntry,
     UncertifiedBid,
 )
-from policies.records.losses import Loss, loss_before, loss_in
+from policies.records.losses import Loss, is_tie, loss_before, loss_in
 from policies.sandbox.process import BUSY
 from policies.views import DEFINITIONS
 
@@ -70,6 +71,7 @@ class PolicyResults:
         self._profits: dict[bytes, int] = {}
         """The predicted profit of each open order or duty, before its rebate."""
         self._on_venue: set[bytes] = set()
+        self._rounds = OwnRounds()
         self._won = metrics.counter(
             "keeper_policy_won_total", "Tasks and orders that a policy won.", ("kind",)
         )
@@ -86,6 +88,8 @@ class PolicyResults:
         match entry:
             case Decided():
                 self._on_decided(entry)
+            case OwnBids():
+                self._rounds.add(entry)
             case UncertifiedBid():
                 self._set_cause(entry.task, loss_before(entry))
             case AuctionRecord():
@@ -126,22 +130,23 @@ class PolicyResults:
     def _on_award(self, award: AuctionRecord) -> None:
         kind = _KIND_OF_LABEL.get(award.desk, Kind.LIQUIDATION)
         pending, profit = self._open.pop(award.task, None), self._profits.pop(award.task, None)
+        steps = self._rounds.steps_in(award, self._me)
+        facts = {"kind": str(kind), "task": award.task.hex()[:12], **_fields_of(steps)}
         if award.winner == self._me:
             self._end(kind, None)
-            price = f"{award.price / 10**6:.2f}"
-            log.info("auction_won", kind=str(kind), task=award.task.hex()[:12], price_usd=price)
+            log.info("auction_won", **facts, price_usd=_usd(award.price))
             if kind != Kind.LIQUIDATION and profit is not None:  # a liquidation's is in its receipt
                 self._add(kind, PREDICTED, profit - award.price)
-        elif loss := loss_in(award, self._me) or (pending[0] if pending else None):
+        elif loss := loss_in(award, self._me, steps) or (pending[0] if pending else None):
             self._end(kind, loss)
             own, best = award.bid_of(self._me), award.bid_of(award.winner)
             log.info(
                 "auction_lost",
-                kind=str(kind),
-                task=award.task.hex()[:12],
+                **facts,
                 cause=loss.value,
-                bid_usd=f"{own.price / 10**6:.2f}" if own else None,
-                winning_bid_usd=f"{best.price / 10**6:.2f}" if best else None,
+                bid_usd=_usd(own.price) if own else None,
+                winning_bid_usd=_usd(best.price) if best else None,
+                tied=is_tie(award, self._me),
             )
 
     def _on_receipt(self, receipt: ReceiptEntry) -> None:
@@ -191,3 +196,19 @@ class PolicyResults:
             if counted == name:
                 hours[hour] += value
         return hours
+
+
+def _fields_of(steps: BidSteps | None) -> dict[str, str]:
+    """Return the log's fields for the asked price, and for the steps that changed it."""
+    if steps is None:
+        return {}
+
+    def dollars(amount: int) -> str:
+        return f"${_usd(amount)}"
+
+    changes = {"bid_steps": steps.describe(dollars)} if steps.changes(dollars) else {}
+    return {"asked_usd": _usd(steps.sent.asked), **changes}
+
+
+def _usd(amount: int) -> str:
+    return f"{amount / 10**6:.2f}"

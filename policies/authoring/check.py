@@ -50,8 +50,8 @@ NONDETERMINISTIC_CALLS = frozenset(
     }
 )  # fmt: skip
 HIDDEN_STATE_REMEDY = (
-    "; a restart loses what the policy stores on `self`. Read `view.auctions` and `view.history`"
-    " instead, or override `decide` and return the memory as its `state`"
+    "; a restart loses the policy's own attributes. A short policy keeps values in the dictionary"
+    " `self.memory`, and any other returns them from `decide` as its `state`"
 )
 Progress = Callable[[str, int, int], None]
 
@@ -218,7 +218,8 @@ def _comparable(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
     """Return a decision without its reason, and with its time shifted back."""
     match decision:
         case api.Act():
-            return (decision.task, "act", decision.price, int(decision.size), decision.steps)
+            bid = decision.price, bool(decision.fixed)
+            return (decision.task, "act", bid, int(decision.size), decision.steps)
         case api.Skip():
             return (decision.task, "skip")
         case api.Defer():

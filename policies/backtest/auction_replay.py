@@ -6,7 +6,7 @@
 
 The tested policy has the keeper's delays and funds. If the keeper's bid was late, left out, lowered
 or set aside, so is the tested policy's. On a keeper that is not live, it bids in every round.
-Where bids are shares, a bid grows or shrinks with the bonus between its view and the award.
+Where bids are shares, a bid that is not fixed follows the bonus from its view to the award.
 """
 
 from collections import Counter, deque
@@ -15,10 +15,11 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from keeper.common.second_price import AuctionOutcome, scaled_bid
+from keeper.common.second_price import AuctionOutcome
 from keeper.common.units import PPM
 from policies.api import MAX_AUCTIONS, Act, MarketView, PastAuction
 from policies.records.auction import AuctionBid, AuctionRecord, OwnBids
+from policies.records.bid_steps import sent_bid
 from policies.records.format import Decided, Entry, UncertifiedBid
 from policies.records.older_auctions import LACKS_WINNING_BID
 
@@ -55,14 +56,16 @@ class _ViewActs:
     acts: dict[bytes, Act | None]
     """The tested policy's, for each task that the view offered."""
     bonuses: Mapping[bytes, int]
-    recorded: dict[bytes, int] = field(default_factory=dict)
-    """The prices of the keeper's."""
+    recorded: dict[bytes, Act] = field(default_factory=dict)
+    """The keeper's own."""
     by_fallback: bool = False
 
-    def at_award(self, auction: AuctionRecord, price: int) -> int:
-        """Return what a bid on this view comes to in an auction."""
-        seen_bonus = self.bonuses.get(auction.task, 0) if auction.bids_are_shares else 0
-        return scaled_bid(price, seen_bonus, auction.max_bid)
+    def at_award(self, auction: AuctionRecord, act: Act) -> int:
+        """Return what a bid on this view comes to in an auction, if the free bond covers it."""
+        seen_bonus = self.bonuses.get(auction.task, 0)
+        if not (auction.bids_are_shares and seen_bonus):
+            return min(act.price, auction.max_bid)
+        return sent_bid(act.price, seen_bonus, is_fixed=bool(act.fixed)).scaled_to(auction.max_bid)
 
 
 class AuctionReplay:
@@ -100,7 +103,7 @@ class AuctionReplay:
         match entry:
             case Decided() if latest is not None and latest.number == entry.view:
                 acts = (act for act in reversed(entry.decisions) if isinstance(act, Act))
-                latest.recorded = {act.task: act.price for act in acts}
+                latest.recorded = {act.task: act for act in acts}
                 latest.by_fallback = entry.source == "fallback"
             case OwnBids():
                 # One commitment holds the bids of all desks, and another desk may be live alone.
@@ -177,7 +180,7 @@ class AuctionReplay:
             return None
         if auction.task in self._left_out.get(round_, ()):
             return None
-        price, wanted = view.at_award(auction, act.price), view.recorded.get(auction.task)
+        price, wanted = view.at_award(auction, act), view.recorded.get(auction.task)
         is_bidder = auction.mode == "live" if auction.mode else self._is_bidder
         if wanted is None or not is_bidder:
             is_late = round_ in self._commitments and self.keeper not in auction.committed
@@ -186,12 +189,12 @@ class AuctionReplay:
         sent = self._commitments.get(round_, (None, {}))[1].get(auction.task)
         if sent is None or live is None or live.round < round_:
             return None
-        was_lowered = sent < wanted
+        was_lowered = sent < wanted.price
         if auction.bids_are_shares:
             sent = live.price
             rounding = 1 + auction.max_bid * ROUNDING_PPM // PPM
             was_lowered = sent + rounding < view.at_award(auction, wanted)
-        if act.price == wanted:
+        if (act.price, bool(act.fixed)) == (wanted.price, bool(wanted.fixed)):
             price = sent
         elif was_lowered:
             price = min(price, sent)

@@ -2,9 +2,33 @@
 
 from collections import deque
 
+import msgspec
+
 from keeper.common.bond_locks import free_bond, lock_for, price_within
 from policies.api import Bond, BondLock
 from policies.backtest.network_terms import TERMS
+
+
+class AuctionedBid(msgspec.Struct, frozen=True, array_like=True):
+    """The tested policy's bid in one auction.
+
+    Args:
+        at_ms: the time of the award.
+        asked: the policy's price.
+        scaled: what that comes to at the awarded bonus.
+        counted: the bid after it was also lowered to the free bond.
+        best_rival: the highest other bid, or 0.
+        price: what the winner pays.
+        won: whether the policy won.
+    """
+
+    at_ms: int
+    asked: int
+    scaled: int
+    counted: int
+    best_rival: int
+    price: int
+    won: bool
 
 
 def lock_of(value: int, price: int) -> int:

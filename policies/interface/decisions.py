@@ -64,6 +64,9 @@ class Act(msgspec.Struct, frozen=True, tag="act"):
     profit: int = 0
     """Expected profit in µUSD after every cost except `price`."""
     steps: Annotated[tuple[PlanStep, ...], msgspec.Meta(max_length=MAX_STEPS)] = ()
+    fixed: bool | msgspec.UnsetType = msgspec.UNSET  # unset is false, and is not encoded
+    """Whether a win costs at most `price`. Otherwise a bid for one of the network's liquidations
+    keeps its share of the bonus, which can grow or shrink until the award."""
 
 
 class Skip(msgspec.Struct, frozen=True, tag="skip"):

@@ -1,8 +1,10 @@
 """Turn what an author's `bid` returned into a price, or into the reason to decline."""
 
-from numbers import Real
+from math import floor
+from numbers import Number
+from typing import SupportsInt, cast
 
-Bid = int | float | str | None
+Bid = int | float | SupportsInt | str | None
 """A price in µUSD, which is rounded down. A reason or None declines."""
 
 
@@ -16,11 +18,11 @@ def price_of(bid: Bid, profit: int, minimum: int = 0) -> int | str:
         return "the policy declines it: `bid` returned None"
     if isinstance(bid, str):
         return bid or "the policy declines it"
-    # `Real` includes numpy's numbers. Type checkers do not know that it includes int and float.
+    # `Number` includes numpy's numbers and `Decimal`. Type checkers do not know that it has int.
     returned: object = bid
-    if isinstance(returned, bool) or not isinstance(returned, Real):
+    if isinstance(returned, bool | complex) or not isinstance(returned, Number):
         raise TypeError(f"bid must return a price in µUSD, a reason or None, not {bid!r:.80}")
-    price = int(bid // 1)
+    price = floor(cast("float", bid))
     if profit < 0:
         return f"it would lose {-profit} µUSD before the bid"
     if price < minimum:

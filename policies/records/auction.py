@@ -4,12 +4,17 @@ It holds all that decided the auction, so `outcome` can decide it again with ano
 Amounts are in µUSD. For an order or a duty, a bid and the price are rebates.
 """
 
+from collections import deque
 from collections.abc import Iterable, Mapping
 
 import msgspec
 
 from keeper.common.second_price import AuctionOutcome, EligibleBid, settle
 from policies.api import MAX_AUCTIONS, PastAuction
+from policies.records.bid_steps import BidSteps, SentBid
+
+MAX_OWN_ROUNDS = 64
+"""A round concludes within eight views, and a node can record an auction some views later."""
 
 
 class AuctionRules(msgspec.Struct, frozen=True, array_like=True):
@@ -137,12 +142,34 @@ def past_auctions(
     return tuple(auction.shown_to(keeper) for auction in of_desk[-MAX_AUCTIONS:])
 
 
-class OwnBids(msgspec.Struct, frozen=True, tag="own_bids"):
+class OwnBids(msgspec.Struct, frozen=True, tag="own_bids", omit_defaults=True):
     """The (task, price) of the bids that this keeper committed to in a round.
 
     They follow from the latest decisions before this entry. A price is below the policy's if the
-    node had to lower it to the task's bonus or to what the bond covers.
+    node had to lower it to the task's bonus or to what the bond covers. `sent` has the details of
+    the bids for liquidations, and is empty in records up to 0.6.0.
     """
 
     round: int
     bids: tuple[tuple[bytes, int], ...]
+    sent: tuple[tuple[bytes, SentBid], ...] = ()
+
+
+class OwnRounds:
+    """The bids of a keeper's last rounds, which explain its bid in an auction."""
+
+    def __init__(self) -> None:
+        self._rounds = deque[OwnBids](maxlen=MAX_OWN_ROUNDS)
+
+    def add(self, bids: OwnBids) -> None:
+        """Remember the bids of a round."""
+        self._rounds.appendleft(bids)
+
+    def steps_in(self, auction: AuctionRecord, keeper: bytes) -> BidSteps | None:
+        """Return the steps of the keeper's bid, or None if it had none or they are not known."""
+        own = auction.bid_of(keeper)
+        if own is None or not auction.bids_are_shares:
+            return None
+        bids = next((bids.sent for bids in self._rounds if bids.round == own.round), ())
+        sent = dict(bids).get(auction.task)
+        return None if sent is None else BidSteps(sent, auction.max_bid, own.price)

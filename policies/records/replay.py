@@ -18,7 +18,8 @@ from keeper.common.text import printable
 from policies import api
 from policies.api import Act, Decision, MarketView
 from policies.backtest.recorded import length_of, require_decisions
-from policies.records.auction import AuctionBid, AuctionRecord
+from policies.records.auction import AuctionBid, AuctionRecord, OwnBids, OwnRounds
+from policies.records.bid_steps import BidSteps
 from policies.records.format import (
     Decided,
     ReceiptEntry,
@@ -53,6 +54,8 @@ class TaskHistory:
     """This keeper's bids that did not enter their auction."""
     keeper: bytes = b""
     """The address of the keeper that wrote the record."""
+    bid_steps: tuple[BidSteps | None, ...] = ()
+    """For each of `awards`, the steps of this keeper's bid if the record has them."""
 
 
 def tasks_with_prefix(path: Path, prefix: bytes | str) -> list[bytes]:
@@ -78,6 +81,7 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
     hashes: dict[tuple[str, int], bytes] = {}
     bids: list[AuctionBid | RecordedBid] = []
     awards, sent, received, uncertified = [], [], [], []
+    keeper, rounds, bid_steps = keeper_of(path), OwnRounds(), []
     for entry in entries_with_auctions(path):
         match entry:
             case Viewed(view=view, desk=label):
@@ -92,7 +96,10 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
                 uncertified.append(entry)
             case AuctionRecord() if entry.task == task:
                 awards.append(entry)
+                bid_steps.append(rounds.steps_in(entry, keeper))
                 bids += entry.bids if entry.id else ()
+            case OwnBids():
+                rounds.add(entry)
             case Sent() if entry.task == task:
                 sent.append(entry)
             case ReceiptEntry() if entry.task == task:
@@ -111,7 +118,8 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
         tuple(sent),
         tuple(received),
         tuple(uncertified),
-        keeper_of(path),
+        keeper,
+        tuple(bid_steps),
     )
 
 
@@ -155,7 +163,8 @@ def describe_decision(decision: Decision | None) -> str:
     reason = printable(decision.why)
     match decision:
         case Act():
-            return f"bid {decision.price / 10**6:,.2f} USD: {reason}"
+            fixed = "a fixed " if decision.fixed else ""
+            return f"bid {fixed}{decision.price / 10**6:,.2f} USD: {reason}"
         case api.Defer():
             return f"wait until {decision.until_ms}: {reason}"
         case _:

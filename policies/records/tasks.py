@@ -5,7 +5,8 @@ from pathlib import Path
 
 from policies.api import Act, Decision
 from policies.backtest.recorded import require_decisions
-from policies.records.auction import AuctionRecord
+from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
+from policies.records.bid_steps import BidSteps
 from policies.records.format import Decided, ReceiptEntry, UncertifiedBid
 from policies.records.losses import Loss, loss_before, loss_in
 from policies.records.older_auctions import entries_with_auctions, keeper_of
@@ -44,7 +45,7 @@ class TaskSummary:
         if isinstance(decision, Act) and self.winner is None:
             self.bid, self.has_bid = decision.price, True
 
-    def add_auction(self, auction: AuctionRecord, keeper: bytes) -> None:
+    def add_auction(self, auction: AuctionRecord, keeper: bytes, steps: BidSteps | None) -> None:
         """Take the result of the auction."""
         rivals = [bid.price for bid in auction.bids if bid.bidder != keeper and bid.counted]
         self.price, self.winner, self.won = auction.price, auction.winner, auction.winner == keeper
@@ -52,7 +53,7 @@ class TaskSummary:
         if auction.id and (own := auction.bid_of(keeper)):
             self.bid, self.has_bid = own.price, True
         absent = (self.lost or Loss.LATE) if self.has_bid and auction.id else None
-        self.lost = None if self.won else loss_in(auction, keeper) or absent
+        self.lost = None if self.won else loss_in(auction, keeper, steps) or absent
 
 
 def tasks_of(path: Path) -> list[TaskSummary]:
@@ -66,6 +67,7 @@ def tasks_of(path: Path) -> list[TaskSummary]:
     waiting: dict[bytes, TaskSummary] = {}
     awarded: dict[bytes, tuple[int, TaskSummary]] = {}
     executable: dict[bytes, TaskSummary] = {}
+    rounds = OwnRounds()
 
     def waiting_row(task: bytes, desk: str, view: int) -> TaskSummary:
         if task not in waiting:
@@ -81,10 +83,12 @@ def tasks_of(path: Path) -> list[TaskSummary]:
                 row.add_decision(decision)
         elif isinstance(entry, AuctionRecord) and (entry.task in waiting or entry.task in awarded):
             row = waiting_row(entry.task, entry.desk, entry.view)
-            row.add_auction(entry, keeper)
+            row.add_auction(entry, keeper, rounds.steps_in(entry, keeper))
             awarded[entry.task] = entry.view, waiting.pop(entry.task)
             if keeper in entry.ranks or entry.task not in executable:
                 executable[entry.task] = row
+        elif isinstance(entry, OwnBids):
+            rounds.add(entry)
         elif isinstance(entry, UncertifiedBid) and entry.task in waiting:
             waiting[entry.task].lost = loss_before(entry)
         elif isinstance(entry, ReceiptEntry) and entry.realised:

@@ -78,7 +78,7 @@ def _problems(value: object, name: str) -> Iterator[str]:
     elif isinstance(value, tuple | list):
         for at, item in enumerate(value):
             yield from _problems(item, f"{name}[{at}]")
-    else:
+    elif value is not msgspec.UNSET:
         try:
             api.encoder().encode(value)
         except (TypeError, OverflowError, ValueError) as error:

@@ -183,9 +183,11 @@ async def check_award(
     assert open_bids
     for bid in open_bids:
         assert tasks[bid.subject].reserve <= bid.price <= tasks[bid.subject].bonus
-    assert (
-        OwnBids(vector.view, tuple((b.subject, b.price) for b in vector.bids)) in fake_p2p.entries
-    )
+    (own,) = (e for e in fake_p2p.entries if isinstance(e, OwnBids) and e.round == vector.view)
+    assert own.bids == tuple((bid.subject, bid.price) for bid in vector.bids)
+    assert {(task, bid.price, bid.named_bonus) for task, bid in own.sent} == {
+        (bid.subject, bid.price, bid.bonus) for bid in vector.bids
+    }
     committee.revealed_bids[keccak(body)] = body
     after = await committee.view()
     assert after.awards

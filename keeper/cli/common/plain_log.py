@@ -10,7 +10,7 @@ from keeper.common.chain_facts import GWEI
 from keeper.common.formatting import CHAINS, native_amount, sentence, truncated_dollars
 from keeper.common.text import printable
 from policies.records.income import IncomeKind
-from policies.records.losses import LOSS_LABELS, Loss
+from policies.records.losses import Loss, loss_text
 
 _SUBJECTS = {"liquidation": "liquidation", "filling": "order", "protection": "duty"}
 _ATTEMPTS = {"award_run": "The liquidation", "order_delivery": "The delivery"}
@@ -40,13 +40,15 @@ def _is_routine(event: Mapping[str, Any]) -> bool:
 
 
 def _sentence(event: Mapping[str, Any]) -> str:
+    steps = f" {event['bid_steps']}" if "bid_steps" in event else ""
     match event:
         case {"event": "auction_won", "kind": kind, "task": task, "price_usd": price}:
-            return f"Won {_SUBJECTS.get(kind, kind)} {task} at a price of ${price}."
+            return f"Won {_SUBJECTS.get(kind, kind)} {task} at a price of ${price}.{steps}"
         case {"event": "auction_lost", "kind": kind, "task": task, "cause": cause}:
             own, best = event["bid_usd"], event["winning_bid_usd"]
             bids = f" with ${own} against ${best}" if own and best else ""
-            return f"Lost {_SUBJECTS.get(kind, kind)} {task}{bids}. {LOSS_LABELS[Loss(cause)]}."
+            why = loss_text(Loss(cause), tied=event.get("tied", False))
+            return f"Lost {_SUBJECTS.get(kind, kind)} {task}{bids}. {why}.{steps}"
         case {"event": "race_lost", "order": order, "status": status}:
             cost = ", and paid gas for a reverted fill" if status == "reverted" else ""
             return f"Lost the race for early order {order[:12]}{cost}."
@@ -68,6 +70,8 @@ def _income_text(event: Mapping[str, Any]) -> str:
     if event["cancelled"]:
         return f"A reorg has undone one of the {name}."
     match event["kind"]:
+        case IncomeKind.LIQUIDATIONS if not (event["uusd"] or event["price_uusd"]):
+            return "A liquidation closed nothing, so it earned no bonus and cost no price."
         case IncomeKind.LIQUIDATIONS:
             return f"{verb} {amount} for a liquidation, after a price of {price}."
         case IncomeKind.DELIVERIES if event["uusd"] < 0:

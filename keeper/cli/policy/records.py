@@ -48,8 +48,9 @@ from policies.backtest.recorded import require_decisions
 from policies.data.sources import as_record
 from policies.records import replay
 from policies.records.auction import AuctionRecord
+from policies.records.bid_steps import BidSteps
 from policies.records.format import Decided, Entry, RecordReader, files_in
-from policies.records.losses import LOSS_LABELS, loss_in
+from policies.records.losses import is_tie, loss_in, loss_text
 from policies.records.older_auctions import keeper_of
 from policies.records.pretty import readable, views_in
 from policies.records.tasks import TaskSummary, tasks_of
@@ -320,7 +321,7 @@ def _history_json(history: replay.TaskHistory, replayed: replay.Replay | None) -
             {"view": bid.view, "price": bid.price, "cause": bid.cause}
             for bid in history.uncertified
         ],
-        "awards": [_auction_json(auction) for auction in history.awards],
+        "awards": list(map(_auction_json, history.awards, history.bid_steps)),
         "transactions": [sending.hash for sending in history.sent],
         "receipts": [
             {
@@ -335,13 +336,26 @@ def _history_json(history: replay.TaskHistory, replayed: replay.Replay | None) -
     }
 
 
-def _auction_json(auction: AuctionRecord) -> dict[str, Any]:
+def _auction_json(auction: AuctionRecord, steps: BidSteps | None) -> dict[str, Any]:
     return {
         "price": auction.price,
         "ranks": list(auction.ranks),
         "view": auction.view,
         "bids": [msgspec.structs.asdict(bid) for bid in auction.bids],
         "lacks": auction.lacks,
+        "own_bid": None if steps is None else _steps_json(steps),
+    }
+
+
+def _steps_json(steps: BidSteps) -> dict[str, Any]:
+    return {
+        "asked": steps.sent.asked,
+        "fixed": steps.sent.is_fixed,
+        "seen_bonus": steps.sent.seen_bonus,
+        "sent": steps.sent.price,
+        "bonus": steps.bonus,
+        "scaled": steps.sent.scaled_to(steps.bonus),
+        "counted": steps.counted,
     }
 
 
@@ -359,8 +373,8 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {history.task.hex()}"
     lines: list[tuple[int, str]] = []
-    for auction in history.awards:
-        lines += ((auction.view, line) for line in _auction_lines(auction, history.keeper))
+    for auction, steps in zip(history.awards, history.bid_steps, strict=True):
+        lines += ((auction.view, line) for line in _auction_lines(auction, history.keeper, steps))
     for summary, group in groupby(history.decisions, key=lambda pair: (pair[0].source, pair[1])):
         entries = [entry for entry, _ in group]
         first, last = entries[0].view, entries[-1].view
@@ -383,7 +397,7 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
         )
 
 
-def _auction_lines(auction: AuctionRecord, keeper: bytes) -> Iterator[str]:
+def _auction_lines(auction: AuctionRecord, keeper: bytes, steps: BidSteps | None) -> Iterator[str]:
     def name(bidder: bytes) -> str:
         return "this keeper" if bidder == keeper else bidder.hex()
 
@@ -392,8 +406,10 @@ def _auction_lines(auction: AuctionRecord, keeper: bytes) -> Iterator[str]:
     for bid in auction.bids:
         remark = "" if bid.counted else ", which the rules set aside"
         yield f"  Bid of {name(bid.bidder)}: {report.format_usd(bid.price)} USD{remark}"
-    if loss := loss_in(auction, keeper):
-        yield f"  This keeper lost. {LOSS_LABELS[loss]}."
+        if steps and bid.bidder == keeper:
+            yield f"    {steps.describe(lambda amount: f'{report.format_usd(amount)} USD')}"
+    if loss := loss_in(auction, keeper, steps):
+        yield f"  This keeper lost. {loss_text(loss, tied=is_tie(auction, keeper))}."
     if auction.lacks:
         yield f"  The record is incomplete: {auction.lacks}"
 

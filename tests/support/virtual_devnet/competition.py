@@ -18,12 +18,17 @@ CRASH_S = FINALITY_S + 140
 
 
 class CrashPlan(msgspec.Struct, frozen=True):
-    """Each member's policy and bond, and a price for every `trader_prices.STEP_S`."""
+    """Each member's policy and bond, and a price for every `trader_prices.STEP_S`.
+
+    `seed` draws the traders' leverages, and the run ends `seconds` after the first price.
+    """
 
     strategies: tuple[Strategy, ...]
     bond_ether: int
     prices: tuple[int, ...]
     traders: int = 30
+    seed: int = 1
+    seconds: int = CRASH_S
 
 
 class Long(msgspec.Struct, frozen=True):
@@ -35,7 +40,10 @@ class Long(msgspec.Struct, frozen=True):
 
 
 class ExecutedTask(msgspec.Struct, frozen=True):
-    """A liquidation. Times count from the first price, and amounts are µUSD."""
+    """A liquidation. Times count from the first price, and amounts are µUSD.
+
+    `asked` is the highest price that the first keeper's policy has asked for in its auction.
+    """
 
     keeper: int
     trader: int
@@ -45,6 +53,7 @@ class ExecutedTask(msgspec.Struct, frozen=True):
     bonus: int
     price: int
     gas_wei: int
+    asked: int = 0
 
 
 class CrashResult(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ from tests.support.faults import clock
 clock.install()
 
 import sys
+from collections import Counter
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import patch
@@ -33,14 +34,14 @@ from keeper.devnet.scenarios.trader_prices import STEP_S
 from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from keeper.devnet.traders import Trader, TraderActions, venue_chain
 from keeper.node.income.ledger import IncomeLedger
+from policies.api import Act
 from policies.records.auction import AuctionRecord
-from policies.records.format import entries_in
+from policies.records.format import Decided, entries_in
 from policies.records.income import IncomeKind
 from tests.support.anvil import CACHE
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.competition import (
-    CRASH_S,
     FINALITY_S,
     STATUS_POLL_S,
     CrashPlan,
@@ -113,6 +114,17 @@ def _booked(keeper: KeeperProcess) -> int:
         return IncomeLedger(store).net(IncomeKind.LIQUIDATIONS)
 
 
+def _auctions_of(keeper: KeeperProcess) -> dict[bytes, tuple[AuctionRecord, int]]:
+    """Return each auction by its id, with the highest price that the policy had asked for."""
+    auctions, asked = {}, Counter[bytes]()
+    for entry in entries_in(keeper.home / "records"):
+        if isinstance(entry, Decided):
+            asked |= {act.task: act.price for act in entry.decisions if isinstance(act, Act)}
+        elif isinstance(entry, AuctionRecord):
+            auctions[entry.id] = entry, asked.pop(entry.task, 0)
+    return auctions
+
+
 async def _result(
     cluster: Cluster, traders: list[Trader], prices: list[int], start_s: int
 ) -> CrashResult:
@@ -127,12 +139,11 @@ async def _result(
     for chain_facts in facts.values():
         for log in chain_facts.logs:
             accounts.add_event(chain_facts.times[log.block], log.topics, log.data)
-    record = entries_in(cluster.keepers[0].home / "records")
-    auctions = {entry.id: entry for entry in record if isinstance(entry, AuctionRecord)}
+    auctions = _auctions_of(cluster.keepers[0])
     keepers = [keeper.keys and keeper.keys.address for keeper in cluster.keepers]
     executions = []
     for log in facts[venue.id].events("Awards", EXECUTED_TOPIC):
-        auction = auctions[log.topics[1]]
+        auction, asked = auctions[log.topics[1]]
         executor = address(log.topics[3])
         bonus = unsigned(log.data, 3)
         listed_ms = auction.at_ms - (auction.view - auction.listed) * TICK_MS
@@ -146,6 +157,7 @@ async def _result(
                 bonus=bonus,
                 price=min(bonus, auction.price) if executor == auction.winner else 0,
                 gas_wei=unsigned(log.data, 4),
+                asked=asked,
             )
         )
     opened = [accounts.holdings(account, start_s) for account in ids]
@@ -179,12 +191,13 @@ async def main(plan: CrashPlan, folder: Path) -> CrashResult:
         async with publishing_prices(cluster) as (feeds, nursery):
             first = feeds.prices[symbol_text(MARKET)]
             prices = [first * price // plan.prices[0] for price in plan.prices]
-            traders = trader.full_longs(cluster, liquidation.Options(traders=plan.traders), first)
+            options = liquidation.Options(traders=plan.traders, seed=plan.seed)
+            traders = trader.full_longs(cluster, options, first)
             await _open_positions(cluster, traders)
             start_s = int(clock.now())
             nursery.start_soon(_publish, feeds, prices)
             nursery.start_soon(_skip_wait_for_finality, cluster, len(traders))
-            await trio.sleep(CRASH_S)
+            await trio.sleep(plan.seconds)
         await stop_keepers(cluster)
         return await _result(cluster, traders, prices, start_s)
 

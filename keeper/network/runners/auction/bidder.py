@@ -20,6 +20,8 @@ consensus has included it.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -32,7 +34,8 @@ from keeper.snapshot.competition.bids import (
 )
 from keeper.snapshot.competition.orders import order_lock
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import bond_lock, covered_price
+from keeper.snapshot.competition.task import bond_lock
+from policies.records.bid_steps import SentBid, within_bond
 
 MAX_ROUNDS = 8
 """Commitments kept for their reveal: a round takes up to three views to close, four to open."""
@@ -53,7 +56,7 @@ class DesiredBid:
         payee: the address that an order's fill or a duty's premium pays; empty for a liquidation.
         lock: for a duty, the bond that a win locks in addition.
         chain, gas_units: where a win is executed, and its gas; 0 for a duty.
-        bonus: see `Bid`.
+        sent: for a liquidation, how `price` follows from the policy's.
     """
 
     subject: bytes
@@ -65,7 +68,12 @@ class DesiredBid:
     lock: int | None = None
     chain: int = 0
     gas_units: int = 0
-    bonus: int = 0
+    sent: SentBid | None = None
+
+    @property
+    def bonus(self) -> int:
+        """See `Bid`."""
+        return 0 if self.sent is None else self.sent.named_bonus
 
 
 COMMITMENT_LATE = "the round closed before enough members had received the commitment"
@@ -102,6 +110,8 @@ class Bidder:
     """Commitments whose round has not closed yet; at most `MAX_ROUNDS`."""
     unfunded: list[DesiredBid] = field(default_factory=list)
     """Bids on open tasks that the latest `commit` left out for lack of bond."""
+    sent: dict[bytes, SentBid] = field(default_factory=dict)
+    """The bids for liquidations of the latest `commit`, by subject."""
     _subject_of: dict[bytes, bytes] = field(default_factory=dict)
     """The subject of each award held, by task. Hashing thousands in every view would be slow."""
 
@@ -142,7 +152,7 @@ class Bidder:
             salt: 32 fresh random bytes.
             sign: returns the bidder's 64-byte signature of a digest.
         """
-        self.unfunded = []
+        self.unfunded, self.sent = [], {}
         if view <= self.last_view:
             return None
         used = self.reserved()
@@ -180,8 +190,10 @@ class Bidder:
             if used + required > available and is_first and not desired.payee:
                 # Tasks are sized for the lock on their value. If every keeper dropped a bid whose
                 # price needs a larger lock, the position would never be liquidated.
-                price = min(price, covered_price(available - used, self.parameters))
-                required = bond_lock(desired.value, price, self.parameters)
+                rules = self.parameters.competition
+                covered = within_bond(price, desired.value, available - used, rules)
+                if covered is not None:
+                    price, required = covered, bond_lock(desired.value, covered, self.parameters)
             if used + required > available:
                 if is_first:
                     self.unfunded.append(desired)
@@ -189,6 +201,8 @@ class Bidder:
             used += required
             bids += [Bid(desired.subject, price, desired.bonus), *rows]
             reservations[desired.subject] = required
+            if desired.sent is not None:
+                self.sent[desired.subject] = replace(desired.sent, price=price)
         if not bids:
             return None
         vector = make_vector(view, self.address, bids, salt)

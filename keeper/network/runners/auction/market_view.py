@@ -37,6 +37,7 @@ from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.venues.port import urgent_price
 from policies import api
+from policies.records.bid_steps import sent_bid
 
 BONUS_FIELD = 7
 """The field index in the struct `Market` of Perps.vy. Release 0.1.0 has the same index."""
@@ -245,9 +246,9 @@ def desired_bids_of(
     for act in decisions:
         task = tasks.get(act.task) if isinstance(act, api.Act) else None
         if isinstance(act, api.Act) and task is not None and act.price >= 0:
-            price, near = min(act.price, task.bonus), act.task in standing
-            bonus = task.bonus if rules.scales_bids else 0
-            bids.append(DesiredBid(act.task, price, task.value, act.profit, near, bonus=bonus))
+            bid = sent_bid(act.price, task.bonus, is_fixed=bool(act.fixed) or not rules.scales_bids)
+            near = act.task in standing
+            bids.append(DesiredBid(act.task, bid.price, task.value, act.profit, near, sent=bid))
     return bids
 
 

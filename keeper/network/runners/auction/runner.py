@@ -411,7 +411,7 @@ class AuctionRunner:
         if commit is not None and (self._publishes_bids or orders):
             vector = self.bidder.vectors[commit.view]
             offers = tuple((bid.subject, bid.price) for bid in vector.offers)
-            self._node.recorder.put(OwnBids(vector.view, offers))
+            self._node.recorder.put(OwnBids(vector.view, offers, tuple(self.bidder.sent.items())))
             await trio.to_thread.run_sync(self._bid_store.save, commit.epoch, vector)
             self.bids += 1
             self._bids_total.inc()

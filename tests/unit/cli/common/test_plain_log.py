@@ -48,6 +48,7 @@ def test_the_terminal_and_the_record_repeat_the_ledger(tmp_path):
     with capture_logs() as events:
         for entry in (
             liquidation_entry(TASK, 1, 100 * USD, 80 * USD, 0),
+            liquidation_entry(b"void", 1, 0, 80 * USD, 0),
             native_cost(IncomeKind.PENALTIES, TASK, "", 1, 10**16),
         ):
             income.book(entry)
@@ -57,6 +58,8 @@ def test_the_terminal_and_the_record_repeat_the_ledger(tmp_path):
     assert income_in(record) == income.own_entries()
     assert lines(events) == [
         "Earned $20.00 for a liquidation, after a price of $80.00. Net so far: $20.00.",
+        "A liquidation closed nothing, so it earned no bonus and cost no price."
+        " Net so far: $20.00.",
         "A penalty took 0.01 ETH ($30.00) from the bond. Net so far: −$10.00.",
     ]
 

@@ -111,6 +111,13 @@ def test_a_share_follows_the_awarded_bonus(bonus, bid, won):
     assert (verdict.won, verdict.act.price) == (won, 100 * bid // bonus)
 
 
+def test_a_fixed_bid_keeps_its_amount():
+    replay = AuctionReplay(ME)
+    replay.on_acts(1, {TASK: replace(act(38), fixed=True)}, {TASK: 40})
+    verdict = replay.decide(replace(AUCTION, bids_are_shares=True))
+    assert (verdict.won, verdict.act.price) == (False, 38)
+
+
 def test_the_tested_policy_sees_its_own_results_in_past_auctions():
     replay = replay_of(95)
     replay.decide(AUCTION)
