@@ -7,9 +7,12 @@ Gaps are cut out, not interpolated. Several markets tick together while all of t
 """
 
 import heapq
+import math
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -37,6 +40,28 @@ ACCOUNT_BYTES = 64
 """Bytes of an account in a record, without its legs."""
 MAX_TICKS = 20_000_000
 """About 2 GB, or six years at ten seconds. More indicates a wrong time or too short a step."""
+LONG_CANDLE_MS = 15 * 60_000
+"""A win locks its bond for about this long, so a backtest must see the moves within that time."""
+
+
+@dataclass(frozen=True, slots=True)
+class NeededPrices:
+    """The part of a price file that a backtest plays, in unix ms.
+
+    `histories` has (number, seconds apart) of the earlier prices that each policy asks for.
+    """
+
+    since_ms: float = -math.inf
+    until_ms: float = math.inf
+    histories: tuple[tuple[int, int], ...] = ()
+
+    def rows_of(self, rows: Rows, step_ms: int) -> slice:
+        """Return the candles of the range, those of the histories, and one more at each end."""
+        history_ms = max(((n + 2) * max(1000 * s, step_ms) for n, s in self.histories), default=0)
+        first, last = np.searchsorted(rows[:, 0], (self.since_ms, self.until_ms)).tolist()
+        elapsed_ms = np.cumsum(_candle_durations(rows))  # gaps hold no history
+        since_ms = elapsed_ms[max(0, first - 2)] - history_ms - 2 * step_ms
+        return slice(max(0, int(np.searchsorted(elapsed_ms, since_ms)) - 1), last + 1)
 
 
 def _candle_durations(rows: Rows) -> Rows:
@@ -48,12 +73,16 @@ def _candle_durations(rows: Rows) -> Rows:
 
 
 def path_of(
-    candles: Sequence[Candle] | Series, step_ms: int, seed: int | None = None
+    candles: Sequence[Candle] | Series,
+    step_ms: int,
+    seed: int | None = None,
+    needed: NeededPrices | None = None,
 ) -> Iterator[tuple[int, int]]:
     """Yield (time, price) every `step_ms` along the candles.
 
     Without a seed, the path runs straight through open, low, high and close. With a seed it is a
-    random walk, and a series of single prices holds each price until the next one.
+    random walk, and a series of single prices holds each price until the next one. `needed`
+    leaves candles out, and changes no price of the others.
     """
     rng = Random(f"{seed} {candles.market if isinstance(candles, Series) else ''}")
     # A series is `straight` if its file has one price per row instead of candles.
@@ -70,29 +99,44 @@ def path_of(
         )
     )
     lengths = _candle_durations(rows)  # a row is (time, open, low, high, close)
+    part = slice(0, None) if needed is None else needed.rows_of(rows, step_ms)
+    # The walk depends on all earlier draws, unless the file is too long to be played whole.
+    if seed is not None and not single_prices and _tick_count(lengths, step_ms) <= MAX_TICKS:
+        for _, corners, length in _candles(rows[: part.start], lengths[: part.start]):
+            deque(random_path(corners, -(-length // step_ms), rng), maxlen=0)
+    for at_ms, corners, length in _candles(rows[part], lengths[part]):
+        times = range(at_ms, at_ms + length, step_ms)
+        prices: Iterator[int]
+        if seed is None:
+            prices = straight_path(corners[::3] if single_prices else corners, length, step_ms)
+        else:
+            prices = repeat(corners[3]) if single_prices else random_path(corners, len(times), rng)
+        yield from zip(times, prices, strict=False)
+
+
+def _candles(rows: Rows, lengths: Rows) -> Iterator[tuple[int, list[int], int]]:
+    """Yield (time, prices, duration), without converting all rows at once."""
     for at in range(0, len(rows), 4_096):
         window = slice(at, at + 4_096)
         chunk = zip(rows[window].tolist(), lengths[window].tolist(), strict=True)
-        for (at_ms, *corners), length in chunk:
-            times = range(at_ms, at_ms + length, step_ms)
-            prices: Iterator[int]
-            if seed is None:
-                prices = straight_path(corners[::3] if single_prices else corners, length, step_ms)
-            else:
-                prices = (
-                    repeat(corners[3]) if single_prices else random_path(corners, len(times), rng)
-                )
-            yield from zip(times, prices, strict=False)
+        yield from ((at_ms, corners, length) for (at_ms, *corners), length in chunk)
+
+
+def _tick_count(lengths: Rows, step_ms: int) -> int:
+    return int(np.sum(-(-lengths // step_ms)))
 
 
 def ticks_of(
-    series: Sequence[Series], step_ms: int, seed: int | None = None
+    series: Sequence[Series],
+    step_ms: int,
+    seed: int | None = None,
+    needed: NeededPrices | None = None,
 ) -> Iterator[RecordedMarket]:
     """Yield the prices of all markets whenever one of them changes and none is in a gap."""
     starts, ends = zip(*(_span(market_series) for market_series in series), strict=True)
     start, end = max(starts), min(ends)
     paths = [
-        map(_with_index, path_of(market_series, step_ms, seed), repeat(index))
+        map(_with_index, path_of(market_series, step_ms, seed, needed), repeat(index))
         for index, market_series in enumerate(series)
     ]
     names = [symbol(market_series.market) for market_series in series]
@@ -103,6 +147,31 @@ def ticks_of(
             yield RecordedMarket(last, (*zip(names, latest, strict=True), (USDC, PRICE_UNIT)))
         latest[index], updated_at[index] = price, at_ms
         last = at_ms
+
+
+def _needed_ticks(
+    series: Sequence[Series], step_ms: int, seed: int | None, needed: NeededPrices
+) -> Iterator[RecordedMarket]:
+    """Yield the first tick, at whose prices a user's accounts are opened, and the needed ones."""
+    for first in islice(ticks_of(series, step_ms, seed), 1):
+        yield first
+        later = ticks_of(series, step_ms, seed, needed)
+        yield from (tick for tick in later if tick.at_ms > first.at_ms)
+
+
+def _check_range(series: Sequence[Series], step_ms: int, needed: NeededPrices) -> None:
+    starts, ends = zip(*map(_span, series), strict=True)
+    first, last = max(starts), min(ends) - step_ms
+    in_gap = any(
+        not np.any(
+            (one.rows[:, 0] < needed.until_ms)
+            & (one.rows[:, 0] + _candle_durations(one.rows) > needed.since_ms)
+        )
+        for one in series
+    )
+    if in_gap:
+        times = " to ".join(_format_time(at_ms).replace(" ", "T") for at_ms in (first, last))
+        raise ValueError(f"the range holds no prices; they run from {times} UTC")
 
 
 def _with_index(tick: tuple[int, int], index: int) -> tuple[int, int, int]:
@@ -154,7 +223,7 @@ def _format_time(at_ms: int) -> str:
 
 
 def notes_of(series: Sequence[Series]) -> list[str]:
-    """Return the corrections and warnings of the series, and the gaps that are cut out."""
+    """Return the corrections and warnings of the series, its long candles and its gaps."""
     notes = []
     for market_series in series:
         intervals, lengths = (
@@ -163,6 +232,12 @@ def notes_of(series: Sequence[Series]) -> list[str]:
         )
         gaps = np.flatnonzero(intervals > lengths)
         notes += [f"{market_series.market}: {note}" for note in market_series.notes]
+        if (usual_ms := usual_step(market_series.rows)) >= LONG_CANDLE_MS:
+            notes.append(
+                f"{market_series.market}: its prices are {usual_ms // 60_000:,} minutes apart,"
+                " which hides fast falls and the scarce bonds in them; results can differ"
+                " severalfold from those with candles of one minute"
+            )
         if len(gaps):
             longest = gaps[np.argmax(intervals[gaps])]
             notes.append(
@@ -181,25 +256,29 @@ def write(
     step_ms: int,
     name: str,
     path_seed: int | None = None,
+    needed: NeededPrices | None = None,
 ) -> int:
     """Write the record of series, merged by market, and return its number of ticks.
 
     `accounts` is a file's accounts, or how many to draw from `seed`. A `path_seed` makes the path
-    within each candle a random walk.
+    within each candle a random walk. With `needed`, most other prices are left out.
 
     Raises:
-        ValueError: it would be too long, `out` exists and is not a record, or none of the
-            accounts can be opened.
+        ValueError: it would be too long, `out` exists and is not a record, the range holds no
+            prices, or none of the accounts can be opened.
     """
+    needed = needed or NeededPrices()
+    _check_range(series, step_ms, needed)
     count = max(
-        int(np.sum(-(-_candle_durations(market_series.rows) // step_ms)))
-        for market_series in series
+        _tick_count(_candle_durations(one.rows)[needed.rows_of(one.rows, step_ms)], step_ms)
+        for one in series
     )
     if count > MAX_TICKS:
         min_step_s = -(-step_ms * count // MAX_TICKS // 1000)
         raise ValueError(
-            f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; use a step of at"
-            f" least {min_step_s} s, or check its first and last timestamps"
+            f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; choose a range with"
+            f" --from and --to, run `keeper policy convert` with a step of at least {min_step_s} s,"
+            " or check its first and last timestamps"
         )
     if out.exists() and out.stat().st_size:
         try:
@@ -214,7 +293,8 @@ def write(
         head["markets"] = [symbol_text(market) for market in markets]
     if path_seed is not None:
         head[PATH_SEED] = path_seed
-    return write_ticks(ticks_of(series, step_ms, path_seed), out, accounts, head, notes_of(series))
+    ticks = _needed_ticks(series, step_ms, path_seed, needed)
+    return write_ticks(ticks, out, accounts, head, notes_of(series))
 
 
 def write_ticks(
