@@ -41,6 +41,7 @@ def scores(
     wins: Mapping[bytes, int],
     direct_fills: Mapping[bytes, int],
     lost_races: int,
+    own_totals: Iterable[IncomeTotal],
     competing: Mapping[bytes, Bond],
     slashed: Mapping[bytes, int],
     bonds: Mapping[bytes, int],
@@ -64,6 +65,7 @@ def scores(
             slashed_wei=slashed.get(keeper, 0),
             slashed_uusd=-penalties[keeper],
             net_uusd=net[keeper],
+            unranked_uusd=_unranked(own_totals, totals, me) if keeper == me else None,
             curve_uusd=[sums.get(keeper, 0) for _, sums in history.samples if keeper in plotted],
             bond_wei=bonds.get(keeper, 0),
             bond=_live_bond(competing[keeper]) if keeper in competing else None,
@@ -72,6 +74,18 @@ def scores(
         ).json()
         for keeper in keepers
     ]
+
+
+def _unranked(own: Iterable[IncomeTotal], public: Iterable[IncomeTotal], me: bytes) -> int:
+    """Return the µUSD of the liquidations and deliveries that only the own account has so far."""
+    counts, uusd = Counter[str](), Counter[str]()
+    ranked = (total for total in public if total.keeper == me)
+    for sign, totals in ((1, own), (-1, ranked)):
+        for total in totals:
+            counts[total.kind] += sign * total.count
+            uusd[total.kind] += sign * total.uusd
+    kinds = IncomeKind.LIQUIDATIONS, IncomeKind.DELIVERIES
+    return sum(uusd[kind] for kind in kinds if counts[kind] > 0)
 
 
 def _live_bond(bond: Bond) -> Json[LiveBond]:

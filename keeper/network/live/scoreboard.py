@@ -182,6 +182,7 @@ class LiveScoreboard:
             wins={keeper: results.wins for keeper, results in state.results.items()},
             direct_fills={keeper: one.direct_fills for keeper, one in state.results.items()},
             lost_races=state.lost_races,
+            own_totals=self._ledger.totals(),
             competing=competing,
             slashed=state.income.slashed,
             bonds={keeper: bond.amount for keeper, bond in records.items() if bond.amount},

@@ -84,6 +84,12 @@ function cells(score, place, node, token) {
           { class: "net", title: `${dollars(score.earned_uusd)} before gas and penalties` },
           dollars(score.net_uusd),
         ),
+        score.unranked_uusd &&
+          html(
+            "small",
+            { title: "In this keeper's ledger. The ranking counts a payment once it is final." },
+            `${dollars(score.unranked_uusd)} not yet ranked`,
+          ),
         score.lost_races &&
           html(
             "small",

@@ -1,6 +1,7 @@
 """The scoreboard follows each award to its payment, and the page's rows show it."""
 
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,7 +10,12 @@ from keeper.contracts.records import bonds
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.network.auction_record import auctions_of
 from keeper.network.live import auctions
-from keeper.network.live.income import IncomeProgress, PublicIncome, liquidation_entry
+from keeper.network.live.income import (
+    IncomeProgress,
+    PublicIncome,
+    delivery_entry,
+    liquidation_entry,
+)
 from keeper.network.live.ranking import MAX_SAMPLES, NetHistory
 from keeper.network.live.scoreboard import MAX_KEPT, LiveScoreboard
 from keeper.node.api.status import json_response
@@ -325,3 +331,23 @@ def test_a_delivery_without_an_auction_counts_once_its_keeper_has_named_its_paye
     rows = env.board.ranking({}, {}, {})["keepers"]
     counts = {row["keeper"]: (row["direct_fills"], row["lost_races"]) for row in rows}
     assert counts == {FIRST: (0, 1), SECOND: (1, None)}
+
+
+def test_the_own_row_shows_a_delivery_until_its_payment_is_final():
+    env = WatchedEnv(network=CURRENT)
+    env.start(Store(":memory:"))
+    env.board.state.direct_fills.name_payees({FIRST: payee(FIRST)})
+    order = env.open(life_s=1)
+    env.view()
+    IncomeLedger(env.store).book(delivery_entry(order, A, 10 * USD, 0))
+
+    def own_row():
+        records = {FIRST: SimpleNamespace(amount=1)}
+        (row,) = env.board.ranking(records, {}, {})["keepers"]
+        return row["net_uusd"], row["unranked_uusd"]
+
+    assert own_row() == (0, 10 * USD)
+    closed = "Closed(bytes32,address,uint256)"
+    env.chains[A].log("Intents", closed, [order], ["address", "uint256"], payee(FIRST), 1_000 * USD)
+    env.view()
+    assert own_row() == (10 * USD, 0)
