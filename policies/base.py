@@ -11,7 +11,7 @@ built-in policy of its kind, whose limits it inherits as settings. What it puts 
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, TypeVar, cast, get_type_hints
+from typing import Annotated, Any, ClassVar, Self, TypeVar, cast, get_type_hints
 
 import msgspec
 
@@ -98,6 +98,13 @@ class _BasePolicy(WithMemory, ABC):
         config = _struct(cls.__name__, settings, inherited) if settings else inherited
         cls.manifest = msgspec.structs.replace(cls.manifest, config=config, **manifest_fields)
         store_memory_of(cls)
+
+    def __new__(cls, config: Any = None, *_: Any, **__: Any) -> Self:
+        """Apply the settings, because a subclass's `__init__` need not call `super()`."""
+        policy = super().__new__(cls)
+        if isinstance(config, cls.manifest.config):
+            _BasePolicy.__init__(policy, config)
+        return policy
 
     def __init__(self, config: Any = None) -> None:
         self.config = config or self.manifest.config()

@@ -41,6 +41,8 @@ OWN_ACCOUNT = b"own".ljust(32, b"\0")
 VIEWS, ACCOUNTS = 40, 60
 USD = 10**6
 LOCK_MS = 960_000
+SCARCE_BONDS = {6: 100_000 * USD, 5: 2_500 * USD, 4: 500 * USD, 3: 100 * USD, 2: 20 * USD, 1: 0}
+"""The own free bond, by the number of views that follow. In the last view, its locks have ended."""
 
 
 def crash_views(
@@ -63,7 +65,7 @@ def views_of_kind(kind: Kind) -> list[MarketView]:
     past = tuple(_past_auction(view.view) for view in views)
     return [
         msgspec.structs.replace(
-            _with_bonds(view, step),
+            _with_bonds(view, step, drains=kind is Kind.LIQUIDATION),
             auctions=past[:step],
             orders=(*view.orders[:1], *map(_auctioned, view.orders[1:])),
         )
@@ -71,13 +73,19 @@ def views_of_kind(kind: Kind) -> list[MarketView]:
     ]
 
 
-def _with_bonds(view: MarketView, step: int) -> MarketView:
-    """Return the view with a free bond of its own, and a rival whose bond runs out."""
+def _with_bonds(view: MarketView, step: int, *, drains: bool) -> MarketView:
+    """Return the view with a rival whose bond runs out. If it `drains`, so does the own bond."""
     total = view.bond_free
     lock = BondLock(amount=total * step // (VIEWS - 1), until_ms=view.now_ms + LOCK_MS)
     rival = Bond(keeper=b"\x01" * 20, total=total, free=total - lock.amount, locks=(lock,))
-    own = Bond(keeper=OWN_ACCOUNT[:20], total=total, free=total)
-    return msgspec.structs.replace(view, bond=own, rival_bonds=(rival,), lock_ms=LOCK_MS)
+    scarce = SCARCE_BONDS.get(VIEWS - 1 - step) if drains else None
+    free = total if scarce is None else scarce
+    first = BondLock(amount=(total - free) // 2, until_ms=view.now_ms - 1_000)  # finality is late
+    second = BondLock(amount=total - free - first.amount, until_ms=view.now_ms + LOCK_MS)
+    own = Bond(OWN_ACCOUNT[:20], total, free, locks=(first, second) if free < total else ())
+    return msgspec.structs.replace(
+        view, bond_free=free, bond=own, rival_bonds=(rival,), lock_ms=LOCK_MS
+    )
 
 
 def _auctioned(order: Order) -> Order:

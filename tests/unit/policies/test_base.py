@@ -1,6 +1,7 @@
 """Short policies: their length, their settings, and that they act like the built-in ones."""
 
 import runpy
+from decimal import Decimal
 
 import msgspec
 import pytest
@@ -91,6 +92,44 @@ def test_a_fraction_is_rounded_down_and_another_type_is_named():
     assert decide(bidding(LiquidationPolicy, 2_000_000.9), TASK_VIEW)[0].price == 2 * USD
     with pytest.raises(TypeError, match="bid must return a price"):
         decide(bidding(LiquidationPolicy, True), TASK_VIEW)
+
+
+def test_a_decimal_bid_is_rounded_down():
+    assert decide(bidding(LiquidationPolicy, Decimal("2000000.9")), TASK_VIEW)[0].price == 2 * USD
+
+
+def test_an_init_need_not_call_that_of_its_base_class():
+    class Mine(LiquidationPolicy):
+        price = setting(2 * USD, "The bid.")
+
+        def __init__(self, config):
+            self.doubled = 2 * self.price
+
+        def bid(self, quote, view):
+            return self.doubled
+
+    assert decide(Mine, TASK_VIEW, price=3 * USD)[0].price == 6 * USD
+
+
+@pytest.mark.parametrize("fixed", [False, True])
+def test_a_setting_asks_for_fixed_bids(fixed):
+    (act,) = decide(bidding(LiquidationPolicy, USD), TASK_VIEW, fixed_bids=fixed)
+    assert bool(act.fixed) is fixed
+
+
+async def test_the_checks_reach_the_code_for_a_locked_bond(tmp_path):
+    file = tmp_path / "typo.py"
+    file.write_text(
+        "from policies.api import LiquidationPolicy\n"
+        "class Typo(LiquidationPolicy):\n"
+        "    def bid(self, quote, view):\n"
+        "        if view.bond and view.bond.locks and view.bond.free < quote.profit:\n"
+        "            return view.bond.locks[0].untl_ms\n"
+        "        return quote.profit\n"
+    )
+    spec = PolicySpec("typo", f"{file}:Typo", budget_ms=5_000)
+    report = await check_policy(spec, crash_views(Kind.LIQUIDATION))
+    assert "untl_ms" in report.findings[0].detail
 
 
 def test_an_order_that_loses_money_is_declined_whatever_the_bid():
