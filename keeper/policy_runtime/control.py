@@ -25,7 +25,7 @@ from keeper.policy_runtime.reload import refusal_of, settings_stamp
 from keeper.policy_runtime.swap import ShadowRun, SwapAnswer, SwapRequest, run_shadows
 from keeper.policy_runtime.versions import CodeVersion, SourceWatch, VersionStore, is_built_in
 from keeper.settings import config
-from policies.sandbox.discovery import resolve, spec_of, split_settings
+from policies.sandbox.discovery import conflict_of, resolve, spec_of, split_settings
 from policies.sandbox.host import PolicyHost, PolicySpec
 
 log = structlog.get_logger(__name__)
@@ -263,10 +263,17 @@ class KindControl:
 
 
 def _with_settings(spec: PolicySpec, loaded: config.Config, kind: str) -> PolicySpec:
-    """Return a spec with its section's settings, and those that follow its name after an @."""
+    """Return a spec with its section's settings, and those that follow its name after an @.
+
+    If a setting has two values, the section's applies. Commands refuse that, but a keeper that has
+    run with such a file must still start.
+    """
     inline: dict[str, Any] = {}
     with suppress(OSError, ValueError):
         inline = split_settings(loaded.policies.get(kind, ""))[1]
+    if conflict := conflict_of(inline, loaded.settings_of(kind), f"[policy.{kind}]"):
+        remedy = f"the value in [policy.{kind}] applies; remove one from keeper.toml"
+        log.warning("setting_has_two_values", kind=kind, error=conflict, remedy=remedy)
     return replace(spec, config=inline | loaded.settings_of(kind))
 
 
@@ -300,7 +307,7 @@ class PolicyControl:
         self._modes[kind] = settings.mode_of(kind)
         name, values = settings.policies.get(kind, kind), settings.settings_of(kind)
         try:
-            return spec_of(name, values)
+            return _with_settings(spec_of(name), settings, kind)
         except LookupError:
             with suppress(OSError):
                 recorded = VersionStore(settings.home).deployment(kind).versions.values()

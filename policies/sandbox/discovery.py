@@ -9,11 +9,10 @@ code here.
 """
 
 import contextlib
-import importlib.util
 import json
 import subprocess
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.machinery import PathFinder
 from importlib.metadata import entry_points
 from pathlib import Path
@@ -24,6 +23,7 @@ import msgspec
 from keeper.common.files import finite_number, parse_json, parse_toml, read_text
 from policies.api import Fault
 from policies.sandbox.kernel import Isolation
+from policies.sandbox.own_modules import find_module
 from policies.sandbox.process import (
     MAX_LOAD_S,
     SINGLE_THREAD_NUMPY_ENV,
@@ -93,7 +93,7 @@ def source_of(target: str, root: str = "") -> Path | None:
     if location.endswith(".py"):
         return Path(location)
     names = location.split(".")
-    spec = PathFinder.find_spec(names[0], [root]) if root else importlib.util.find_spec(names[0])
+    spec = PathFinder.find_spec(names[0], [root]) if root else find_module(names[0])
     for depth in range(2, len(names) + 1):  # find_spec would import the packages above
         if spec is None or spec.submodule_search_locations is None:
             return None
@@ -106,18 +106,40 @@ def spec_of(
 ) -> PolicySpec:
     """Return the spec of a policy by name or path.
 
-    `name@setting=value,other=value` and `name@FILE` supply settings that `config` omits.
+    `name@setting=value,other=value` and `name@FILE` supply settings beside those of `config`.
     `budget_ms` limits the time to decide, and `mem_mb` the memory; 0 selects the default.
 
     Raises:
         LookupError: there is no such policy.
         OSError: a file of settings cannot be read.
-        ValueError: its settings are invalid.
+        ValueError: its settings are invalid, or one has two values.
     """
     bare_name, inline_settings = split_settings(name)
     label, target = resolve(bare_name)
     label += name[len(bare_name) :]
-    return PolicySpec(label, target, {**inline_settings, **(config or {})}, budget_ms, mem_mb)
+    return with_settings(PolicySpec(label, target, inline_settings, budget_ms, mem_mb), config)
+
+
+def with_settings(
+    spec: PolicySpec, config: Mapping[str, Any] | None, source: str = "the other settings"
+) -> PolicySpec:
+    """Return a spec with further settings, which come from `source`.
+
+    Raises:
+        ValueError: the spec already has another value for one of them.
+    """
+    if conflict := conflict_of(spec.config, config or {}, source):
+        raise ValueError(f"{conflict}; remove one")
+    return replace(spec, config={**spec.config, **(config or {})})
+
+
+def conflict_of(inline: Mapping[str, Any], config: Mapping[str, Any], source: str) -> str:
+    """Name the settings with one value after a policy's @ and another in `source`, if any."""
+    return "; ".join(
+        f"{name} has two values: {value!r} after the @, and {config[name]!r} in {source}"
+        for name, value in inline.items()
+        if config.get(name, value) != value
+    )
 
 
 def absolute_name(name: str) -> str:

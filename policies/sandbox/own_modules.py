@@ -1,8 +1,11 @@
-"""Find the modules beside a policy that it imports, without running any of them."""
+"""Find a policy's module and those beside it that it imports, without running any of them."""
 
 import ast
+import importlib.util
 import os
+import sys
 from collections.abc import Iterator
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 
 MAX_MODULES = 5_000
@@ -11,6 +14,19 @@ _MAX_NAME = 60
 """Characters of a module's name. A longer text may not be a valid file name."""
 _MODULE_SUFFIXES = (".py", ".so")
 _RELEASE = frozenset({"keeper", "policies", "p2p"})
+
+
+def find_module(name: str) -> ModuleSpec | None:
+    """Find a top-level module without importing it.
+
+    Python takes a folder without `__init__.py` in the current directory for a package, and prefers
+    it to a module that is installed in editable mode. A policy's project is such a folder.
+    """
+    spec = importlib.util.find_spec(name)
+    if spec is None or spec.origin:
+        return spec
+    others = (finder.find_spec(name, None) for finder in sys.meta_path)
+    return next((other for other in others if other and other.origin), spec)
 
 
 def own_modules(top: str, *, dynamic: bool) -> list[Path]:

@@ -11,7 +11,6 @@ A view is here one input of the policy, and its budget is the time allowed to an
 
 import contextlib
 import fcntl
-import importlib.util
 import math
 import os
 import select
@@ -31,6 +30,7 @@ from policies import api
 from policies.sandbox.audit import MAX_TRACE
 from policies.sandbox.diagnosis import decoding_error
 from policies.sandbox.kernel import Isolation
+from policies.sandbox.own_modules import find_module
 from policies.sandbox.worker import IMPORT_S, Confined, Importing
 
 MAX_FRAME = 8 << 20
@@ -137,7 +137,7 @@ def search_path(target: str, root: str = "") -> str:
     if not location.endswith(".py"):
         names.append(location.partition(".")[0])
     for name in names:
-        spec = importlib.util.find_spec(name)
+        spec = find_module(name)
         if spec is None:
             continue
         roots = list(spec.submodule_search_locations or ())

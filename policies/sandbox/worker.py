@@ -113,11 +113,25 @@ def import_class(target: str) -> type[Any]:
                 " package and name the policy as package.module:Class"
             ) from error
     else:
-        module = importlib.import_module(location)
+        module = _imported(location)
     policy_class: type[Any] | None = getattr(module, name, None)
     if policy_class is None:
         raise ImportError(f"{os.path.basename(location)} has no class {name!r}")
     return policy_class
+
+
+def _imported(name: str) -> ModuleType:
+    """Import a module, also if a folder of the same name hides it."""
+    module = importlib.import_module(name)
+    if hasattr(module, "__path__") and module.__file__ is None and "." not in name:
+        from importlib import util
+
+        from policies.sandbox.own_modules import find_module
+
+        if (spec := find_module(name)) and spec.origin and spec.loader:
+            module = sys.modules[name] = util.module_from_spec(spec)
+            spec.loader.exec_module(module)
+    return module
 
 
 def ready_of(manifest: api.Manifest) -> api.Ready:

@@ -3,7 +3,6 @@
 import time
 import uuid
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -24,6 +23,8 @@ from policies.api import Kind
 from policies.authoring.check import check_policy
 from policies.authoring.sample_views import views_of_kind
 from policies.sandbox import discovery
+from policies.sandbox.process import PolicyFault, PolicySpec
+from policies.sandbox.session import open_session
 
 ACCEPT_S = 30.0
 """How long a running keeper may take to notice a request. It looks every 2 s."""
@@ -36,6 +37,43 @@ FreshState = Annotated[
 ]
 
 
+def with_home_settings(spec: PolicySpec, settings: Config, kind: str) -> PolicySpec:
+    """Return a policy with the settings that a home has for its kind.
+
+    Raises:
+        ConfigError: it loads only without them, as after another policy of its kind.
+        ValueError: a setting has two values.
+    """
+    section, values = f"[policy.{kind}]", settings.settings_of(kind)
+    configured = discovery.with_settings(spec, values, f"{section} of keeper.toml")
+    if values and (fault := _load_fault(configured)) and not _load_fault(spec):
+        raise ConfigError(
+            f"{spec.name} does not load with the settings in {section}: {fault}",
+            where=str(settings.home / "keeper.toml"),
+            remedy="correct or remove them; `keeper policy schema` lists a policy's settings",
+        )
+    return configured
+
+
+def check_promotion(home: Path, policy: str, kind: str, to: str) -> None:
+    """Refuse to start a policy that cannot use a home's settings; see `with_home_settings`."""
+    settings = load(home)
+    is_running_already = _names(settings).get(kind) == policy and settings.mode_of(kind) != "off"
+    if to == "shadow" and not is_running_already:  # the higher modes have their checks
+        with_home_settings(discovery.spec_of(policy), settings, kind)
+
+
+def _load_fault(spec: PolicySpec) -> str:
+    async def start() -> str:
+        try:
+            async with open_session(spec):
+                return ""
+        except PolicyFault as fault:
+            return fault.detail
+
+    return run_async(start)
+
+
 def checked_copy(settings: Config, name: str) -> tuple[str, CodeVersion, str]:
     """Copy a policy into a home and check the copy. Return its kind, version and first failure."""
     versions = VersionStore(settings.home)
@@ -44,7 +82,7 @@ def checked_copy(settings: Config, name: str) -> tuple[str, CodeVersion, str]:
     spec = versions.spec_of(version, source)
     description = discovery.describe(spec.target, spec.root)
     kind = description["kind"]
-    spec = replace(spec, config={**spec.config, **settings.settings_of(kind)})
+    spec = with_home_settings(spec, settings, kind)
     report = run_async(check_policy, spec, views_of_kind(Kind(kind)), description["schema"])
     for warning in report.warnings:
         typer.echo(f"warning: {warning}", err=True)

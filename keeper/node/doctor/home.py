@@ -3,6 +3,7 @@
 import errno
 import socket
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.transport.multiaddrs import endpoint
 from policies.api import Kind
-from policies.sandbox.discovery import isolation, spec_of
+from policies.sandbox.discovery import conflict_of, isolation, spec_of
 from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec
 from policies.sandbox.session import run_blocking
 from policies.views import NOT_IN_NETWORK, NOT_ON_VENUES, unfilled
@@ -149,10 +150,13 @@ def policies(settings: Config) -> Finding:
     """Load each configured policy with its settings, and report the sandbox's isolation."""
     edited = []
     wants: list[str] = []
+    conflicts: list[str] = []
     for kind, entry in settings.policy_modes.items():
         name = entry["policy"]
         try:
-            spec = spec_of(name, settings.settings_of(kind))
+            spec, section = spec_of(name), settings.settings_of(kind)
+            conflicts += filter(None, [conflict_of(spec.config, section, f"[policy.{kind}]")])
+            spec = replace(spec, config={**spec.config, **section})
             versions = VersionStore(settings.home)
             deployment = versions.deployment(kind)
             version = (deployment.versions | deployment.checked).get(spec.target)
@@ -169,6 +173,9 @@ def policies(settings: Config) -> Finding:
             if kind in edited:
                 remedy = "the keeper runs an earlier copy of its file; run `keeper policy swap`"
             return failure("policies", f"{kind}: {name} does not load: {error}", remedy)
+    if conflicts:
+        remedy = "the value in the section applies; remove one from keeper.toml"
+        return warning("policies", "; ".join(conflicts), remedy)
     if edited:
         text = f"{', '.join(edited)}: the file differs from the code that the keeper runs"
         return warning("policies", text, "`keeper policy swap` checks the new code and runs it")

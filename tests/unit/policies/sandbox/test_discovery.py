@@ -1,18 +1,22 @@
 """Static analysis of a policy's source, and trial runs that refuse what a node refuses."""
 
+import sys
+from importlib.util import spec_from_file_location
 from pathlib import Path
 
 import pytest
 
-from policies.api import Fault
+from policies.api import Fault, Kind
+from policies.authoring import scaffold
 from policies.authoring.check import nondeterministic_calls
 from policies.backtest import sweep
 from policies.backtest.parallel import Run
 from policies.backtest.worker import PolicyCaller
 from policies.sandbox.audit import AuditHook
-from policies.sandbox.discovery import describe, source_of
+from policies.sandbox.discovery import describe, source_of, spec_of
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import MAX_DETAIL, PolicyFault, PolicySpec, _cause_and_detail
+from policies.sandbox.worker import import_class
 from tests.support.policy_plugins import Bloating, Config, Crowding, Flooding, Honest
 from tests.support.policy_views import market_view
 
@@ -93,3 +97,30 @@ def test_a_policy_file_imports_its_neighbours_relatively(tmp_path: Path) -> None
     (tmp_path / "limits.py").write_text("from ..above import Closer")
     with pytest.raises(PolicyFault, match="install its package"):
         describe(target)
+
+
+def test_a_projects_folder_does_not_hide_its_installed_module(tmp_path, monkeypatch):
+    scaffold.write(tmp_path, "squeeze", Kind.LIQUIDATION)
+    file = tmp_path / "squeeze" / "squeeze.py"
+
+    class EditableInstall:
+        @staticmethod
+        def find_spec(name, path=None, target=None):
+            return spec_from_file_location(name, file) if name == "squeeze" else None
+
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, EditableInstall])
+    assert source_of("squeeze:Squeeze") == file
+    assert describe("squeeze:Squeeze")["kind"] == "liquidation"
+    try:
+        assert import_class("squeeze:Squeeze").manifest.kind is Kind.LIQUIDATION
+    finally:
+        del sys.modules["squeeze"]
+
+
+def test_a_setting_with_two_values_is_refused():
+    name = "closer@bid_share_ppm=100000"
+    with pytest.raises(ValueError, match=r"bid_share_ppm has two values: 100000 .* 990000"):
+        spec_of(name, {"bid_share_ppm": 990_000})
+    agreeing = {"bid_share_ppm": 100_000, "min_profit": 1}
+    assert spec_of(name, agreeing).config == agreeing
