@@ -19,10 +19,11 @@ Terms:
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from policies.backtest.compare import compare
     from policies.backtest.notebook import Results, run
     from policies.backtest.sweep import sweep
 
-__all__ = ["Results", "run", "sweep"]
+__all__ = ["Results", "compare", "run", "sweep"]
 
 
 def __getattr__(name: str) -> Any:
@@ -31,9 +32,5 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'policies' has no attribute {name!r}")
     from importlib import import_module
 
-    return getattr(
-        import_module(
-            "policies.backtest.sweep" if name == "sweep" else "policies.backtest.notebook"
-        ),
-        name,
-    )
+    module = name if name in ("compare", "sweep") else "notebook"
+    return getattr(import_module(f"policies.backtest.{module}"), name)

@@ -61,6 +61,13 @@ class LineChart:
         dashes = f' stroke-dasharray="6 {gap}"' if gap else ""
         self._parts.append(f'<polyline points="{line}" {style}{dashes}/>')
 
+    def dots(self, points: Iterable[tuple[float, float]], colour: str) -> None:
+        """Draw a dot at each point."""
+        marks = (
+            f'<circle cx="{self._x(x):.1f}" cy="{self._y(y):.1f}" r="2.5"/>' for x, y in points
+        )
+        self._parts.append(f'<g fill="{colour}">{"".join(marks)}</g>')
+
     def svg(self, *, inline: bool = False) -> str:
         """Return the chart as a file, or as an element of an HTML page."""
         namespace = "" if inline else 'xmlns="http://www.w3.org/2000/svg" '

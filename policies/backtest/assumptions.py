@@ -1,5 +1,6 @@
 """State in plain sentences what a simulated backtest assumes."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from keeper.common.formatting import count
@@ -8,6 +9,7 @@ from policies.api import USD, Kind, MarketView
 from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
 from policies.backtest.network_terms import EXECUTION_MS, FINALITY_S
 from policies.backtest.rival_policies import BUILT_IN_RIVAL
+from policies.backtest.score import Score
 from policies.backtest.simulators import protection
 from policies.backtest.simulators.network_market import NetworkMarket
 from policies.backtest.trial import Settings, load, load_with_settings
@@ -100,6 +102,48 @@ def caveats_of(settings: Settings) -> tuple[str, ...]:
         "Expect these rivals to be weaker than a real network's, where every new keeper runs"
         " `closer` and bids 95 % of its profit. --against closer adds it to the auctions.",
     )
+
+
+def what_seeds_vary(settings: Settings, seeds: int) -> tuple[str, ...]:
+    """Return what the error of several seeds covers, and what it leaves out."""
+    if seeds == 1:
+        return ()
+    advice = "" if settings.kind is Kind.HEDGING else " `keeper policy compare` varies them."
+    return (
+        "Each ± is the standard error over the simulator's random draws, such as the rivals' bids."
+        " All seeds share the prices and the accounts, which change a profit far more, so ± cannot"
+        f" tell which policy is better.{advice}",
+    )
+
+
+def common_to_worlds(record: Path, settings: Settings) -> list[str]:
+    """Return the assumptions that hold for all worlds of a comparison, given one of them.
+
+    Raises:
+        ValueError: see `assumptions_of`.
+    """
+    sentences = list(assumptions_of(record, settings)[:1])
+    if settings.bond:
+        sentences.append(
+            f"Your bond counts as {settings.bond // USD:,} USD, and a win locks its price for"
+            f" {settings.finality_s:,} s. Only accounts with a perp and no loan take part."
+        )
+    return [*sentences, *limits_of(settings), *_CAVEATS.get(settings.kind, ())]
+
+
+def too_slow(scores: Sequence[Score]) -> list[str]:
+    """Return a sentence for each policy that a node would stop for its time.
+
+    One slow view in a run does not count, because a node allows time for a first import.
+    """
+    slow = sorted((one for one in scores if one.slow_views > 1), key=lambda one: one.slowest_ms)
+    return [
+        f"{score.policy} took up to {score.slowest_ms:,} ms of CPU time for a view, and exceeded"
+        f" its live limit of {score.budget_ms:,} ms in {score.slow_views:,} views of one run. A"
+        " keeper would discard those answers, which this result counts. Make the policy faster, or"
+        " raise `budget_ms` in its class."
+        for score in {score.policy: score for score in slow}.values()
+    ]
 
 
 def _network(record: Path, settings: Settings) -> list[str]:

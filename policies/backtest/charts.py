@@ -9,13 +9,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from html import escape
-from itertools import cycle
 
 from keeper.common.chart import LineChart
 
 WIDTH, HEIGHT, BOTTOM_MARGIN = 720, 220, 24
 DIGIT_WIDTH = 7
-COLOURS = ("#2563eb", "#ea580c", "#16a34a", "#9333ea")
+COLOURS = ("#2563eb", "#ea580c", "#16a34a", "#9333ea", "#0891b2", "#dc2626", "#a16207", "#6b7280")
 MAX_SVG_POINTS = 2 * WIDTH
 
 
@@ -26,6 +25,8 @@ class Trace:
     name: str
     x: Sequence[float]
     y: Sequence[float]
+    dots: bool = False
+    """Whether its points are separate events, which no line joins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +57,15 @@ def _zoomable(charts: Sequence[Chart]) -> str:
     titles = [escape(chart.title, quote=False) for chart in charts]
     figure = make_subplots(rows=len(charts), shared_xaxes=over_time, subplot_titles=titles)
     colours: dict[str, str] = {}
+    joined = "lines" if over_time else "lines+markers"
     for row, chart in enumerate(charts, 1):
         for trace in chart.traces:
             is_new = trace.name not in colours
             colour = colours.setdefault(trace.name, COLOURS[len(colours) % len(COLOURS)])
             figure.add_scatter(
                 x=list(trace.x), y=list(trace.y), row=row, col=1,
-                name=escape(trace.name, quote=False), legendgroup=colour, showlegend=is_new,
-                mode="lines" if over_time else "lines+markers", line={"color": colour},
+                name=escape(trace.name, quote=False), legendgroup=trace.name, showlegend=is_new,
+                mode="markers" if trace.dots else joined, line={"color": colour},
             )  # fmt: skip
     figure.update_xaxes(type="date" if over_time else "linear", showticklabels=True)
     figure.update_layout(
@@ -93,10 +95,17 @@ def svg_of(chart: Chart) -> str:
             f"{datetime.fromtimestamp(x / 1000, UTC):%Y-%m-%d %H:%M}" if chart.over_time else ""
         )
         svg.tick(part / 2, moment or f"{x:,.10g}", anchor)
-    for number, (colour, points) in enumerate(zip(cycle(COLOURS), series, strict=False)):
+    keys = ""
+    for number, (trace, points) in enumerate(zip(chart.traces, series, strict=True)):
+        colour = COLOURS[number % len(COLOURS)]
+        keys += f'<span class="key" style="background:{colour}"></span>{escape(trace.name)}'
         shown = (*points[: -1 : 1 + len(points) // MAX_SVG_POINTS], *points[-1:])
         scaled = (
             ((x - left) / (right - left or 1), (y - low) / (high - low or 1)) for x, y in shown
         )
-        svg.curve(scaled, colour, 4 * number)  # different dashes keep equal curves visible
-    return f"<figure><figcaption>{escape(chart.title)}</figcaption>{svg.svg(inline=True)}</figure>"
+        if trace.dots:
+            svg.dots(scaled, colour)
+        else:
+            svg.curve(scaled, colour, 4 * number)  # different dashes keep equal curves visible
+    caption = escape(chart.title) + (keys if len(series) > 1 else "")
+    return f"<figure><figcaption>{caption}</figcaption>{svg.svg(inline=True)}</figure>"

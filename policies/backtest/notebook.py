@@ -16,7 +16,13 @@ import msgspec
 
 from policies.api import Kind
 from policies.backtest import recorded, report
-from policies.backtest.assumptions import assumptions_of, caveats_of, limits_of
+from policies.backtest.assumptions import (
+    assumptions_of,
+    caveats_of,
+    limits_of,
+    too_slow,
+    what_seeds_vary,
+)
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.network_terms import TERMS
 from policies.backtest.parallel import Run, run_local, run_on_cluster
@@ -120,15 +126,7 @@ class Results:
             ("", *(seeds[0].policy for seeds in self.scores)),
             *report.rows(self.scores, self.settings),
         ]
-        widths = [max(len(cell) for cell in column) for column in zip(*lines, strict=True)]
-        table = (
-            "  ".join(
-                cell.rjust(width) if at else cell.ljust(width)
-                for at, (cell, width) in enumerate(zip(line, widths, strict=True))
-            )
-            for line in lines
-        )
-        return "\n".join((*table, *self.remarks))
+        return "\n".join((report.text_table(lines), *self.remarks))
 
     def _repr_html_(self) -> str:
         return report.framed(self.page())
@@ -165,6 +163,7 @@ def run(
         rivals: `one` fixed bidder, a `crowd` of three that vary, or a JSON file.
         against: names of liquidation policies that also bid in each policy's auctions.
         seeds: the number of runs with different rivals' bids, starting at the settings' seed.
+            They share the prices and accounts, which `compare` varies.
         settings: the simulator's settings.
         decisions: keep every decision, not only the liquidations.
         how: resolves ambiguities of a price file.
@@ -193,7 +192,7 @@ def run(
     local = LocalPolicies()
     specs = [resolve_policy(policy, local, in_process, on) for policy in requested]
     specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})
-    specs = _distinct(specs)
+    specs = distinct(specs)
     settings = settings or Settings()
     settings = msgspec.structs.replace(settings, rivals=settings.rivals or read_rivals(rivals))
     name = Path(source).name
@@ -265,8 +264,8 @@ def run(
         scores=grouped,
         notes=notes,
         assumptions=assumed,
-        caveats=caveats_of(seeded_settings[0]),
-        limits=limits_of(seeded_settings[0]),
+        caveats=(*caveats_of(seeded_settings[0]), *too_slow(rows)),
+        limits=(*limits_of(seeded_settings[0]), *what_seeds_vary(seeded_settings[0], seeds)),
     )
 
 
@@ -358,7 +357,7 @@ def description_of(spec: PolicySpec, local: LocalPolicies) -> dict[str, Any]:
     return local.describe(spec) if spec in local else describe(spec.target)
 
 
-def _distinct(specs: Sequence[PolicySpec]) -> list[PolicySpec]:
+def distinct(specs: Sequence[PolicySpec]) -> list[PolicySpec]:
     """Add the file or module to the names of different policies whose classes have one name."""
     return [
         replace(spec, name=f"{Path(spec.target.rpartition(':')[0]).name}:{spec.name}")

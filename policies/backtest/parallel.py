@@ -11,7 +11,7 @@ A `Run` describes one backtest, and its score holds the results.
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -24,7 +24,7 @@ from policies import api
 from policies.backtest.runner import OnResult, job_of, run_policy, run_sequence
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
-from policies.backtest.worker import TrialFinished
+from policies.backtest.worker import TrialFinished, TrialJob
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import PolicyFault, PolicySpec
 
@@ -37,6 +37,8 @@ class Run(msgspec.Struct, frozen=True):
 
     policy: PolicySpec
     settings: Settings = Settings()
+    record: str = ""
+    """Its own market data file; empty: the one that all runs share."""
 
 
 def cores() -> int:
@@ -82,11 +84,14 @@ async def run_local(
         result: Score | PolicyFault
         try:
             result = await run_policy(
-                run.policy, record, run.settings, ticks, report, decisions=decisions
+                run.policy, run.record or record, run.settings, ticks, report, decisions=decisions
             )
         except PolicyFault as fault:
             result = fault
         on_result(run_index, result)
+
+    def job(run: Run) -> TrialJob:
+        return job_of(run.policy, run.record or record, run.settings, ticks)
 
     async def work(nursery: trio.Nursery) -> None:
         try:
@@ -94,13 +99,7 @@ async def run_local(
                 for run_index, run in waiting:
                     await run_with_details(run_index, run)
             else:
-                await run_sequence(
-                    (
-                        (run_index, run.policy, job_of(run.policy, record, run.settings, ticks))
-                        for run_index, run in waiting
-                    ),
-                    on_result,
-                )
+                await run_sequence(((at, run.policy, job(run)) for at, run in waiting), on_result)
         except Exception as error:  # noqa: BLE001  raised below, outside an ExceptionGroup
             errors.append(error)
             nursery.cancel_scope.cancel()
@@ -142,7 +141,8 @@ def run_on_cluster(
         options = {} if address == "ray" else {"address": address}
         ray.init(**options, log_to_driver=False, include_dashboard=False, configure_logging=False)
     try:
-        record_ref = ray.put(record.read_bytes())
+        # Runs of one record follow each other, so only the latest record is kept.
+        put_record = lru_cache(maxsize=1)(lambda path: ray.put(Path(path).read_bytes()))
         files = {run.policy.target: ray.put(_source_of(run.policy.target)) for run in runs}
         task = ray.remote(num_cpus=1)(_run_remote)
         waiting = list(enumerate(runs))[::-1]
@@ -151,6 +151,7 @@ def run_on_cluster(
         while waiting or in_flight:
             while waiting and len(in_flight) < max_in_flight:
                 run_index, run = waiting.pop()
+                record_ref = put_record(run.record or record)
                 handle = task.remote(record_ref, files[run.policy.target], _encode_run(run), ticks)
                 in_flight[handle] = run_index
             for done in ray.wait(list(in_flight))[0]:

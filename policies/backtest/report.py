@@ -350,6 +350,28 @@ def document(title: str, body: str) -> str:
     )
 
 
+def html_table(lines: Sequence[Sequence[object]]) -> str:
+    """Return rows as a table of a page. The first row is the header."""
+    rows = (
+        "".join(f"<{tag}>{escape(str(cell))}</{tag}>" for cell in line)
+        for at, line in enumerate(lines)
+        for tag in ("td" if at else "th",)
+    )
+    return f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
+
+
+def text_table(lines: Sequence[Sequence[str]]) -> str:
+    """Return rows as text, with the first column aligned left and the others right."""
+    widths = [max(len(cell) for cell in column) for column in zip(*lines, strict=True)]
+    return "\n".join(
+        "  ".join(
+            cell.rjust(width) if at else cell.ljust(width)
+            for at, (cell, width) in enumerate(zip(line, widths, strict=True))
+        )
+        for line in lines
+    )
+
+
 def framed(page: str) -> str:
     """Return a page in a frame of its own, so that its style leaves a notebook alone."""
     return f'<iframe srcdoc="{escape(page)}" style="width:100%;height:60em;border:0"></iframe>'

@@ -49,6 +49,10 @@ _RIVAL_MAIN = (
 _decode = msgspec.msgpack.Decoder(TrialProgress | TrialFinished | api.Fault).decode
 
 
+class LoadFault(PolicyFault):
+    """A policy did not load, so it would fail in the same way on any prices."""
+
+
 async def run_policy(
     spec: PolicySpec,
     path: Path | str,
@@ -155,7 +159,9 @@ async def _run_job(
         await child.send(msgspec.json.encode(job))
         await child.load(TRIAL_BOOT_S, causes=CAUSES | {"record"})
     except PolicyFault as fault:
-        return RecordError(fault.detail) if fault.cause == "record" else fault
+        if fault.cause == "record":
+            return RecordError(fault.detail)
+        return LoadFault(fault.cause, fault.detail, fault.trace)
     return await _receive_score(child, progress)
 
 

@@ -153,6 +153,10 @@ class Score:
     """The results by group of tasks, such as one market."""
     decide_p50_us: int = 0
     decide_p99_us: int = 0
+    slow_views: int = 0
+    """Views whose answer took more CPU time than `budget_ms`, the policy's limit on a node."""
+    slowest_ms: int = 0
+    budget_ms: int = 0
     decisions_hash: str = ""
     curves: dict[str, list[int]] = field(default_factory=lambda: {name: [] for name in CURVES})
     closes: list[AwardResult] = field(default_factory=list)
@@ -178,7 +182,7 @@ class Score:
         for name in ("curves", "decide_p50_us", "decide_p99_us", "closes", "said", "prints"):
             del row[name]
         del row["_peak"], row["values"], row["of_duties"], row["of_orders"], row["caveats"]
-        del row["is_judged"]
+        del row["is_judged"], row["slow_views"], row["slowest_ms"], row["budget_ms"]
         return row
 
     def add_values(self, at_ms: int, values: dict[str, float]) -> None:
@@ -187,6 +191,12 @@ class Score:
             times, series = self.values.setdefault(name, ([], []))
             times.append(at_ms)
             series.append(value)
+
+    def add_cpu_time(self, cpu_ms: int) -> None:
+        """Count an answer if a node would not have waited for it."""
+        if cpu_ms > self.budget_ms:
+            self.slow_views += 1
+            self.slowest_ms = max(self.slowest_ms, cpu_ms)
 
     def earn(self, amount: int) -> None:
         """Book a profit or a loss."""

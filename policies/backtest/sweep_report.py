@@ -6,7 +6,7 @@ from statistics import mean
 from typing import Any
 
 from policies.backtest.charts import Chart, Trace, html_of
-from policies.backtest.report import UUSD_PER_USD, document, format_usd
+from policies.backtest.report import UUSD_PER_USD, document, format_usd, html_table
 
 Rows = Sequence[Mapping[str, Any]]
 SHOWN_ROWS = 20
@@ -57,12 +57,12 @@ def page(
     ]
     body = f"<p>{NOT_HELD_OUT}</p>"
     if held_out:
-        body = f"<p>These are {HELD_OUT_TITLE}.</p>{_table(held_out_table(held_out, goal))}"
+        body = f"<p>These are {HELD_OUT_TITLE}.</p>{html_table(held_out_table(held_out, goal))}"
     body += "".join(f"<p>{escape(caveat)}</p>" for caveat in caveats)
-    body += html_of([_chart(name, ranking, goal) for name in names]) + _table(best)
+    body += html_of([_chart(name, ranking, goal) for name in names]) + html_table(best)
     if failed:
         body += f"<p>These are {FAILED_TITLE}.</p>"
-        body += _table(failed_table(names, failed[:SHOWN_ROWS]))
+        body += html_table(failed_table(names, failed[:SHOWN_ROWS]))
     return document("Sweep", f"<h1>Sweep</h1>{body}")
 
 
@@ -82,12 +82,3 @@ def _chart(name: str, ranking: Rows, goal: str) -> Chart:
     if len(xs) < len(ranking):
         traces.append(Trace("mean over the other settings", xs, [mean(profits[x]) for x in xs]))
     return Chart(title, traces, over_time=False)
-
-
-def _table(lines: Sequence[Sequence[object]]) -> str:
-    rows = (
-        "".join(f"<{tag}>{escape(str(cell))}</{tag}>" for cell in line)
-        for at, line in enumerate(lines)
-        for tag in ("td" if at else "th",)
-    )
-    return f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"

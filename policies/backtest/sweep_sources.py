@@ -59,7 +59,7 @@ class PriceSource:
         elif runs[0].policy in local:
             for at, run in enumerate(runs):
                 backtest = partial(local.run, run, self._record, ticks, closes=False)
-                on_result(at, _score_or_fault(backtest))
+                on_result(at, score_or_fault(backtest))
         else:
             work = partial(run_local, runs, self._record, ticks, on_result)
             run_blocking(partial(work, max_processes=self._processes, closes=False))
@@ -98,7 +98,7 @@ class RecordedSource:
     def run(self, runs: Sequence[Run], local: LocalPolicies, on_result: OnResult) -> None:
         """Run backtests one after another, and keep the caveats of the first."""
         for at, run in enumerate(runs):
-            result = _score_or_fault(partial(self._backtest, run, local))
+            result = score_or_fault(partial(self._backtest, run, local))
             if isinstance(result, Score):
                 self.caveats = self.caveats or tuple(result.caveats)
             on_result(at, result)
@@ -118,7 +118,7 @@ class RecordedSource:
         return run_blocking(rerun)
 
 
-def _score_or_fault(backtest: Callable[[], Score]) -> Score | PolicyFault:
+def score_or_fault(backtest: Callable[[], Score]) -> Score | PolicyFault:
     """Return a backtest's score, or the exception of its policy as a fault."""
     try:
         return backtest()

@@ -331,6 +331,7 @@ class Trial:
                 observer.observe(tick.at_ms, tick.prices)
         # `said` lists the policy's decisions.
         score = simulator.score
+        score.budget_ms = policy.manifest.budget_ms
         closes, reported = score.closes, score.said
         clock, count, charts = time.perf_counter_ns, 0, _Charts(simulator, job)
         digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
@@ -343,9 +344,12 @@ class Trial:
             if feed.is_due(view.now_ms):
                 shown = feed.next(view)
                 before_view(view.view)
-                before = clock()
+                cpu_before, before = time.thread_time_ns(), clock()
                 answer = caller.decide(shown)
-                times_us[(clock() - before) // 1_000] += 1
+                elapsed = clock() - before
+                times_us[elapsed // 1_000] += 1
+                if elapsed > score.budget_ms * 1_000_000:
+                    score.add_cpu_time((time.thread_time_ns() - cpu_before) // 1_000_000)
             if isinstance(answer, api.Fault):
                 return answer
             digest.update(decisions_bytes(answer))

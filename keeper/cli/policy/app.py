@@ -19,7 +19,7 @@ from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
-from keeper.cli.policy import backtest, control, convert, records
+from keeper.cli.policy import backtest, compare, control, convert, records
 from keeper.cli.policy.options import (
     ConfigFile,
     DataOption,
@@ -49,7 +49,7 @@ from policies.views import DEFINITIONS, has_work
 
 SECTIONS = {
     "Write a policy": ("new", "check", "schema", "list"),
-    "Test it on prices or on a fork": ("backtest", "sweep", "days", "convert", "drill"),
+    "Test it on prices or on a fork": ("backtest", "compare", "sweep", "days", "convert", "drill"),
     "Study a keeper's record": ("tasks", "explain", "rivals", "shadow", "replay", "view"),
     "Run it on a keeper": ("promote", "swap", "rollback", "pause", "resume", "versions"),
 }
@@ -231,6 +231,7 @@ def check(
 
 app.command()(convert.convert)
 app.command()(backtest.backtest)
+app.command()(compare.compare)
 app.command()(backtest.sweep)
 app.command()(backtest.days)
 app.command(name="rivals")(backtest.rivals_of)

@@ -3,11 +3,9 @@
 `closer` is a built-in liquidation policy.
 """
 
-import errno
 from pathlib import Path
 from typing import Annotated, Any
 
-import msgspec
 import typer
 
 from keeper.cli.common.options import amount_option, percent_option
@@ -15,24 +13,29 @@ from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, 
 from keeper.cli.policy.bond_options import BondOption, FinalityOption, RivalBondOption, with_bond
 from keeper.cli.policy.options import (
     CandlePath,
+    ChainOption,
+    ClusterOption,
     ConfigFile,
+    CrashGasOption,
     DataOption,
     DatesOption,
     DecimalOption,
+    GasOption,
+    JobsOption,
     MarketOption,
     PathOption,
     SkipBad,
+    check_page,
     print_policy_output,
     protect_inputs,
     read_config,
     read_options_of,
     user_errors,
+    with_chain_costs,
     with_progress,
 )
-from keeper.guard.chain_names import chain_id
 from policies.backtest import fitted_rivals, report, rivals, sweep_report
 from policies.backtest import sweep as search
-from policies.backtest.costs import CHAINS, GWEI
 from policies.backtest.notebook import run
 from policies.backtest.setting_ranges import parse_range
 from policies.backtest.trial import Settings
@@ -46,30 +49,6 @@ AgainstOption = Annotated[
     list[str] | None,
     typer.Option(help="A policy that bids in the same auctions, such as closer; repeatable."),
 ]
-ClusterOption = Annotated[
-    str,
-    typer.Option("--on", help="Ray cluster to run on, ray://HOST:10001; `ray` starts one here."),
-]
-
-
-ChainOption = Annotated[
-    str,
-    typer.Option(help=f"Use realistic gas and price impact of: {', '.join(CHAINS)}."),
-]
-GasOption = Annotated[
-    float, typer.Option(min=0, max=1e6, help="Gas price in a calm market; 0: the chain's.")
-]
-CrashGasOption = Annotated[
-    float, typer.Option(min=0, max=1e6, help="Gas price in a full crash; 0: the chain's.")
-]
-
-
-def _with_chain_costs(
-    settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: float
-) -> Settings:
-    chain = next((name for name in CHAINS if chain_id(name) == chain_id(chain) is not None), chain)
-    normal_gas, crash = round(gas_gwei * GWEI), round(crash_gas_gwei * GWEI)
-    return msgspec.structs.replace(settings, chain=chain, gas_wei=normal_gas, crash_gas_wei=crash)
 
 
 def source_of(record: Path | None, scenario: str) -> Path | str:
@@ -156,7 +135,8 @@ def backtest(
         int, typer.Option(help="Seed of competitors, missed awards and price paths.")
     ] = 1,
     seeds: Annotated[
-        int, typer.Option(min=1, help="Runs with other seeds; the mean is shown with its error.")
+        int,
+        typer.Option(min=1, help="Runs with other rivals' bids, on the same prices and accounts."),
     ] = 1,
     funds: Annotated[int, amount_option("Own funds in USD; 0: the record's.")] = 0,
     venue: VenueOption = "",
@@ -193,7 +173,7 @@ def backtest(
             tabular.check_path(export)
         outputs = (html, export, export and _decisions_path(export))
         protect_inputs(outputs, (record, accounts, config, rival_source))
-        _check_page(html)
+        check_page(html)
         specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
         result = with_progress(
             None,
@@ -204,7 +184,7 @@ def backtest(
                 rivals=rival_source,
                 against=against or (),
                 seeds=seeds,
-                settings=_with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
+                settings=with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
                 decisions=export is not None,
                 how=read_options_of(market, decimal, dates, skip_bad),
@@ -249,13 +229,6 @@ def backtest(
         console().print(f"{content}: {export}, decisions: {_decisions_path(export)}")
 
 
-def _check_page(html: Path | None) -> None:
-    if html is not None and not html.parent.is_dir():
-        raise FileNotFoundError(errno.ENOENT, "there is no such folder", str(html.parent))
-    if html is not None and html.is_dir():
-        raise IsADirectoryError(errno.EISDIR, "the report needs the name of a file", str(html))
-
-
 def _decisions_path(export: Path) -> Path:
     return export.with_name(f"{export.stem}-decisions{export.suffix}")
 
@@ -284,7 +257,9 @@ def sweep(
     sample_count: Annotated[
         int, typer.Option("--random", min=0, help="Sample this many combinations; 0 tries all.")
     ] = 0,
-    seeds: Annotated[int, typer.Option(min=1, help="Runs per combination.")] = 1,
+    seeds: Annotated[
+        int, typer.Option(min=1, help="Runs per combination, with other rivals' bids.")
+    ] = 1,
     walk_forward_parts: Annotated[
         int,
         typer.Option(
@@ -301,7 +276,7 @@ def sweep(
     seed: Annotated[
         int, typer.Option(help="Seed of the random combinations, the path and the first run.")
     ] = 1,
-    jobs: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one per core.")] = 0,
+    jobs: JobsOption = 0,
     on: ClusterOption = "",
     venue: VenueOption = "",
     out: Annotated[
@@ -324,7 +299,7 @@ def sweep(
     with user_errors():
         settings = with_bond(Settings(seed=seed), context, bond, rival_bond, finality)
         protect_inputs((out, html), (record, accounts, rival_source, *(test or ())))
-        _check_page(html)
+        check_page(html)
         result = with_progress(
             None,
             as_json,
@@ -337,7 +312,7 @@ def sweep(
                 stretches=walk_forward_parts,
                 rivals="" if bond else rival_source,
                 against=against or (),
-                settings=_with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
+                settings=with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
                 how=read_options_of(market, decimal, dates, skip_bad),
                 data=data,

@@ -12,18 +12,19 @@ from policies.backtest.rivals import Rival, read_rivals
 from policies.backtest.trial import Settings
 
 
-def _ether_option(help_text: str) -> Any:
+def ether_option(help_text: str) -> Any:
+    """Return an option that takes an amount of ETH."""
     return amount_option(help_text, minimum=0.01, maximum=1_000_000, whole=False, dollars=False)
 
 
 BondOption = Annotated[
     float | None,
-    _ether_option(
+    ether_option(
         "Bid on a network with a bond of this many ETH, by default against two keepers that run"
         " closer. Without it, bonds are unlimited."
     ),
 ]
-RivalBondOption = Annotated[float | None, _ether_option("Each rival's ETH; default: as --bond.")]
+RivalBondOption = Annotated[float | None, ether_option("Each rival's ETH; default: as --bond.")]
 FinalityOption = Annotated[
     int | None,
     duration_option("With --bond: how long a win locks its price; default: 16m.", maximum=86_400),

@@ -1,0 +1,120 @@
+"""Compare policies by one backtest each in every crash world."""
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from msgspec.structs import replace
+
+from policies.api import Kind
+from policies.backtest import assumptions, commands, notebook
+from policies.backtest.comparison import Comparison
+from policies.backtest.crash_worlds import CrashWorlds, read_crashes
+from policies.backtest.judge import Request
+from policies.backtest.network_terms import bond_value
+from policies.backtest.parallel import Run, run_local, run_on_cluster
+from policies.backtest.runner import LoadFault
+from policies.backtest.score import Score
+from policies.backtest.sweep_sources import score_or_fault
+from policies.backtest.trial import Settings
+from policies.backtest.verdict import Outcomes
+from policies.data.sources import accounts_or_count, notes_in
+from policies.sandbox.process import PolicyFault
+from policies.sandbox.session import run_blocking
+
+BOND_ETHER = 1
+_NO_CHARTS = 1 << 62
+"""With this number of ticks, a backtest samples its charts only at the start and the end."""
+
+
+def judge(request: Request) -> Comparison:
+    """Return the comparison of the policies' net profit with rewards; see `compare`."""
+    notebook.check_accounts_apply(request.accounts, request.kind)
+    settings = _settings_of(request)
+    given, notes = read_crashes(request.prices, request.how, request.data)
+    drawn = CrashWorlds(settings, given, accounts_or_count(request.accounts, request.how.decimal))
+    worlds, runs = [], list[Run]()
+    with ExitStack() as stack:
+        folder = request.keep or Path(stack.enter_context(TemporaryDirectory(prefix="flowkeeper-")))
+        folder.mkdir(parents=True, exist_ok=True)
+        for seed in request.seeds:
+            record = folder / f"world-{seed}.fkrec"
+            world, world_settings = drawn.write(seed, record)
+            worlds.append(world)
+            for spec, description in zip(request.specs, request.descriptions, strict=True):
+                policy = notebook.with_accounts(spec, description, record)
+                runs.append(Run(policy, world_settings, str(record)))
+        first = Path(runs[0].record)
+        remarks = [drawn.remark(), *assumptions.common_to_worlds(first, runs[0].settings)]
+        remarks += (*notes, *notes_in(first))
+        results = _run_all(runs, request)
+    each = len(request.specs)
+    outcomes = tuple(
+        Outcomes(spec.name, tuple(_outcome_of(result) for result in results[at::each]))
+        for at, spec in enumerate(request.specs)
+    )
+    remarks += assumptions.too_slow([result for result in results if isinstance(result, Score)])
+    comparison = partial(Comparison, tuple(worlds), outcomes, "net profit with rewards")
+    if request.keep is not None:
+        remarks.append(_backtest_of(comparison(), runs, request))
+    return comparison(tuple(remarks))
+
+
+def _settings_of(request: Request) -> Settings:
+    """Return the settings that all worlds share, with only the rivals that the user named."""
+    settings = replace(request.settings, kind=request.kind)
+    if request.kind is Kind.LIQUIDATION and not request.unlimited_bond:
+        settings = replace(settings, bond=settings.bond or bond_value(BOND_ETHER))
+    settings.costs()  # refuses an unknown chain
+    checked = notebook.with_rival_policies(settings, request.against, request.kind)
+    return checked if request.against else settings
+
+
+def _run_all(runs: Sequence[Run], request: Request) -> list[Score | PolicyFault]:
+    results: dict[int, Score | PolicyFault] = {}
+
+    def on_result(at: int, result: Score | PolicyFault) -> None:
+        if isinstance(result, LoadFault):
+            raise PolicyFault(
+                result.cause, f"{runs[at].policy.name}: {result.detail}", result.trace
+            )
+        if isinstance(result, PolicyFault) and result.cause == "rival":
+            raise result
+        results[at] = result
+        request.progress(len(results), len(runs))
+
+    request.progress(0, len(runs))
+    for at, run in enumerate(runs):
+        if run.policy in request.local:
+            backtest = partial(request.local.run, run, Path(run.record), _NO_CHARTS, closes=False)
+            on_result(at, score_or_fault(backtest))
+    indices = [at for at in range(len(runs)) if at not in results]
+    others, record = [runs[at] for at in indices], Path(runs[0].record)
+
+    def on_other(at: int, result: Score | PolicyFault) -> None:
+        on_result(indices[at], result)
+
+    if request.on:
+        run_on_cluster(request.on, others, record, _NO_CHARTS, on_other)
+    elif others:
+        work = partial(run_local, others, record, _NO_CHARTS, on_other)
+        run_blocking(partial(work, max_processes=request.at_once, closes=False))
+    return [results[at] for at in range(len(runs))]
+
+
+def _outcome_of(result: Score | PolicyFault) -> int | str:
+    return result.total if isinstance(result, Score) else str(result)
+
+
+def _backtest_of(comparison: Comparison, runs: Sequence[Run], request: Request) -> str:
+    """Return how to backtest the first world with a fault, or else the leader's worst one."""
+    faults = [at for one in comparison.outcomes for at in one.faults]
+    if faults:
+        at = min(faults)
+    else:
+        at = comparison.worlds.index(min(comparison.leads, key=lambda one: one.worst).worst_world)
+    run = runs[at * len(request.specs)]
+    words = commands.backtest([run.record], request.specs, run.settings)
+    return f"This command shows world {run.settings.seed} in detail: {words}"
