@@ -31,13 +31,13 @@ from policies.backtest.rivals import read_rivals
 from policies.backtest.runner import count_ticks
 from policies.backtest.score import Score
 from policies.backtest.simulators.deleverage import own_accounts
-from policies.backtest.time_range import Moment, range_ms, within
+from policies.backtest.time_range import Moment, needed_prices, range_ms, within
 from policies.backtest.trial import Settings, load
 from policies.data import export
 from policies.data.export import Columns
 from policies.data.series import ReadOptions
 from policies.data.sources import Opening, as_record, notes_in
-from policies.sandbox.discovery import describe, fields_of, spec_of
+from policies.sandbox.discovery import describe, fields_of, spec_of, with_settings
 from policies.sandbox.host import PolicyFault, PolicySpec
 from policies.sandbox.session import run_blocking
 from policies.views import DEFINITIONS
@@ -191,16 +191,19 @@ def run(
     requested = policies or ("closer",)
     local = LocalPolicies()
     specs = [resolve_policy(policy, local, in_process, on) for policy in requested]
-    specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})
+    specs[0] = with_settings(specs[0], config)
     specs = distinct(specs)
     settings = settings or Settings()
     settings = msgspec.structs.replace(settings, rivals=settings.rivals or read_rivals(rivals))
     name = Path(source).name
     path_seed = settings.seed if random_path else None
-    with as_record(source, how, opening, data, accounts, path_seed) as record:
+    descriptions = [description_of(spec, local) for spec in specs]
+    kind = kind_of([description["kind"] for description in descriptions])
+    rival_policies = with_rival_policies(settings, against, kind).against if start else ()
+    needed = needed_prices(start, end, descriptions, (rival.target for rival in rival_policies))
+    with as_record(source, how, opening, data, accounts, path_seed, needed) as record:
         if recorded.is_recorded(record):  # a node wrote it, so nothing is simulated
             check_recorded(name, settings, against)
-            kind = kind_of([description_of(spec, local)["kind"] for spec in specs])
             desk = desk or DEFINITIONS[kind].label
             rerun_scores = _rerun(specs, record, desk, progress, range_ms(start, end), local)
             lacks = tuple(dict.fromkeys(text for score in rerun_scores for text in score.caveats))
@@ -211,9 +214,7 @@ def run(
                 limits=recorded.limits_of(desk),
                 caveats=lacks,
             )
-        descriptions = [description_of(spec, local) for spec in specs]
         settings = within(record, settings, start, end)
-        kind = kind_of([description["kind"] for description in descriptions])
         check_accounts_apply(accounts, kind)
         settings = with_rival_policies(settings, against, kind)
         specs = [

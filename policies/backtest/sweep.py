@@ -42,7 +42,7 @@ from policies.backtest.rivals import read_rivals
 from policies.backtest.score import Score
 from policies.backtest.setting_ranges import MAX_RUNS, SettingRange, combinations
 from policies.backtest.sweep_sources import PriceSource, RecordedSource
-from policies.backtest.time_range import Moment
+from policies.backtest.time_range import Moment, needed_prices
 from policies.backtest.trial import Settings
 from policies.data import export
 from policies.data.export import Columns
@@ -245,7 +245,8 @@ def sweep(
         raise ValueError(f"more than {MAX_RUNS:,} runs; use fewer settings, seeds or stretches")
     check_accounts_apply(accounts, run_settings.kind)
     path_seed = run_settings.seed if random_path else None
-    with as_record(source, how, opening, data, accounts, path_seed) as record:
+    needed = needed_prices(start, end, [description], (one.target for one in run_settings.against))
+    with as_record(source, how, opening, data, accounts, path_seed, needed) as record:
         searched: PriceSource | RecordedSource
         if is_recorded(record):
             check_recorded(str(source), settings or Settings(), against)
@@ -308,6 +309,7 @@ def sweep(
     built_in = "closer" if run_settings.kind is Kind.LIQUIDATION else run_settings.kind.value
 
     assumed = list(result.assumptions)
+    unswept = replace(named, config={k: v for k, v in named.config.items() if k not in best})
 
     def tested_on(other: Path | str, since: Moment = None) -> Row:
         row = {
@@ -316,7 +318,7 @@ def sweep(
         }
         try:
             tested = backtest(
-                other, policy if isinstance(policy, type) else named, built_in, config=best,
+                other, policy if isinstance(policy, type) else unswept, built_in, config=best,
                 seeds=seeds, settings=run_settings, how=how, opening=opening, data=data,
                 accounts=accounts, random_path=random_path, start=since, desk=desk,
             )  # fmt: skip

@@ -1,12 +1,16 @@
 """Select the part of a record between two times."""
 
 import math
+from collections.abc import Iterable, Mapping
 from datetime import UTC, date, datetime
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from policies.backtest.trial import Settings, load
+from policies.data.convert import NeededPrices
+from policies.sandbox.discovery import describe
 
 Moment = str | date | None
 """A date or a time, also as ISO 8601 text. Without a zone it is in UTC."""
@@ -32,6 +36,15 @@ def _ms(moment: str | date) -> float:
             f"{moment!r} is not a time; write 2024-08-05 or 2024-08-05T01:30"
         ) from None
     return time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1000
+
+
+def needed_prices(
+    start: Moment, end: Moment, manifests: Iterable[Mapping[str, Any]], rivals: Iterable[str]
+) -> NeededPrices:
+    """Return what policies and their rivals' targets need of a price file, to play a range."""
+    described = [*manifests, *(map(describe, rivals) if start else ())]
+    histories = tuple((one["history"], one["history_step_s"]) for one in described)
+    return NeededPrices(*range_ms(start, end), histories)
 
 
 def within(record: Path, settings: Settings, start: Moment, end: Moment) -> Settings:

@@ -18,7 +18,7 @@ from keeper.common.units import symbol_text
 from policies.backtest.recorded import is_recorded
 from policies.backtest.trial import load
 from policies.data.accounts import HoldingsFile, read_accounts
-from policies.data.convert import merge_by_market, write, write_ticks
+from policies.data.convert import NeededPrices, merge_by_market, write, write_ticks
 from policies.data.datasets import DAYS, series_of
 from policies.data.holdings import market_of
 from policies.data.initial_state import USDC
@@ -52,6 +52,7 @@ def as_record(
     data: Path | str = "",
     accounts: int | Path | str = 0,
     path_seed: int | None = None,
+    needed: NeededPrices | None = None,
 ) -> Iterator[Path]:
     """Yield the path of a record: the source itself, or one made of its prices.
 
@@ -63,6 +64,7 @@ def as_record(
         data: the folder with the files of real days.
         accounts: how many to open, or a file of accounts; 0: those of `opening` or the record.
         path_seed: draws the path inside each candle at random; None: the fixed path.
+        needed: the part of a price file to convert; None: all of it.
 
     Raises:
         OSError: the source cannot be read.
@@ -105,6 +107,7 @@ def as_record(
             opening.step_s * 1000,
             path.name,
             path_seed,
+            needed,
         )
         yield out
 

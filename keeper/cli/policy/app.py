@@ -263,6 +263,7 @@ def promote(
     with user_errors():
         policy = discovery.absolute_name(policy)
         kind = discovery.describe(discovery.spec_of(policy).target)["kind"]
+        control.check_promotion(home, policy, kind, to)
         change = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
     print_json(change) if as_json else print_rows(f"{policy} at {home}", list(change.items()))
 

@@ -1,6 +1,7 @@
 """The default home, `keeper init` on a fresh volume, `keeper mode`, and typed amounts."""
 
 import json
+import re
 import socket
 from types import SimpleNamespace
 
@@ -177,6 +178,22 @@ async def test_a_reload_with_a_misspelt_policy_is_refused(home, monkeypatch, aut
 def test_promote_warns_of_a_kind_that_a_standalone_keeper_does_not_run(home, kind, to, warns):
     change = keeper("policy", "promote", kind, "--home", str(home), "--to", to, "--json")
     assert ("join a network" in change.get("warning", "")) == warns
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("promote pacing", r"pacing does not load with the settings in \[policy.liquidation\]"),
+        ("swap pacing", r"pacing does not load with the settings in \[policy.liquidation\]"),
+        ("promote closer@bid_share_ppm=1", "bid_share_ppm has two values: 1 .* keeper.toml"),
+    ],
+)
+def test_a_policy_that_cannot_use_the_homes_settings_is_refused(home, command, message):
+    file = home / "keeper.toml"
+    file.write_text(before := file.read_text() + "\n[policy.liquidation]\nbid_share_ppm = 2\n")
+    done = CliRunner().invoke(app, ["policy", *command.split(), "--home", str(home)])
+    assert re.search(message, str(done.exception))
+    assert file.read_text() == before
 
 
 def test_amounts_are_read_exactly_or_refused():
