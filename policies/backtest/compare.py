@@ -1,6 +1,6 @@
 """Run several policies in the same many worlds, and say which is better.
 
-    policies ─▶ the judge of their kind ─▶ a profit per policy and world ─▶ Comparison
+    policies ─▶ the judge of their kind ─▶ a profit per policy and world ─▶ PolicyComparison
 
 A judge draws the worlds and runs the policies. verdict.py holds the statistics.
 """
@@ -11,9 +11,9 @@ from typing import Any
 
 from policies.api import Kind
 from policies.backtest import crash_judge, notebook
-from policies.backtest.comparison import Comparison
+from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
-from policies.backtest.judge import Judge, Request
+from policies.backtest.judge import CompareRequest, Judge
 from policies.backtest.trial import Settings
 from policies.data.series import ReadOptions
 from policies.sandbox.process import PolicySpec
@@ -47,7 +47,7 @@ def compare(
     on: str = "",
     at_once: int = 0,
     progress: Callable[[int, int], None] = lambda _done, _all: None,
-) -> Comparison:
+) -> PolicyComparison:
     """Run policies of one kind in the same worlds, and return the verdict.
 
     Args:
@@ -88,7 +88,7 @@ def compare(
     kind = notebook.kind_of([description["kind"] for description in descriptions])
     if kind not in JUDGES:
         raise ValueError(f"profit alone cannot rank {kind} policies; use `backtest --vs`")
-    request = Request(
+    request = CompareRequest(
         specs=specs,
         descriptions=descriptions,
         local=local,

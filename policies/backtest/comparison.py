@@ -12,9 +12,9 @@ from policies.backtest.verdict import (
     CONFIDENCE_PERCENT,
     MIN_WORLDS,
     UUSD_PER_USD,
-    Difference,
     Outcomes,
-    Verdict,
+    PairedDifference,
+    PolicyVerdict,
     World,
     dollars,
 )
@@ -26,7 +26,7 @@ Table = list[tuple[str, ...]]
 
 
 @dataclass(frozen=True)
-class Comparison(Verdict):
+class PolicyComparison(PolicyVerdict):
     """A verdict with what its reader needs to know about the worlds."""
 
     measure: str = "profit"
@@ -138,7 +138,7 @@ def _policy_row(one: Outcomes) -> tuple[str, ...]:
     return one.policy, *(dollars(figure(one.profits)) for figure in (fmean, median, min, max))
 
 
-def _difference_row(one: Difference) -> tuple[str, ...]:
+def _difference_row(one: PairedDifference) -> tuple[str, ...]:
     return (
         f"{one.ahead} less {one.behind}",
         dollars(one.mean),

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from policies.api import Kind
 from policies.backtest import assumptions, commands, notebook
-from policies.backtest.comparison import Comparison
+from policies.backtest.comparison import PolicyComparison
 from policies.backtest.crash_worlds import CrashWorlds, read_crashes
-from policies.backtest.judge import Request
+from policies.backtest.judge import CompareRequest
 from policies.backtest.network_terms import bond_value
 from policies.backtest.parallel import Run, run_local, run_on_cluster
 from policies.backtest.runner import LoadFault
@@ -29,7 +29,7 @@ _NO_CHARTS = 1 << 62
 """With this number of ticks, a backtest samples its charts only at the start and the end."""
 
 
-def judge(request: Request) -> Comparison:
+def judge(request: CompareRequest) -> PolicyComparison:
     """Return the comparison of the policies' net profit with rewards; see `compare`."""
     notebook.check_accounts_apply(request.accounts, request.kind)
     settings = _settings_of(request)
@@ -56,13 +56,13 @@ def judge(request: Request) -> Comparison:
         for at, spec in enumerate(request.specs)
     )
     remarks += assumptions.too_slow([result for result in results if isinstance(result, Score)])
-    comparison = partial(Comparison, tuple(worlds), outcomes, "net profit with rewards")
+    comparison = partial(PolicyComparison, tuple(worlds), outcomes, "net profit with rewards")
     if request.keep is not None:
         remarks.append(_backtest_of(comparison(), runs, request))
     return comparison(tuple(remarks))
 
 
-def _settings_of(request: Request) -> Settings:
+def _settings_of(request: CompareRequest) -> Settings:
     """Return the settings that all worlds share, with only the rivals that the user named."""
     settings = replace(request.settings, kind=request.kind)
     if request.kind is Kind.LIQUIDATION and not request.unlimited_bond:
@@ -72,7 +72,7 @@ def _settings_of(request: Request) -> Settings:
     return checked if request.against else settings
 
 
-def _run_all(runs: Sequence[Run], request: Request) -> list[Score | PolicyFault]:
+def _run_all(runs: Sequence[Run], request: CompareRequest) -> list[Score | PolicyFault]:
     results: dict[int, Score | PolicyFault] = {}
 
     def on_result(at: int, result: Score | PolicyFault) -> None:
@@ -108,7 +108,7 @@ def _outcome_of(result: Score | PolicyFault) -> int | str:
     return result.total if isinstance(result, Score) else str(result)
 
 
-def _backtest_of(comparison: Comparison, runs: Sequence[Run], request: Request) -> str:
+def _backtest_of(comparison: PolicyComparison, runs: Sequence[Run], request: CompareRequest) -> str:
     """Return how to backtest the first world with a fault, or else the leader's worst one."""
     faults = [at for one in comparison.outcomes for at in one.faults]
     if faults:

@@ -21,7 +21,7 @@ from policies.backtest.verdict import World
 from policies.data import crashes
 from policies.data.accounts import HoldingsFile
 from policies.data.convert import merge_by_market, notes_of, write
-from policies.data.crashes import Crash
+from policies.data.crashes import CrashPrices
 from policies.data.datasets import DAYS, series_of
 from policies.data.series import ReadOptions, read
 
@@ -74,7 +74,7 @@ def _rival_policies(rng: Random) -> tuple[tuple[RivalPolicy, ...], str]:
 
 def read_crashes(
     prices: Sequence[Path | str], how: ReadOptions, data: Path | str
-) -> tuple[list[Crash], list[str]]:
+) -> tuple[list[CrashPrices], list[str]]:
     """Return the crashes in price files and named days, and the notes on their prices.
 
     Raises:
@@ -104,7 +104,7 @@ class CrashWorlds:
     """What the user has fixed. Each world draws the rest."""
 
     settings: Settings
-    given: Sequence[Crash] = ()
+    given: Sequence[CrashPrices] = ()
     """The crashes to choose from; none: each world invents one."""
     accounts: int | HoldingsFile = 0
 

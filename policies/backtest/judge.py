@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from policies.api import Kind
-from policies.backtest.comparison import Comparison
+from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.trial import Settings
 from policies.data.series import ReadOptions
@@ -14,7 +14,7 @@ from policies.sandbox.process import PolicySpec
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class CompareRequest:
     """The policies, the seeds of the worlds, and the other arguments of `compare`."""
 
     specs: Sequence[PolicySpec]
@@ -35,4 +35,4 @@ class Request:
     progress: Callable[[int, int], None]
 
 
-Judge = Callable[[Request], Comparison]
+Judge = Callable[[CompareRequest], PolicyComparison]

@@ -45,30 +45,30 @@ class _Accounts(Sequence[api.Account]):
         return tuple, (self.rows,)
 
 
-class MarketView(api.MarketView, frozen=True):
+class LazyView(api.MarketView, frozen=True):
     """A view that `with_accounts` can fill. `replace` keeps its accounts uncomputed."""
 
 
 _FIELD: Any = vars(api.MarketView)["accounts"]
 
 
-def _accounts_of(view: MarketView) -> tuple[api.Account, ...]:
+def _accounts_of(view: LazyView) -> tuple[api.Account, ...]:
     held: _Accounts | tuple[api.Account, ...] = _FIELD.__get__(view)
     return held.rows if isinstance(held, _Accounts) else held
 
 
 # msgspec treats an attribute in the class's body as the field's default.
-MarketView.accounts = property(_accounts_of)  # type: ignore[assignment]
+LazyView.accounts = property(_accounts_of)  # type: ignore[assignment]
 
 
-def lazy(view: api.MarketView) -> MarketView:
+def lazy(view: api.MarketView) -> LazyView:
     """Return a copy of a view that `with_accounts` can fill."""
-    return MarketView(**asdict(view))
+    return LazyView(**asdict(view))
 
 
 def with_accounts(
     view: api.MarketView, make: Callable[[], Iterable[api.Account]], /, **changes: Any
 ) -> api.MarketView:
     """Return a view with changed fields, which calls `make` at the first read of its accounts."""
-    view = view if isinstance(view, MarketView) else lazy(view)
+    view = view if isinstance(view, LazyView) else lazy(view)
     return replace(view, accounts=_Accounts(make), **changes)

@@ -154,7 +154,7 @@ class Score:
     decide_p50_us: int = 0
     decide_p99_us: int = 0
     slow_views: int = 0
-    """Views whose answer took more CPU time than `budget_ms`, the policy's limit on a node."""
+    """Views whose answer took more CPU time than a node allows a policy with `budget_ms`."""
     slowest_ms: int = 0
     budget_ms: int = 0
     decisions_hash: str = ""
@@ -191,12 +191,6 @@ class Score:
             times, series = self.values.setdefault(name, ([], []))
             times.append(at_ms)
             series.append(value)
-
-    def add_cpu_time(self, cpu_ms: int) -> None:
-        """Count an answer if a node would not have waited for it."""
-        if cpu_ms > self.budget_ms:
-            self.slow_views += 1
-            self.slowest_ms = max(self.slowest_ms, cpu_ms)
 
     def earn(self, amount: int) -> None:
         """Book a profit or a loss."""

@@ -52,7 +52,7 @@ class Outcomes:
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class PairedDifference:
     """How much more the policy with the higher mean earned than another, in µUSD per world."""
 
     ahead: str
@@ -103,7 +103,7 @@ def dollars(uusd: float) -> str:
 
 
 @dataclass(frozen=True)
-class Verdict:
+class PolicyVerdict:
     """The outcomes of several policies in the same worlds, and what follows from them.
 
     Raises:
@@ -126,13 +126,13 @@ class Verdict:
         return tuple(sorted(intact, key=lambda one: -sum(one.profits)))
 
     @cached_property
-    def differences(self) -> tuple[Difference, ...]:
+    def differences(self) -> tuple[PairedDifference, ...]:
         """The difference of each pair of ranked policies, those of the first policy first."""
         pairs = list(combinations(self.ranking, 2))
         return tuple(self._difference(ahead, behind, len(pairs)) for ahead, behind in pairs)
 
     @property
-    def leads(self) -> tuple[Difference, ...]:
+    def leads(self) -> tuple[PairedDifference, ...]:
         """The differences between the policy with the highest mean and each other."""
         return self.differences[: max(0, len(self.ranking) - 1)]
 
@@ -175,9 +175,9 @@ class Verdict:
             ],
         }
 
-    def _difference(self, ahead: Outcomes, behind: Outcomes, comparisons: int) -> Difference:
+    def _difference(self, ahead: Outcomes, behind: Outcomes, comparisons: int) -> PairedDifference:
         gains = [one - other for one, other in zip(ahead.profits, behind.profits, strict=True)]
-        return Difference(
+        return PairedDifference(
             ahead=ahead.policy,
             behind=behind.policy,
             mean=round(fmean(gains)),

@@ -46,6 +46,7 @@ from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker as sandbox
 from policies.sandbox.audit import AuditHook
 from policies.sandbox.diagnosis import decoding_error, missing_size
+from policies.sandbox.limits import extra_s
 from policies.views import ViewFeed
 
 ROWS_PER_MESSAGE = 2_000
@@ -349,7 +350,10 @@ class Trial:
                 elapsed = clock() - before
                 times_us[elapsed // 1_000] += 1
                 if elapsed > score.budget_ms * 1_000_000:
-                    score.add_cpu_time((time.thread_time_ns() - cpu_before) // 1_000_000)
+                    cpu_ms = (time.thread_time_ns() - cpu_before) // 1_000_000
+                    if cpu_ms > score.budget_ms + 1000 * extra_s(shown):
+                        score.slow_views += 1
+                        score.slowest_ms = max(score.slowest_ms, cpu_ms)
             if isinstance(answer, api.Fault):
                 return answer
             digest.update(decisions_bytes(answer))

@@ -53,14 +53,14 @@ REAL_SHAPES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Crash:
+class CrashPrices:
     """The candles around a fall, and a few words that identify it."""
 
     series: Series
     about: str
 
 
-def invented(rng: Random) -> Crash:
+def invented(rng: Random) -> CrashPrices:
     """Return an invented crash of ETH, whose shape lies between those of two real days."""
     one, other = (astuple(shape) for shape in rng.sample(list(REAL_SHAPES.values()), 2))
     weight = rng.random() / 3  # near one day, so that the extremes occur too
@@ -81,7 +81,7 @@ def invented(rng: Random) -> Crash:
         high = max(first, close) * (1 + abs(rng.gauss(0, spread)))
         rows.append((_START_MS + minute * MINUTE_MS, *map(round, (first, low, high, close))))
     about = f"an invented fall of {shape.depth * 100:.0f} %, half of it in {shape.minutes:.0f} min"
-    return Crash(Series(DEFAULT_MARKET, np.array(rows, dtype=np.int64)), about)
+    return CrashPrices(Series(DEFAULT_MARKET, np.array(rows, dtype=np.int64)), about)
 
 
 def _bridge(steps: int, rng: Random) -> list[float]:
@@ -90,7 +90,7 @@ def _bridge(steps: int, rng: Random) -> list[float]:
     return [value - walk[-1] * at / steps for at, value in enumerate(walk, 1)]
 
 
-def crashes_in(series: Series) -> list[Crash]:
+def crashes_in(series: Series) -> list[CrashPrices]:
     """Return every fall of `MIN_FALL` within two hours, or else the deepest one. None overlap.
 
     Raises:
@@ -105,14 +105,14 @@ def crashes_in(series: Series) -> list[Crash]:
     firsts = np.searchsorted(times, times - MINUTES_BEFORE * MINUTE_MS)
     falls = 1 - lows / _highest_since(highs.tolist(), firsts.tolist())
     length_ms = (MINUTES_BEFORE + MINUTES_AFTER) * MINUTE_MS
-    found: dict[int, Crash] = {}
+    found: dict[int, CrashPrices] = {}
     while (fall := falls[low := int(falls.argmax())]) >= MIN_FALL or not found:
         end = np.searchsorted(times, times[low] + MINUTES_AFTER * MINUTE_MS, side="right")
         # A candle's length is the time to its neighbour, so two are needed.
         rows = series.rows[min(firsts[low], max(0, end - 2)) : max(end, 2)]
         moment = datetime.fromtimestamp(times[low] / 1000, UTC)
         about = f"{series.market} falls by {fall * 100:.0f} % until {moment:%Y-%m-%d %H:%M}"
-        found[low] = Crash(replace(series, rows=rows, notes=()), about)
+        found[low] = CrashPrices(replace(series, rows=rows, notes=()), about)
         falls[abs(times - times[low]) <= length_ms] = -1
     return [found[low] for low in sorted(found)]
 

@@ -24,6 +24,7 @@ import trio
 from policies import api
 from policies.observer import Observer
 from policies.sandbox.kernel import Isolation
+from policies.sandbox.limits import extra_s
 from policies.sandbox.process import BUSY, MAX_LOAD_S, ChildProcess, PolicyFault, PolicySpec
 from policies.views import ViewFeed, has_work, unfilled
 
@@ -36,10 +37,6 @@ REPLAY_VIEWS, REPLAY_ACCOUNTS = 50, 50_000
 """Views kept to compare an old child with a new one on a reload, and the accounts in all of them.
 In a fall, one view can take several megabytes."""
 DEFAULT_BUDGET_MS = 50
-USUAL_TASKS, USUAL_ACCOUNTS = 32, 1_000
-"""The size of a view that a policy's own budget must cover."""
-MAX_EXTRA_S = 0.5
-"""The most that a larger view adds to it. The child's own alarm allows a second more."""
 __all__ = ["ChildProcess", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
 
 
@@ -240,7 +237,7 @@ class PolicyHost:
             if self._child is None:
                 await self._start()
             assert self._child is not None
-            return await self._child.decide(body, view.view, self.budget_s + _extra_s(view))
+            return await self._child.decide(body, view.view, self.budget_s + extra_s(view))
         except PolicyFault as fault:
             if fault.cause != BUSY:
                 self._failed, self._retried = (view, self._state), False
@@ -270,7 +267,7 @@ class PolicyHost:
                 (view, state), self._retried = self._failed, True
                 try:
                     body = self._encode(api.Request(view, state))
-                    await self._child.decide(body, view.view, self.budget_s + _extra_s(view))
+                    await self._child.decide(body, view.view, self.budget_s + extra_s(view))
                 except PolicyFault as fault:
                     self._retried = fault.cause != BUSY
                     await self._close_child()
@@ -370,7 +367,7 @@ class PolicyHost:
             try:
                 for view, old_state in tuple(self._recent):
                     request = api.Request(feed.next(view), old_state if state is None else state)
-                    budget_s = self._budget_of(child) + _extra_s(view)
+                    budget_s = self._budget_of(child) + extra_s(view)
                     new = await child.decide(self._encode(request), view.view, budget_s)
                     body = self._encode(api.Request(view, old_state))
                     old = await self._replay_on_old_child(body, view)
@@ -417,22 +414,16 @@ class PolicyHost:
             number, now_ms = views[-1].view + 1, views[-1].now_ms + 1_000
             later = feed.next(msgspec.structs.replace(view, view=number, now_ms=now_ms))
             body = self._encode(api.Request(later, self._state))
-            await child.decide(body, number, self._budget_of(child) + _extra_s(view))
+            await child.decide(body, number, self._budget_of(child) + extra_s(view))
 
     async def _replay_on_old_child(self, body: bytes, view: api.MarketView) -> api.Answer | None:
         if self._child is None:
             return None
         try:
-            return await self._child.decide(body, view.view, self.budget_s + _extra_s(view))
+            return await self._child.decide(body, view.view, self.budget_s + extra_s(view))
         except PolicyFault as fault:
             await self._record_fault(fault)
             return None
-
-
-def _extra_s(view: api.MarketView) -> float:
-    """Return the time that a view's size adds to the budget. The largest views come in a crash."""
-    tasks, accounts = len(view.tasks) - USUAL_TASKS, len(view.accounts) - USUAL_ACCOUNTS
-    return min(MAX_EXTRA_S, max(0, tasks) / 1_000 + max(0, accounts) / 100_000)
 
 
 def _elapsed_us(started: float) -> int:

@@ -1,4 +1,4 @@
-"""Limit the memory and the files of a policy's process.
+"""Limit the time, the memory and the files of a policy's process.
 
 A manifest is known only after the policy's import, when the process can no longer be trusted. There
 are therefore two limits. The address space is fixed before the import, at the most that any
@@ -9,12 +9,24 @@ import contextlib
 import os
 import resource
 
+from policies.interface.view import MarketView
+
 MAX_MEM_MB = 2_048
 """The most that a manifest is given."""
 LIBRARIES_MB = 2_048
 """Address space for native libraries, and for ranges that their allocators only reserve."""
 MIN_MEM_MB = 512
 """The least that a manifest is given. Released policies had this much, whatever they declared."""
+USUAL_TASKS, USUAL_ACCOUNTS = 32, 1_000
+"""The size of a view that a policy's own budget must cover."""
+MAX_EXTRA_S = 0.5
+"""The most that a larger view adds to it. The child's own alarm allows a second more."""
+
+
+def extra_s(view: MarketView) -> float:
+    """Return the time that a view's size adds to the budget. The largest views come in a crash."""
+    tasks, accounts = len(view.tasks) - USUAL_TASKS, len(view.accounts) - USUAL_ACCOUNTS
+    return min(MAX_EXTRA_S, max(0, tasks) / 1_000 + max(0, accounts) / 100_000)
 
 
 class ProcessLimits:

@@ -6,17 +6,17 @@ from statistics import fmean, stdev
 import pytest
 
 from policies.api import USD
-from policies.backtest.comparison import Comparison
+from policies.backtest.comparison import PolicyComparison
 from policies.backtest.verdict import MIN_WORLDS, Outcomes, World, interval_of
 
 
-def comparison(**dollars) -> Comparison:
+def comparison(**dollars) -> PolicyComparison:
     outcomes = tuple(
         Outcomes(name, tuple(one if isinstance(one, str) else round(one * USD) for one in values))
         for name, values in dollars.items()
     )
     worlds = tuple(World(10 + at, f"day {at}") for at in range(len(outcomes[0].by_world)))
-    return Comparison(worlds, outcomes)
+    return PolicyComparison(worlds, outcomes)
 
 
 def test_the_interval_of_a_symmetric_sample_is_students() -> None:
