@@ -88,6 +88,8 @@ class BridgeQuote(msgspec.Struct, frozen=True, array_like=True, gc=False):
     security: int
     capacity: Wide
     coin_cost: int = 0
+    wait_ms: int = 0
+    """The keeper's own wait for the origin's finality before it delivers. Add it to the latency."""
 
 
 class Breaker(msgspec.Struct, frozen=True, array_like=True, gc=False):
