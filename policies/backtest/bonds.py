@@ -4,9 +4,10 @@ from collections import deque
 
 import msgspec
 
-from keeper.common.bond_locks import free_bond, lock_for, price_within
+from keeper.common.bond_locks import free_bond, lock_for
 from policies.api import Bond, BondLock
 from policies.backtest.network_terms import TERMS
+from policies.records.bid_steps import within_bond
 
 
 class AuctionedBid(msgspec.Struct, frozen=True, array_like=True):
@@ -36,9 +37,9 @@ def lock_of(value: int, price: int) -> int:
     return lock_for(value, price, TERMS) // TERMS.bond_per_unit
 
 
-def covered_bid(price: int, free: int) -> int:
-    """Return a bid, lowered to what a free bond covers."""
-    return min(price, price_within(free * TERMS.bond_per_unit, TERMS))
+def covered_bid(price: int, value: int, free: int) -> int | None:
+    """Return a bid, lowered to what a free bond covers; None if it cannot lock `value` at all."""
+    return within_bond(price, value, free * TERMS.bond_per_unit, TERMS)
 
 
 class SimulatedBond:

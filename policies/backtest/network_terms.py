@@ -16,6 +16,10 @@ EXECUTION_MS = 10_000
 """From the price that sizes a task to the block with its execution, as whole members take."""
 MAX_BIDS = 32
 """One keeper's bids in a round."""
+MAX_STANDING = 16
+"""The healthy positions that take bids in advance."""
+MIN_STANDING_PPM = 250_000
+"""Such bids count only if they reach this share of the real bonus."""
 MAINTENANCE_PPM = {
     symbol("ETH-USD"): 183_000,
     symbol("BTC-USD"): 159_700,

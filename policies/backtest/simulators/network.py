@@ -2,20 +2,23 @@
 
     tick ─▶ final awards free their locks ─▶ view ─▶ bids ─▶ rounds ─▶ lock ─▶ execution
 
+Policies see each task as it was `ROUND_MS` before the tick, which is when they would have bid.
 In each round, a keeper bids only what its free bond covers if all its bids win, as a node does.
-Bids that do not fit enter the tick's next round. An award fixes the size and the price. The
-position closes `EXECUTION_MS` later, at a price on the line between the ticks around it.
+Bids that do not fit enter the tick's next round. An award scales the bids to the task at the tick
+(records/bid_steps.py), and fixes the size and the price. The position closes `EXECUTION_MS` later.
+Between two ticks, the prices lie on a line.
 """
 
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
+import msgspec
 from msgspec.structs import replace
 
 from keeper.common.units import PPM
 from policies import api
 from policies.api import MarketView, Task
-from policies.backtest.bonds import SimulatedBond, covered_bid, lock_of
+from policies.backtest.bonds import AuctionedBid, SimulatedBond, covered_bid, lock_of
 from policies.backtest.network_terms import EXECUTION_MS, MAX_BIDS, ROUND_MS
 from policies.backtest.rewards import NetworkRewards
 from policies.backtest.rival_policies import RunningRival
@@ -28,8 +31,17 @@ from policies.backtest.trial import (
     SimulatedBid,
     address_of,
 )
+from policies.records.bid_steps import BidSteps, SentBid, sent_bid
 
 _OWN = address_of(0)
+
+
+class _TaskBids(msgspec.Struct, frozen=True):
+    """A task as its bidders saw it, with the µUSD that it would close."""
+
+    seen: Task
+    value: int
+    bids: list[tuple[SimulatedBid, SentBid]]
 
 
 class NetworkSimulator(LiquidationSimulator):
@@ -44,17 +56,22 @@ class NetworkSimulator(LiquidationSimulator):
             start, settings.costs(), largest_bond=max(settings.bond, rival_bond)
         )
         super().__init__(name, start, settings, against, self._market)
-        rivals = [address_of(number + 1) for number in range(len(against))]
-        rivals += (address_of(rival.name) for rival in settings.rivals)
+        rivals = {address_of(at): f"rival {at} {one.name}" for at, one in enumerate(against, 1)}
+        rivals |= {address_of(rival.name): f"rival {rival.name}" for rival in settings.rivals}
+        self._names = rivals | {_OWN: "own"}
         self._bonds = {rival: SimulatedBond(rival, rival_bond) for rival in rivals}
         self._bonds[_OWN] = SimulatedBond(_OWN, settings.bond)
         self._payouts = NetworkRewards()
         self._unmined = deque[tuple[int, PendingAward]]()
         """Awards with the time of their execution; at most one for each account."""
+        self._tasks: dict[bytes, Task] = {}
+        """The open tasks at the tick's prices."""
         self._tick_ms = 0
         self._unawarded = 0
         """The tasks that the last tick has left open."""
         self._waited_ms = 0
+        self.own_bids: list[AuctionedBid] = []
+        """The tested policy's bid in each auction in which it counted."""
         self.score.capital = settings.bond
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
@@ -64,7 +81,12 @@ class NetworkSimulator(LiquidationSimulator):
         self._mine_until(at_ms, prices)
         for bond in self._bonds.values():
             bond.release(at_ms)
-        return self._shown_to(0, super().view(at_ms, prices))
+        view = super().view(at_ms, prices)
+        self._tasks = {task.task: task for task in view.tasks}
+        if view.tasks:  # many can wait for a bond, and only those that can be won are sized twice
+            free = max(bond.free for bond in self._bonds.values())
+            view = replace(view, tasks=self._market.as_bid_on(view.tasks, free))
+        return self._shown_to(0, view)
 
     def _shown_to(self, bidder: int, view: MarketView) -> MarketView:
         bonds = {keeper: bond.shown() for keeper, bond in self._bonds.items()}
@@ -78,49 +100,90 @@ class NetworkSimulator(LiquidationSimulator):
             lock_ms=self._lock_ms,
         )
 
+    def free_bonds(self) -> dict[str, int]:
+        """Return each bidder's free bond by its name."""
+        return {self._names[keeper]: bond.free for keeper, bond in self._bonds.items()}
+
     def apply_decisions(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Run the rounds of one tick."""
         desired = self._bids_on(view, decisions)
-        waiting = sorted(view.tasks, key=lambda task: -self._max_profit[task.task])
+        tasks = sorted(view.tasks, key=lambda task: -self._max_profit[task.task])
+        waiting = [
+            self._with_bids(task, desired[task.task]) for task in tasks if desired[task.task]
+        ]
+        self._unawarded = len(tasks)
         for _ in range(max(1, self._tick_ms // ROUND_MS)):
-            funded = self._funded_bids(waiting, desired)
-            if not funded:
+            awarded = {one.seen.task for one in self._funded(waiting) if self._conclude(one)}
+            if not awarded:
                 break
-            for task in waiting:
-                if task.task in funded:
-                    self._award(task, funded[task.task])
-            waiting = [task for task in waiting if task.task not in funded]
-        self._unawarded = len(waiting)
+            self._unawarded -= len(awarded)
+            waiting = [one for one in waiting if one.seen.task not in awarded]
 
-    def _funded_bids(
-        self, tasks: Sequence[Task], desired: Mapping[bytes, list[SimulatedBid]]
-    ) -> dict[bytes, list[SimulatedBid]]:
-        """Return the bids of one round by task. The first tasks get a keeper's bond first."""
+    def _with_bids(self, seen: Task, bids: Sequence[SimulatedBid]) -> _TaskBids:
+        seen_bonus = max(seen.reserve, self._market.bonus_of(seen))
+        sent = []
+        for bid in bids:
+            if bid.act is None:  # a simulated rival bids a share of the present profit
+                sent.append((bid, sent_bid(bid.price, self._bonus(seen), is_fixed=False)))
+            else:
+                sent.append((bid, sent_bid(bid.price, seen_bonus, is_fixed=bool(bid.act.fixed))))
+        return _TaskBids(seen, self._value(seen), sent)
+
+    def _funded(self, tasks: Sequence[_TaskBids]) -> list[_TaskBids]:
+        """Return the tasks with the bids of one round. The first get a keeper's bond first."""
         free = {keeper: bond.free for keeper, bond in self._bonds.items()}
         counts = Counter[bytes]()
-        funded: dict[bytes, list[SimulatedBid]] = {}
+        funded = []
         for task in tasks:
-            for bid in desired[task.task]:
+            bids = []
+            for bid, sent in task.bids:
                 keeper = bid.address
                 if counts[keeper] == MAX_BIDS:
                     continue
-                wanted = min(bid.price, self._bonus(task))
-                price = covered_bid(wanted, free[keeper])
-                lock = self._lock(task, price)
-                if lock <= free[keeper] and price >= task.reserve:
-                    free[keeper] -= lock
+                price = covered_bid(sent.price, task.value, free[keeper])
+                if price is not None and price >= task.seen.reserve:
+                    free[keeper] -= lock_of(task.value, price)
                     counts[keeper] += 1
-                    funded.setdefault(task.task, []).append(replace(bid, price=price))
+                    bids.append((bid, replace(sent, price=price)))
+            if bids:
+                funded.append(replace(task, bids=bids))
         return funded
 
-    def _lock(self, task: Task, price: int) -> int:
-        return lock_of(self._market.value_of(task.market, task.max_size), price)
+    def _conclude(self, funded: _TaskBids) -> bool:
+        """Scale a task's bids to its present bonus, and return whether one of them has won it."""
+        task = self._tasks[funded.seen.task]
+        bonus, value, bids = self._bonus(task), self._value(task), []
+        for bid, sent in funded.bids:
+            price = covered_bid(sent.scaled_to(bonus), value, self._bonds[bid.address].free)
+            if price is not None and price >= task.reserve:
+                act = bid.act and replace(bid.act, profit=bid.act.profit + bonus - sent.seen_bonus)
+                bids.append(replace(bid, price=price, act=act))
+        if not bids:
+            return False
+        award = self._award(task, bids)
+        if bids[0].address == _OWN:
+            steps = BidSteps(funded.bids[0][1], bonus, bids[0].price)
+            self.own_bids.append(
+                AuctionedBid(
+                    at_ms=self._market.now_ms,
+                    asked=steps.sent.asked,
+                    scaled=steps.with_ample_bond,
+                    counted=steps.counted,
+                    best_rival=max((bid.price for bid in bids[1:]), default=0),
+                    price=award.price,
+                    won=award.winner.address == _OWN,
+                )
+            )
+        return True
 
-    def _award(self, task: Task, bids: list[SimulatedBid]) -> None:
+    def _value(self, task: Task) -> int:
+        return self._market.value_of(task.market, task.max_size)
+
+    def _award(self, task: Task, bids: list[SimulatedBid]) -> PendingAward:
         """Lock the winner's bond, or take the lock of a winner that will miss its turn."""
         award = self._awarded(task, bids)
         winner = award.winner.address
-        lock = self._lock(task, award.price)
+        lock = lock_of(self._value(task), award.price)
         mined_ms = self._market.now_ms + EXECUTION_MS
         final_ms = mined_ms + self._lock_ms
         if award.executes:
@@ -133,6 +196,7 @@ class NetworkSimulator(LiquidationSimulator):
         if award.executes or len(bids) > 1:
             self._market.on_awarded(task, final_ms)
             self._unmined.append((mined_ms, award))
+        return award
 
     def _mine_until(self, until_ms: int, prices: tuple[tuple[bytes, int], ...] = ()) -> None:
         """Execute the awards that are due while the market moves to the next prices."""

@@ -10,7 +10,7 @@ import policies
 from keeper.cli.policy.app import app
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.margin_terms import with_margin_terms
-from keeper.snapshot.competition import bids, close_plan
+from keeper.snapshot.competition import award, bids, close_plan, standing_bids
 from policies.api import COLLATERAL, PERP, USD, LiquidationPolicy
 from policies.backtest import network_terms
 from policies.backtest.assumptions import UNLIMITED_BOND
@@ -84,6 +84,8 @@ def test_the_terms_are_those_of_a_new_network():
         )
         assert ratio_ppm == round(market.maintenance_ppm + haircut, -2)
     assert network_terms.MAX_BIDS == bids.MAX_BIDS
+    assert network_terms.MAX_STANDING == standing_bids.MAX_STANDING
+    assert network_terms.MIN_STANDING_PPM == award.MIN_STANDING_PPM
     assert network_terms.MIN_CAPPED_BONUS == close_plan.MIN_HEDGE_BONUS
     assert network_terms.MIN_CAPPED_BONUS_PPM == close_plan.MIN_HEDGE_BONUS_PPM
 
