@@ -21,9 +21,19 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from policies.backtest.compare import compare
     from policies.backtest.notebook import Results, run
+    from policies.backtest.routing.flow import OrderOptions
+    from policies.backtest.routing.runs import backtest_routing
     from policies.backtest.sweep import sweep
 
-__all__ = ["Results", "compare", "run", "sweep"]
+__all__ = ["OrderOptions", "Results", "backtest_routing", "compare", "run", "sweep"]
+_MODULES = {
+    "OrderOptions": "routing.flow",
+    "Results": "notebook",
+    "backtest_routing": "routing.runs",
+    "compare": "compare",
+    "run": "notebook",
+    "sweep": "sweep",
+}
 
 
 def __getattr__(name: str) -> Any:
@@ -32,5 +42,4 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'policies' has no attribute {name!r}")
     from importlib import import_module
 
-    module = name if name in ("compare", "sweep") else "notebook"
-    return getattr(import_module(f"policies.backtest.{module}"), name)
+    return getattr(import_module(f"policies.backtest.{_MODULES[name]}"), name)

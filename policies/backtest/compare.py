@@ -14,6 +14,8 @@ from policies.backtest import crash_judge, notebook
 from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.judge import CompareRequest, Judge
+from policies.backtest.routing import runs as routing_runs
+from policies.backtest.routing.flow import OrderOptions
 from policies.backtest.trial import Settings
 from policies.data.series import ReadOptions
 from policies.sandbox.process import PolicySpec
@@ -28,7 +30,7 @@ JUDGES: Mapping[Kind, Judge] = {
     Kind.DELEVERAGE: crash_judge.judge,
     Kind.FILLING: crash_judge.judge,
     Kind.PROTECTION: crash_judge.judge,
-    Kind.ROUTING: crash_judge.judge,
+    Kind.ROUTING: routing_runs.judge,
 }
 
 
@@ -43,6 +45,7 @@ def compare(
     how: ReadOptions | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
+    orders: OrderOptions | None = None,
     keep: Path | str | None = None,
     on: str = "",
     at_once: int = 0,
@@ -62,6 +65,7 @@ def compare(
         how: resolves ambiguities of a price file.
         data: the folder with the files of real days; empty: the current one.
         accounts: a number of random accounts, or a file of accounts; 0: each world draws a number.
+        orders: for routing policies, whose worlds are weeks of orders.
         keep: a folder for the worlds' records. The result then says how to backtest the worst.
         on: the address of a Ray cluster, or `ray` to start one here.
         at_once: processes on this machine; 0: one per core.
@@ -101,6 +105,7 @@ def compare(
         how=how or ReadOptions(),
         data=data,
         accounts=accounts,
+        orders=orders or OrderOptions(),
         keep=None if keep is None else Path(keep),
         on=on,
         at_once=at_once,

@@ -12,25 +12,23 @@ from policies.api import Kind
 from policies.backtest import assumptions, commands, notebook
 from policies.backtest.comparison import PolicyComparison
 from policies.backtest.crash_worlds import CrashWorlds, read_crashes
-from policies.backtest.judge import CompareRequest
+from policies.backtest.judge import CompareRequest, run_all
 from policies.backtest.network_terms import bond_value
-from policies.backtest.parallel import Run, run_local, run_on_cluster
-from policies.backtest.runner import LoadFault
+from policies.backtest.parallel import Run
+from policies.backtest.routing.flow import OrderOptions
 from policies.backtest.score import Score
-from policies.backtest.sweep_sources import score_or_fault
 from policies.backtest.trial import Settings
 from policies.backtest.verdict import Outcomes
 from policies.data.sources import accounts_or_count, notes_in
 from policies.sandbox.process import PolicyFault
-from policies.sandbox.session import run_blocking
 
 BOND_ETHER = 1
-_NO_CHARTS = 1 << 62
-"""With this number of ticks, a backtest samples its charts only at the start and the end."""
 
 
 def judge(request: CompareRequest) -> PolicyComparison:
     """Return the comparison of the policies' net profit with rewards; see `compare`."""
+    if request.orders != OrderOptions():
+        raise ValueError("--orders, --filling, --fee and --limits are for routing policies")
     notebook.check_accounts_apply(request.accounts, request.kind)
     settings = _settings_of(request)
     given, notes = read_crashes(request.prices, request.how, request.data)
@@ -49,7 +47,7 @@ def judge(request: CompareRequest) -> PolicyComparison:
         first = Path(runs[0].record)
         remarks = [drawn.remark(), *assumptions.common_to_worlds(first, runs[0].settings)]
         remarks += (*notes, *notes_in(first))
-        results = _run_all(runs, request)
+        results = run_all(runs, request)
     each = len(request.specs)
     outcomes = tuple(
         Outcomes(spec.name, tuple(_outcome_of(result) for result in results[at::each]))
@@ -70,38 +68,6 @@ def _settings_of(request: CompareRequest) -> Settings:
     settings.costs()  # refuses an unknown chain
     checked = notebook.with_rival_policies(settings, request.against, request.kind)
     return checked if request.against else settings
-
-
-def _run_all(runs: Sequence[Run], request: CompareRequest) -> list[Score | PolicyFault]:
-    results: dict[int, Score | PolicyFault] = {}
-
-    def on_result(at: int, result: Score | PolicyFault) -> None:
-        if isinstance(result, LoadFault):
-            raise PolicyFault(
-                result.cause, f"{runs[at].policy.name}: {result.detail}", result.trace
-            )
-        if isinstance(result, PolicyFault) and result.cause == "rival":
-            raise result
-        results[at] = result
-        request.progress(len(results), len(runs))
-
-    request.progress(0, len(runs))
-    for at, run in enumerate(runs):
-        if run.policy in request.local:
-            backtest = partial(request.local.run, run, Path(run.record), _NO_CHARTS, closes=False)
-            on_result(at, score_or_fault(backtest))
-    indices = [at for at in range(len(runs)) if at not in results]
-    others, record = [runs[at] for at in indices], Path(runs[0].record)
-
-    def on_other(at: int, result: Score | PolicyFault) -> None:
-        on_result(indices[at], result)
-
-    if request.on:
-        run_on_cluster(request.on, others, record, _NO_CHARTS, on_other)
-    elif others:
-        work = partial(run_local, others, record, _NO_CHARTS, on_other)
-        run_blocking(partial(work, max_processes=request.at_once, closes=False))
-    return [results[at] for at in range(len(runs))]
 
 
 def _outcome_of(result: Score | PolicyFault) -> int | str:

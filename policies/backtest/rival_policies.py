@@ -30,6 +30,8 @@ class RivalPolicy(msgspec.Struct, frozen=True):
     name: str
     target: str
     config: dict[str, Any] = {}
+    role: str = "rival"
+    """What a message calls the policy."""
 
     @property
     def is_built_in(self) -> bool:
@@ -47,8 +49,8 @@ class Launch(msgspec.Struct, frozen=True):
 class RivalFault(ValueError):
     """A rival policy did not load, or failed on a view."""
 
-    def __init__(self, name: str, detail: str) -> None:
-        super().__init__(f"the rival {name} failed: {detail}")
+    def __init__(self, rival: RivalPolicy, detail: str) -> None:
+        super().__init__(f"the {rival.role} {rival.name} failed: {detail}")
 
 
 class _Frame(msgspec.Struct):
@@ -65,6 +67,7 @@ class RunningRival:
             RivalFault: it did not load.
         """
         self.name, self._state, self._pid = rival.name, b"", 0
+        self._rival = rival
         self._policy: api.Policy | None = None
         if launch is not None:
             self._spawn(launch)
@@ -74,7 +77,7 @@ class RunningRival:
             policy_class = sandbox.import_class(rival.target)
             self._policy = sandbox.configure(policy_class, msgspec.json.encode(rival.config))
         except msgspec.ValidationError as error:
-            raise RivalFault(self.name, str(error)) from error
+            raise RivalFault(rival, str(error)) from error
         self.feed = ViewFeed(sandbox.ready_of(policy_class.manifest))
 
     def needs(self, view: api.MarketView) -> bool:
@@ -142,4 +145,4 @@ class RunningRival:
             break
         if expected is api.Ready:
             self.close()
-        raise RivalFault(self.name, problem)
+        raise RivalFault(self._rival, problem)

@@ -19,7 +19,7 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Protocol
 
@@ -29,6 +29,8 @@ from keeper.common.quantile import P50, P99, quantile
 from policies import api
 from policies.api import Act, Defer, MarketView
 from policies.backtest.rival_policies import Launch, RivalFault, RunningRival
+from policies.backtest.routing import flow
+from policies.backtest.routing.simulator import OrderSimulator
 from policies.backtest.score import (
     MAX_EXTRA_POINTS,
     MAX_POINTS,
@@ -300,17 +302,24 @@ class Trial:
 
     def __init__(self, job: TrialJob) -> None:
         self._job = job
-        start, self._ticks = load_with_settings(job.record, job.settings)
         self._rivals: list[RunningRival] = []
         try:
             for rival, launch in zip(job.settings.against, job.launches, strict=True):
                 self._rivals.append(RunningRival(rival, launch))
-        except RivalFault:
+            self._simulator, self._ticks = self._open()
+        except Exception:
             self.close()
             raise
-        self._simulator = simulator_for(job.name, start, job.settings, self._rivals)
         skipped = job.settings.first
         self._earlier = islice(load(job.record)[1], skipped + 1) if skipped else ()
+
+    def _open(self) -> tuple[Simulator, Iterator[RecordedMarket]]:
+        job = self._job
+        if job.settings.on_orders:
+            simulator = OrderSimulator(job.name, flow.load(job.record), job.settings, self._rivals)
+            return simulator, simulator.ticks()
+        start, ticks = load_with_settings(job.record, job.settings)
+        return simulator_for(job.name, start, job.settings, self._rivals), ticks
 
     def close(self) -> None:
         """End the processes of the rival policies."""
@@ -340,7 +349,10 @@ class Trial:
         for tick in self._ticks:
             count += 1
             awards = len(closes)
-            view = simulator.view(tick.at_ms, tick.prices)
+            try:
+                view = simulator.view(tick.at_ms, tick.prices)
+            except RivalFault as fault:
+                return api.Fault("rival", str(fault))
             answer: tuple[api.Decision, ...] | api.Fault = ()
             if feed.is_due(view.now_ms):
                 shown = feed.next(view)

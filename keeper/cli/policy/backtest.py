@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from msgspec.structs import replace
 
 from keeper.cli.common.options import amount_option, percent_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
@@ -34,9 +35,21 @@ from keeper.cli.policy.options import (
     with_chain_costs,
     with_progress,
 )
+from keeper.cli.policy.orders import (
+    FeeOption,
+    FillingOption,
+    LimitsOption,
+    OrdersOption,
+    is_given,
+    print_results,
+    runs_on_orders,
+)
 from policies.backtest import fitted_rivals, report, rivals, sweep_report
 from policies.backtest import sweep as search
+from policies.backtest.network_terms import FINALITY_S
 from policies.backtest.notebook import run
+from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.runs import backtest_routing
 from policies.backtest.setting_ranges import parse_range
 from policies.backtest.trial import Settings
 from policies.data import datasets
@@ -140,6 +153,10 @@ def backtest(
     ] = 1,
     funds: Annotated[int, amount_option("Own funds in USD; 0: the record's.")] = 0,
     venue: VenueOption = "",
+    orders: OrdersOption = None,
+    filling: FillingOption = "filling",
+    fee: FeeOption = None,
+    limits: LimitsOption = None,
     html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
     export: Annotated[
         Path | None,
@@ -164,17 +181,41 @@ def backtest(
 
     Prices are replayed in a simulator with rival bidders. On a keeper's record, a policy wins the
     tasks that it would have won against the revealed bids. The table of a protection policy has its
-    duties, rescues and misses.
+    duties, rescues and misses. A routing policy without prices runs on orders, together with a
+    filling policy, beside the built-in policy and no routing.
     """
     settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * UUSD_PER_USD)
     with user_errors():
-        settings = with_bond(settings, context, bond, rival_bond, finality)
         if export is not None:
             tabular.check_path(export)
         outputs = (html, export, export and _decisions_path(export))
-        protect_inputs(outputs, (record, accounts, config, rival_source))
+        protect_inputs(outputs, (record, accounts, config, rival_source, orders, limits))
         check_page(html)
         specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
+        of_orders = OrderOptions(orders, filling, fee, limits)
+        if runs_on_orders(context, of_orders, specs):
+            settings = replace(settings, finality_s=FINALITY_S if finality is None else finality)
+            routed = with_progress(
+                None,
+                as_json or in_process,
+                lambda step: backtest_routing(
+                    *(specs if is_given(context, "policy") else specs[1:]),
+                    orders=of_orders,
+                    settings=with_chain_costs(settings, chain, gas_gwei, 0),
+                    how=read_options_of("", decimal, dates, skip_bad),
+                    start=start,
+                    end=end,
+                    in_process=in_process,
+                    progress=step,
+                ),
+            )
+            if html is not None:
+                html.write_text(routed.page(), encoding="utf-8")
+            if export is not None:
+                routed.save(export)
+            print_results(routed, [path for path in (html, export) if path], as_json)
+            return
+        settings = with_bond(settings, context, bond, rival_bond, finality)
         result = with_progress(
             None,
             as_json or in_process,  # a progress bar would draw over a debugger

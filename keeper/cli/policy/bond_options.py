@@ -27,7 +27,9 @@ BondOption = Annotated[
 RivalBondOption = Annotated[float | None, ether_option("Each rival's ETH; default: as --bond.")]
 FinalityOption = Annotated[
     int | None,
-    duration_option("With --bond: how long a win locks its price; default: 16m.", maximum=86_400),
+    duration_option(
+        "With --bond or for routing: the time to finality; default: 16m.", maximum=86_400
+    ),
 ]
 
 

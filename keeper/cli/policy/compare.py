@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
+from keeper.cli.common.options import amount_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.cli.policy.bond_options import FinalityOption, ether_option
 from keeper.cli.policy.options import (
@@ -26,9 +27,12 @@ from keeper.cli.policy.options import (
     with_chain_costs,
     with_progress,
 )
+from keeper.cli.policy.orders import FeeOption, FillingOption, LimitsOption, OrdersOption
+from policies.api import USD
 from policies.backtest import compare as comparing
 from policies.backtest.network_terms import FINALITY_S, bond_value
 from policies.backtest.rivals import Rival, read_rivals
+from policies.backtest.routing.flow import OrderOptions
 from policies.backtest.trial import Settings
 from policies.data import export
 
@@ -74,6 +78,11 @@ def compare(
         bool,
         typer.Option("--unlimited-bond", help="Bid without bonds, on loans as well as on perps."),
     ] = False,
+    orders: OrdersOption = None,
+    filling: FillingOption = "filling",
+    fee: FeeOption = None,
+    limits: LimitsOption = None,
+    funds: Annotated[int, amount_option("Own funds in USD; 0: the usual ones.")] = 0,
     chain: ChainOption = "",
     gas_gwei: GasOption = 0,
     crash_gas_gwei: CrashGasOption = 0,
@@ -94,16 +103,18 @@ def compare(
     """Run policies in the same many worlds, and say which is better.
 
     Each world draws its own crash, accounts and rivals. The crashes are invented unless --prices
-    names some. Each difference comes with its 95 % interval and its worst world.
+    names some. For routing policies, a world is a week of orders. Each difference comes with its
+    95 % interval and its worst world.
     """
     with user_errors():
         if unlimited_bond and (bond or rival_bond or finality is not None):
             raise ValueError("--unlimited-bond excludes --bond, --rival-bond and --finality")
         if out is not None:
             export.check_path(out)
-        protect_inputs((html, out), (accounts, rivals, *(prices or ())))
+        protect_inputs((html, out), (accounts, rivals, orders, limits, *(prices or ())))
         check_page(html)
         settings = Settings(
+            funds=funds * USD,
             bond=bond_value(bond or 0),
             rival_bond=bond_value(rival_bond or 0),
             finality_s=FINALITY_S if finality is None else finality,
@@ -125,6 +136,7 @@ def compare(
                 how=read_options_of(market, decimal, dates, skip_bad),
                 data=data,
                 accounts=accounts,
+                orders=OrderOptions(orders, filling, fee, limits),
                 keep=keep,
                 on=on,
                 at_once=jobs,

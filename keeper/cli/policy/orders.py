@@ -1,0 +1,82 @@
+"""The options and the output of a backtest of routing policies on cross-chain orders."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from keeper.cli.common.options import percent_option
+from keeper.cli.common.output import console, print_json, print_table
+from keeper.cli.policy.options import print_policy_output
+from policies.api import Kind
+from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.results import RoutingResults
+from policies.sandbox.discovery import describe
+from policies.sandbox.process import PolicySpec
+
+OrdersOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--orders",
+        help="For routing: rows of time, origin, destination, amount and fee; default: invented.",
+    ),
+]
+FillingOption = Annotated[
+    str, typer.Option("--filling", help="For routing: the policy that fills the orders.")
+]
+FeeOption = Annotated[
+    int | None,
+    percent_option(
+        "For routing: each order's fee; default: the file's, or 0.2%.",
+        "--fee",
+        maximum=1_000_000,
+        needs_sign=True,
+    ),
+]
+LimitsOption = Annotated[
+    Path | None,
+    typer.Option("--limits", help="For routing: a keeper.toml whose limits and CCTP fee apply."),
+]
+_ONLY_WITH_PRICES = (
+    "record", "scenario", "data", "accounts", "market", "crash_gas_gwei", "path", "delay",
+    "rival_ppm", "rival_source", "against", "bond", "rival_bond", "no_show_ppm", "seeds", "venue",
+)  # fmt: skip
+
+
+def is_given(context: typer.Context, name: str) -> bool:
+    """Return whether the user gave a parameter of the command."""
+    source = context.get_parameter_source(name)
+    return source is not None and source.name != "DEFAULT"
+
+
+def runs_on_orders(
+    context: typer.Context, options: OrderOptions, specs: Sequence[PolicySpec]
+) -> bool:
+    """Return whether a backtest runs on orders, as that of a routing policy without prices does.
+
+    Raises:
+        ValueError: it does, and an option applies only to prices.
+    """
+    if options == OrderOptions():
+        has_prices = is_given(context, "record") or is_given(context, "scenario")
+        if has_prices or describe(specs[0].target)["kind"] != Kind.ROUTING:
+            return False
+    for option in context.command.params:
+        if option.name in _ONLY_WITH_PRICES and is_given(context, option.name):
+            name = "file of prices" if option.name == "record" else option.opts[0]
+            advice = "; `keeper policy compare` runs many flows" if name == "--seeds" else ""
+            raise ValueError(f"a backtest on orders takes no {name}{advice}")
+    return True
+
+
+def print_results(result: RoutingResults, written: Sequence[Path], as_json: bool) -> None:
+    """Print a routing backtest, and the files that hold it."""
+    print_policy_output([[score] for score in result.scores])
+    if as_json:
+        print_json(result.as_json())
+        return
+    header, *rows = result.rows()
+    print_table(header, rows, result.title)
+    for line in (*result.remarks, *(f"written: {path}" for path in written)):
+        console().print(line, markup=False, soft_wrap=True)
