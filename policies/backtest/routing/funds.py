@@ -92,21 +92,14 @@ class SimulatedFunds:
     def lanes(self) -> tuple[BridgeQuote, ...]:
         """Return the lanes as a policy sees them."""
         terms, capacity = self._flow.bridge, Wide(self.room().value)
-        times = terms.p95_s * 500, terms.p95_s * 1000
         return tuple(
             BridgeQuote(
-                BRIDGE,
-                *ends,
-                USDC,
-                terms.ceiling_ppm,
-                0,
-                *times,
-                SECURITY,
-                capacity,
-                self._send_gas,
+                BRIDGE, origin, destination, USDC, fee_ppm=terms.ceiling_ppm, fee_fixed=0,
+                p50_ms=terms.p95_s * 500, p95_ms=terms.p95_s * 1000, security=SECURITY,
+                capacity=capacity, coin_cost=self._send_gas, wait_ms=self._finality_ms,
             )
-            for ends in permutations(self._flow.chains, 2)
-        )
+            for origin, destination in permutations(self._flow.chains, 2)
+        )  # fmt: skip
 
     def for_filling(self) -> tuple[Holding, ...]:
         """Return the balances as a filling policy sees them."""

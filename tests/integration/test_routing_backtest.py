@@ -1,0 +1,81 @@
+"""`keeper policy backtest` and `compare` judge routing policies on orders."""
+
+import json
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+
+POLICIES = """
+from policies.api import FillingPolicy, RoutingPolicy
+
+class Moves(RoutingPolicy):
+    max_security, refill_ppm = 3, 1_000_000
+
+    def targets(self, view):
+        return {(order.destination, order.asked): order.asked_amount for order in view.orders}
+
+class Any(FillingPolicy):
+    def bid(self, quote, view):
+        return 0
+
+class Broken(FillingPolicy):
+    def bid(self, quote, view):
+        return 1 // 0
+"""
+WEEK_S = 7 * 86_400
+
+
+@pytest.fixture(autouse=True)
+def _files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "mine.py").write_text(POLICIES)
+    rows = (f"{1_713_000_000 + week * WEEK_S},base,ethereum,{60_000 + week}\n" for week in range(6))
+    (tmp_path / "orders.csv").write_text("time,from,to,amount\n" + "".join(rows))
+
+
+def keeper(line, status=0):
+    result = CliRunner().invoke(app, ["policy", *line.split()])
+    assert (result.exit_code == 0) == (status == 0), result.output
+    return result.stdout if status == 0 else f"{result.output} {result.exception}"
+
+
+def test_a_policy_runs_beside_the_built_in_one_and_no_routing(tmp_path):
+    line = "backtest --orders orders.csv --policy mine.py:Moves --html r.html --export r.csv --json"
+    mine, built_in, idle = json.loads(keeper(line))["policies"]
+    assert (built_in["policy"], idle["policy"]) == ("routing@max_security=3", "no routing")
+    # The default limits move 40,000 USD in time, which suffices for every other order.
+    assert (mine["filled"], round(mine["filled_ppm"], -3)) == (3, 500_000)
+    assert idle["missed"]["funds lay on another chain"]["orders"] == 6
+    assert "moves earns most" in (tmp_path / "r.html").read_text()
+    assert "transfers" in (tmp_path / "r.csv").read_text()
+
+
+def test_doing_nothing_is_named_where_transfers_cost_more_than_fees():
+    line = "backtest --orders orders.csv --fee 0.001% --policy mine.py:Moves --filling mine.py:Any"
+    assert "Doing nothing is best" in keeper(line)
+
+
+def test_a_routing_policy_without_prices_runs_on_invented_orders():
+    assert "invented orders" in keeper("backtest --policy mine.py:Moves --to 2024-01-02")
+
+
+def test_routing_policies_are_compared_week_by_week():
+    result = json.loads(keeper("compare observer mine.py:Moves --orders orders.csv --json"))
+    assert (result["winner"], len(result["worlds"])) == ("moves", 6)
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("backtest --orders orders.csv --bond 1", "takes no --bond"),
+        ("backtest --orders orders.csv --policy mine.py:Any", "name it with --filling"),
+        ("backtest --orders orders.csv --filling closer", "takes a filling policy"),
+        ("backtest --orders orders.csv --filling mine.py:Broken", "filling policy broken failed"),
+        ("backtest --orders orders.csv --export orders.csv", "would overwrite an input"),
+        ("compare closer pacing --orders orders.csv", "are for routing policies"),
+    ],
+)
+def test_what_cannot_apply_is_refused(line, message):
+    assert message in " ".join(keeper(line, status=1).split())
