@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from policies.backtest.compare import compare
     from policies.backtest.notebook import Results, run
-    from policies.backtest.routing.flow import OrderOptions
+    from policies.backtest.routing.flow import RoutingOptions
     from policies.backtest.routing.runs import backtest_routing
     from policies.backtest.sweep import sweep
 
-__all__ = ["OrderOptions", "Results", "backtest_routing", "compare", "run", "sweep"]
+__all__ = ["Results", "RoutingOptions", "backtest_routing", "compare", "run", "sweep"]
 _MODULES = {
-    "OrderOptions": "routing.flow",
+    "RoutingOptions": "routing.flow",
     "Results": "notebook",
     "backtest_routing": "routing.runs",
     "compare": "compare",

@@ -15,7 +15,7 @@ from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.judge import CompareRequest, Judge
 from policies.backtest.routing import runs as routing_runs
-from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.trial import Settings
 from policies.data.series import ReadOptions
 from policies.sandbox.process import PolicySpec
@@ -45,7 +45,7 @@ def compare(
     how: ReadOptions | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
-    orders: OrderOptions | None = None,
+    orders: RoutingOptions | None = None,
     keep: Path | str | None = None,
     on: str = "",
     at_once: int = 0,
@@ -105,7 +105,7 @@ def compare(
         how=how or ReadOptions(),
         data=data,
         accounts=accounts,
-        orders=orders or OrderOptions(),
+        orders=orders or RoutingOptions(),
         keep=None if keep is None else Path(keep),
         on=on,
         at_once=at_once,

@@ -10,7 +10,7 @@ from policies.api import Kind
 from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.parallel import Run, run_local, run_on_cluster
-from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.runner import LoadFault
 from policies.backtest.score import Score
 from policies.backtest.sweep_sources import score_or_fault
@@ -39,7 +39,7 @@ class CompareRequest:
     how: ReadOptions
     data: Path | str
     accounts: int | Path | str
-    orders: OrderOptions
+    orders: RoutingOptions
     keep: Path | None
     on: str
     at_once: int

@@ -48,7 +48,7 @@ from policies.backtest import fitted_rivals, report, rivals, sweep_report
 from policies.backtest import sweep as search
 from policies.backtest.network_terms import FINALITY_S
 from policies.backtest.notebook import run
-from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.routing.runs import backtest_routing
 from policies.backtest.setting_ranges import parse_range
 from policies.backtest.trial import Settings
@@ -192,7 +192,7 @@ def backtest(
         protect_inputs(outputs, (record, accounts, config, rival_source, orders, limits))
         check_page(html)
         specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
-        of_orders = OrderOptions(orders, filling, fee, limits)
+        of_orders = RoutingOptions(orders, filling, fee, limits)
         if runs_on_orders(context, of_orders, specs):
             settings = replace(settings, finality_s=FINALITY_S if finality is None else finality)
             routed = with_progress(

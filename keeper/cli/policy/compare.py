@@ -32,7 +32,7 @@ from policies.api import USD
 from policies.backtest import compare as comparing
 from policies.backtest.network_terms import FINALITY_S, bond_value
 from policies.backtest.rivals import Rival, read_rivals
-from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.trial import Settings
 from policies.data import export
 
@@ -136,7 +136,7 @@ def compare(
                 how=read_options_of(market, decimal, dates, skip_bad),
                 data=data,
                 accounts=accounts,
-                orders=OrderOptions(orders, filling, fee, limits),
+                orders=RoutingOptions(orders, filling, fee, limits),
                 keep=keep,
                 on=on,
                 at_once=jobs,

@@ -10,7 +10,7 @@ from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import console, print_json, print_table
 from keeper.cli.policy.options import print_policy_output
 from policies.api import Kind
-from policies.backtest.routing.flow import OrderOptions
+from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.routing.results import RoutingResults
 from policies.sandbox.discovery import describe
 from policies.sandbox.process import PolicySpec
@@ -51,14 +51,14 @@ def is_given(context: typer.Context, name: str) -> bool:
 
 
 def runs_on_orders(
-    context: typer.Context, options: OrderOptions, specs: Sequence[PolicySpec]
+    context: typer.Context, options: RoutingOptions, specs: Sequence[PolicySpec]
 ) -> bool:
     """Return whether a backtest runs on orders, as that of a routing policy without prices does.
 
     Raises:
         ValueError: it does, and an option applies only to prices.
     """
-    if options == OrderOptions():
+    if options == RoutingOptions():
         has_prices = is_given(context, "record") or is_given(context, "scenario")
         if has_prices or describe(specs[0].target)["kind"] != Kind.ROUTING:
             return False

@@ -12,7 +12,7 @@ from policies.data.orders import PastOrder
 
 
 @dataclass(frozen=True, slots=True)
-class OrderOptions:
+class RoutingOptions:
     """A user's choices for a routing backtest.
 
     Args:
@@ -30,7 +30,7 @@ class OrderOptions:
     skips_rounds: bool = True
 
 
-class BridgeTerms(msgspec.Struct, frozen=True):
+class SimulatedBridge(msgspec.Struct, frozen=True):
     """CCTP between all chains. The defaults are those of `keeper bridge add cctp`."""
 
     ceiling_ppm: int = 1_400
@@ -46,7 +46,7 @@ class OrderFlow(msgspec.Struct, frozen=True):
     orders: tuple[PastOrder, ...]
     chains: tuple[int, ...]
     limits: RoutingLimits = RoutingLimits()
-    bridge: BridgeTerms = BridgeTerms()
+    bridge: SimulatedBridge = SimulatedBridge()
     skips_rounds: bool = True
     """Whether rounds become rarer while nothing happens. Without that, a day takes seconds."""
 
@@ -60,7 +60,7 @@ def load(path: Path | str) -> OrderFlow:
     return msgspec.msgpack.decode(Path(path).read_bytes(), type=OrderFlow)
 
 
-def read_limits(path: Path) -> tuple[RoutingLimits, BridgeTerms]:
+def read_limits(path: Path) -> tuple[RoutingLimits, SimulatedBridge]:
     """Return the section `[routing]` of a keeper.toml, and the terms of its CCTP bridge.
 
     Raises:
@@ -73,7 +73,7 @@ def read_limits(path: Path) -> tuple[RoutingLimits, BridgeTerms]:
         cctp = next((row for row in sections.values() if row.get("kind") == "cctp"), {})
         if "routing" not in file and not cctp:
             raise ValueError("it has neither the section [routing] nor a CCTP bridge")
-        usual = BridgeTerms()
+        usual = SimulatedBridge()
         ceiling_ppm = msgspec.convert(cctp.get("fee_ppm", usual.ceiling_ppm), int)
         p95_s = msgspec.convert(cctp.get("p95_s", usual.p95_s), int)
         if not (usual.fee_ppm <= ceiling_ppm < 1_000_000 and 0 < p95_s <= 86_400):
@@ -84,4 +84,4 @@ def read_limits(path: Path) -> tuple[RoutingLimits, BridgeTerms]:
         limits = section_of(msgspec.convert(file.get("routing", {}), dict), RoutingLimits)
     except (ValueError, msgspec.ValidationError) as error:
         raise ValueError(f"{path}: {error}") from error
-    return limits, BridgeTerms(ceiling_ppm, usual.fee_ppm, p95_s)
+    return limits, SimulatedBridge(ceiling_ppm, usual.fee_ppm, p95_s)

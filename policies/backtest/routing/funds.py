@@ -23,7 +23,7 @@ HANDLING_MS = 30_000
 """From the finality of a fill or a transfer until a keeper has relayed it and it is mined."""
 
 
-class _Arrival(NamedTuple):
+class _Incoming(NamedTuple):
     at_ms: int
     chain: int
     amount: int
@@ -48,7 +48,7 @@ class SimulatedFunds:
         self.unpaid = 0
         """The payments for delivered orders that have not arrived."""
         self._own = dict.fromkeys(flow.chains, 0)
-        self._arrivals: list[_Arrival] = []
+        self._arrivals: list[_Incoming] = []
         self._transfers = deque[_Transfer]()
         self._now_ms = 0
 
@@ -118,7 +118,7 @@ class SimulatedFunds:
         self.balances[destination] -= amount
         self.unpaid += payment
         paid_ms = self._now_ms + self._finality_ms + HANDLING_MS
-        heapq.heappush(self._arrivals, _Arrival(paid_ms, origin, payment, 0))
+        heapq.heappush(self._arrivals, _Incoming(paid_ms, origin, payment, 0))
 
     def send(self, act: Act) -> tuple[int, int] | str:
         """Start a transfer, and return its amount and fee, or why a node would refuse it."""
@@ -149,7 +149,7 @@ class SimulatedFunds:
         self._own[origin] -= amount
         self.in_flight[destination] += expected
         arrives_ms = self._now_ms + self._finality_ms + HANDLING_MS
-        heapq.heappush(self._arrivals, _Arrival(arrives_ms, destination, amount - fee, expected))
+        heapq.heappush(self._arrivals, _Incoming(arrives_ms, destination, amount - fee, expected))
         ends_ms = arrives_ms + self._finality_ms
         self._transfers.append(_Transfer(self._now_ms, origin, amount, ends_ms))
         return amount, fee

@@ -19,7 +19,7 @@ from policies.backtest.in_process import LocalPolicies
 from policies.backtest.judge import CompareRequest, run_all
 from policies.backtest.parallel import Run, run_local
 from policies.backtest.rival_policies import RivalPolicy
-from policies.backtest.routing.flow import BridgeTerms, OrderFlow, OrderOptions, read_limits
+from policies.backtest.routing.flow import OrderFlow, RoutingOptions, SimulatedBridge, read_limits
 from policies.backtest.routing.results import BUILT_IN, NO_ROUTING, RoutingResults, assumptions_of
 from policies.backtest.score import Score
 from policies.backtest.time_range import Moment, range_ms
@@ -42,7 +42,7 @@ _INVENTED = "The orders are invented, with the number, sizes and directions of a
 
 def backtest_routing(
     *policies: str | PolicySpec | type[Any],
-    orders: OrderOptions | None = None,
+    orders: RoutingOptions | None = None,
     settings: Settings | None = None,
     how: ReadOptions | None = None,
     start: Moment = None,
@@ -68,7 +68,7 @@ def backtest_routing(
         PolicyFault: a policy crashed, timed out or gave an invalid answer.
         ValueError: a file or a setting is invalid, or a policy is of another kind.
     """
-    options, local = orders or OrderOptions(), LocalPolicies()
+    options, local = orders or RoutingOptions(), LocalPolicies()
     settings = _with_filler(settings or Settings(), options)
     specs = notebook.distinct(
         [notebook.resolve_policy(policy, local, in_process, "") for policy in policies]
@@ -171,12 +171,12 @@ def _weeks(request: CompareRequest) -> tuple[dict[int, list[PastOrder]], list[st
     return weeks, notes
 
 
-def _about(week: Sequence[PastOrder], options: OrderOptions) -> str:
+def _about(week: Sequence[PastOrder], options: RoutingOptions) -> str:
     since = "" if options.file is None else f" from {utc_time(week[0].at_ms // 1000)[:10]}"
     return count(len(week), "order") + since
 
 
-def _invented(seed: int, days: int, options: OrderOptions) -> list[PastOrder]:
+def _invented(seed: int, days: int, options: RoutingOptions) -> list[PastOrder]:
     fee_ppm = order_data.FEE_PPM if options.fee_ppm is None else options.fee_ppm
     return order_data.invent(seed, days, fee_ppm)
 
@@ -190,17 +190,17 @@ def _within(orders: Sequence[PastOrder], start: Moment, end: Moment) -> list[Pas
 
 
 def _flow_of(
-    orders: Sequence[PastOrder], everything: Sequence[PastOrder], options: OrderOptions
+    orders: Sequence[PastOrder], everything: Sequence[PastOrder], options: RoutingOptions
 ) -> OrderFlow:
     """Return the flow of some orders. The keeper has funds on the chains of all of them."""
     chains = sorted({chain for one in everything for chain in (one.origin, one.destination)})
-    limits, bridge = RoutingLimits(), BridgeTerms()
+    limits, bridge = RoutingLimits(), SimulatedBridge()
     if options.limits is not None:
         limits, bridge = read_limits(Path(options.limits))
     return OrderFlow(tuple(orders), tuple(chains), limits, bridge, options.skips_rounds)
 
 
-def _with_filler(settings: Settings, options: OrderOptions) -> Settings:
+def _with_filler(settings: Settings, options: RoutingOptions) -> Settings:
     """Return the settings that select the simulator of orders."""
     settings.costs()  # refuses an unknown chain
     spec = spec_of(options.filling)
