@@ -58,7 +58,7 @@ class Crashes:
                 setting = f"bid_share_ppm={bid * PPM // 100}"
                 own = Strategy("closer", f"\n[policy.liquidation]\n{setting}\n")
                 result = self._result(str(bid), (own, CLOSER, CLOSER), bond)
-                live[bid] = _first_members_profit(result)
+                live[bid] = first_members_profit(result)
                 tested[bid] = _backtest_profit(result, f"closer@{setting}", bond)
                 figure(f"{bond} ETH, a bid of {bid} %: member", live[bid] // USD, "USD")
                 figure(f"{bond} ETH, a bid of {bid} %: backtest", tested[bid] // USD, "USD")
@@ -88,7 +88,7 @@ class Crashes:
                 figure(f"{bond} ETH, {name}: lowest equity", min(result.equities) // USD, "USD")
 
 
-def _first_members_profit(result: CrashResult) -> int:
+def first_members_profit(result: CrashResult) -> int:
     """Return µUSD after prices and gas. Rewards are paid much later, so they are computed."""
     rules = Parameters.decode(result.parameters).competition
     executed = Counter[bytes]()

@@ -24,7 +24,7 @@ class CrashPlan(msgspec.Struct, frozen=True):
     """
 
     strategies: tuple[Strategy, ...]
-    bond_ether: int
+    bond_ether: float
     prices: tuple[int, ...]
     traders: int = 30
     seed: int = 1

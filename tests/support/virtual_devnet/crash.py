@@ -186,7 +186,7 @@ async def main(plan: CrashPlan, folder: Path) -> CrashResult:
         finality_s=FINALITY_S,
         adjust=trader.parameters,
         strategies=plan.strategies,
-        bond_wei=plan.bond_ether * 10**18,
+        bond_wei=round(plan.bond_ether * 10**9) * 10**9,
     ) as cluster:
         async with publishing_prices(cluster) as (feeds, nursery):
             first = feeds.prices[symbol_text(MARKET)]
