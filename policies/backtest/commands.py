@@ -2,7 +2,7 @@
 
 import json
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +11,11 @@ from policies.backtest.network_terms import bond_value
 from policies.backtest.rival_policies import RivalPolicy
 from policies.backtest.rivals import CROWD
 from policies.backtest.trial import Settings
+from policies.sandbox.discovery import value_of
 from policies.sandbox.process import PolicySpec
 
 
-def name_of(policy: PolicySpec | RivalPolicy, changes: Mapping[str, Any] | None = None) -> str:
+def name_of(policy: PolicySpec | RivalPolicy) -> str:
     """Return a policy and its settings as a command takes them."""
     name = policy.name.partition("@")[0]
     location, _, class_name = policy.target.rpartition(":")
@@ -24,19 +25,21 @@ def name_of(policy: PolicySpec | RivalPolicy, changes: Mapping[str, Any] | None 
         name += f":{class_name}"
     elif not location.startswith("policies.") or ":" in name:
         name = policy.target
-    settings = {**policy.config, **(changes or {})}
-    pairs = (
-        f"{key}={value if isinstance(value, str) else json.dumps(value)}"
-        for key, value in settings.items()
-    )
-    return f"{name}@{','.join(pairs)}" if settings else name
+    pairs = [f"{key}={_written(value)}" for key, value in policy.config.items()]
+    if any("," in pair or "@" in pair for pair in pairs):  # only a file can hold such a value
+        return f"{name}@SETTINGS.toml"
+    return f"{name}@{','.join(pairs)}" if pairs else name
 
 
-def options_of(settings: Settings, rivals_file: str = "") -> list[str]:
-    """Return the options that `backtest` and `compare` need for the rivals, bonds and costs."""
+def _written(value: Any) -> str:
+    return value if isinstance(value, str) and value_of(value) == value else json.dumps(value)
+
+
+def _options_of(settings: Settings, rivals: str) -> list[str]:
+    """Return the options for the rivals, the bonds and the costs."""
     usual, words = Settings(), []
     if settings.rivals:
-        words += ["--rivals", "crowd" if settings.rivals == CROWD else rivals_file or "FILE"]
+        words += ["--rivals", "crowd" if settings.rivals == CROWD else rivals]
     for rival in settings.against:
         words += ["--against", name_of(rival)]
     numbers = (
@@ -53,13 +56,19 @@ def options_of(settings: Settings, rivals_file: str = "") -> list[str]:
 
 
 def backtest(
-    source: Sequence[str], policies: Sequence[PolicySpec], settings: Settings, rivals_file: str = ""
+    source: Sequence[str],
+    policies: Sequence[PolicySpec],
+    settings: Settings,
+    rivals: str = "RIVALS",
 ) -> str:
-    """Return the command for some policies. `source` holds the options of prices and accounts."""
+    """Return the command for some policies.
+
+    `source` holds the options of the prices and accounts, and `rivals` the value of `--rivals`.
+    """
     words = ["keeper", "policy", "backtest", *source]
     for at, policy in enumerate(policies):
         words += ["--vs" if at else "--policy", name_of(policy)]
-    words += options_of(settings, rivals_file)
+    words += _options_of(settings, rivals)
     if not (settings.bond or settings.rivals or settings.rival_ppm):
         words += ["--rival-ppm", "0"]
     if settings.seed != Settings().seed:

@@ -8,13 +8,14 @@ of tasks, such as one market.
 
 from collections.abc import Callable, Iterator, Sequence
 from html import escape
-from itertools import cycle
+from itertools import chain, cycle
 from statistics import mean, stdev
 from typing import Any
 
 import msgspec
 
 from policies.api import Kind
+from policies.backtest.bonds import AuctionedBid
 from policies.backtest.charts import COLOURS, Chart, Trace, html_of
 from policies.backtest.network_terms import bond_value
 from policies.backtest.score import Score
@@ -275,6 +276,22 @@ figure text{font-size:11px;fill:#555}figure{margin:1.5rem 0}
 figure text{fill:#aaa}}"""
 
 
+def rivals_text(settings: Settings) -> str:
+    """Return the words that name the rivals of a policy that bids."""
+    prize = {Kind.PROTECTION: "duty", Kind.FILLING: "order"}.get(settings.kind, "task")
+    rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of each {prize}'s profit"
+    if settings.rivals:
+        rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
+            f"{rival.name} bids {rival.share_ppm / 10_000:g} ± {rival.spread_ppm / 10_000:g} %"
+            for rival in settings.rivals
+        )
+    if settings.against:
+        names = ", ".join(rival.name for rival in settings.against)
+        simulated = f", and {rivals}" if settings.rivals or settings.rival_ppm else ""
+        rivals = f"against {names}{simulated}"
+    return rivals
+
+
 def benchmark_text(score: Score, settings: Settings | None) -> str:
     """Return a sentence that describes the scenario in which the policies ran."""
     if settings is None:
@@ -288,17 +305,7 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
             return f"{score.ticks:,} ticks, liquidation after {settings.delay} unhealthy ticks"
         case _:
             pass
-    prize = {Kind.PROTECTION: "duty", Kind.FILLING: "order"}.get(settings.kind, "task")
-    rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of each {prize}'s profit"
-    if settings.rivals:
-        rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
-            f"{rival.name} bids {rival.share_ppm / 10_000:g} ± {rival.spread_ppm / 10_000:g} %"
-            for rival in settings.rivals
-        )
-    if settings.against:
-        names = ", ".join(rival.name for rival in settings.against)
-        simulated = f", and {rivals}" if settings.rivals or settings.rival_ppm else ""
-        rivals = f"against {names}{simulated}"
+    rivals = rivals_text(settings)
     if settings.kind is Kind.PROTECTION:
         return f"{score.ticks:,} ticks, a duty is auctioned for each loan and day, {rivals}"
     if settings.kind is Kind.FILLING:
@@ -392,4 +399,28 @@ def _charts(scores: Sequence[Score], plots: Sequence[tuple[str, str]]) -> list[C
         Chart(name, [Trace(one.policy, *one.values[name]) for one in scores if name in one.values])
         for name in dict.fromkeys(name for score in scores for name in score.values)
     )
-    return [price, *own, *others]
+    return [price, *own, *others[:1], *chain(*map(_bond_charts, scores)), *others[1:]]
+
+
+def _bond_charts(score: Score) -> Iterator[Chart]:
+    """Yield every keeper's free bond and the policy's bids, if the backtest had a bond."""
+    if score.free_bonds:
+        traces = [
+            Trace(name, score.curves["at_ms"], [free / UUSD_PER_USD for free in series])
+            for name, series in score.free_bonds.items()
+        ]
+        yield Chart(f"Free bonds in the run of {score.policy}, USD", traces)
+
+    def dots(label: str, field: str, bids: Sequence[AuctionedBid]) -> Trace:
+        amounts = [getattr(bid, field) / UUSD_PER_USD for bid in bids]
+        return Trace(label, [bid.at_ms for bid in bids], amounts, dots=True)
+
+    if bids := score.bids:
+        traces = [
+            dots("asked", "asked", bids),
+            dots("scaled", "scaled", [bid for bid in bids if bid.scaled != bid.asked]),
+            dots("lowered", "counted", [bid for bid in bids if bid.counted < bid.scaled]),
+            dots("best rival", "best_rival", [bid for bid in bids if bid.best_rival]),
+            dots("price of a win", "price", [bid for bid in bids if bid.won]),
+        ]
+        yield Chart(f"Bids of {score.policy}, USD", traces)

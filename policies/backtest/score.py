@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from keeper.common.units import PPM
+from policies.backtest.bonds import AuctionedBid
 
 MAX_POINTS = 600
 """Points of a plotted curve, about one per pixel."""
@@ -159,6 +160,10 @@ class Score:
     budget_ms: int = 0
     decisions_hash: str = ""
     curves: dict[str, list[int]] = field(default_factory=lambda: {name: [] for name in CURVES})
+    free_bonds: dict[str, list[int]] = field(default_factory=dict)
+    """With a bond: each keeper's free bond at the times of `curves`, by its name."""
+    bids: list[AuctionedBid] = field(default_factory=list)
+    """With a bond: the policy's bids, thinned evenly to at most `MAX_EXTRA_POINTS`."""
     closes: list[AwardResult] = field(default_factory=list)
     said: list[ReportedDecision] = field(default_factory=list)
     """Every decision with its reason, if the backtest was asked to keep them."""
@@ -178,11 +183,14 @@ class Score:
 
     def table(self) -> dict[str, Any]:
         """Return the deterministic totals, without curves and timings."""
-        row = asdict(replace(self, curves={}, closes=[], said=[], values={}))
+        row = asdict(
+            replace(self, curves={}, closes=[], said=[], values={}, free_bonds={}, bids=[])
+        )
         for name in ("curves", "decide_p50_us", "decide_p99_us", "closes", "said", "prints"):
             del row[name]
         del row["_peak"], row["values"], row["of_duties"], row["of_orders"], row["caveats"]
         del row["is_judged"], row["slow_views"], row["slowest_ms"], row["budget_ms"]
+        del row["free_bonds"], row["bids"]
         return row
 
     def add_values(self, at_ms: int, values: dict[str, float]) -> None:

@@ -13,8 +13,8 @@ each period on the next.
 import hashlib
 import itertools
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from statistics import mean
 from typing import Any
@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from policies.api import Kind
-from policies.backtest import report, sweep_report
+from policies.backtest import sweep_noise
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.notebook import (
     check_accounts_apply,
@@ -41,115 +41,17 @@ from policies.backtest.recorded import is_recorded
 from policies.backtest.rivals import read_rivals
 from policies.backtest.score import Score
 from policies.backtest.setting_ranges import MAX_RUNS, SettingRange, combinations
+from policies.backtest.sweep_results import SCORE_COLUMNS, Row, Sweep
 from policies.backtest.sweep_sources import PriceSource, RecordedSource
 from policies.backtest.time_range import Moment, needed_prices
 from policies.backtest.trial import Settings
 from policies.data import export
-from policies.data.export import Columns
 from policies.data.series import ReadOptions
 from policies.data.sources import Opening, as_record
 from policies.records.format import files_in
 from policies.sandbox.discovery import fields_of, source_of
 from policies.sandbox.own_files import files_of
-from policies.sandbox.process import PolicyFault
-
-SCORE_COLUMNS = (
-    "net", "return_ppm", "drawdown", "executed", "lost", "void", "no_shows", "win_ppm", "volume",
-    "paid", "gas", "max_inventory", "bad_debt", "regret", "rewards", "total", "decisions_hash",
-)  # fmt: skip
-"""The fields of `Score` that a row reports. All but the last are numbers.
-
-`lost` counts the tasks that went to rivals, `void` the actions without effect (as when the account
-had recovered), and `no_shows` the awards that were won and not executed. In µUSD, `paid` is the
-auction prices or fees, `max_inventory` the most own funds in use at once, and `regret` the best
-possible profit less the actual one. `total` is the net profit with the `rewards`.
-"""
-Row = dict[str, Any]
-
-
-@dataclass(frozen=True, slots=True)
-class Sweep:
-    """The results of a sweep, with one row per run."""
-
-    rows: tuple[Row, ...]
-    names: tuple[str, ...]
-    """The settings that vary."""
-    assumptions: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()
-    """Corrections to the prices and accounts, and warnings about them."""
-    held_out: tuple[Row, ...] = ()
-    """For each period that was not searched: the `net` of the best settings, and `built_in_net`."""
-    caveats: tuple[str, ...] = ()
-    """Why the auctions may be easier than live ones."""
-    goal: str = "net"
-    """What ranks the settings: `net`, or `total` with a bond, rival policies or a node's record."""
-    limits: tuple[str, ...] = ()
-    """What the backtests cannot judge, such as the use of a scarce bond."""
-
-    def page(self) -> str:
-        """Return a page with the profit over each setting, which loads nothing."""
-        return sweep_report.page(
-            self.names, self.best(), self.held_out, self.goal, self.failed(), self.caveats
-        )
-
-    def _repr_html_(self) -> str:
-        return report.framed(self.page())
-
-    @property
-    def table(self) -> Columns:
-        """All runs as columns; money in µUSD."""
-        return export.columns_of(self.rows)
-
-    def best(self, stretch: int | None = None) -> list[Row]:
-        """Return one row of means per combination of settings that never failed, the best first."""
-        means = []
-        for runs in self._by_settings():
-            rows = [row for row in runs if stretch in (None, row["stretch"])]
-            if rows and not any(row["fault"] for row in runs):
-                scores = {
-                    name: round(mean(row[name] for row in rows)) for name in SCORE_COLUMNS[:-1]
-                }
-                means.append({**self._settings_of(rows[0]), "runs": len(rows), **scores})
-        return sorted(means, key=lambda row: -row[self.goal])
-
-    def failed(self) -> list[Row]:
-        """Return each combination with failed runs: their number, and the first `fault`."""
-        failures = ([row for row in runs if row["fault"]] for runs in self._by_settings())
-        return [
-            {**self._settings_of(rows[0]), "runs": len(rows), "fault": rows[0]["fault"]}
-            for rows in failures
-            if rows
-        ]
-
-    def forward(self) -> list[Row]:
-        """Return the walk-forward test: the profit of each period's best settings in the next."""
-        last = max(row["stretch"] for row in self.rows)
-        results = []
-        for stretch in range(last):
-            settings, next_ranking = (
-                self._settings_of(self.best(stretch)[0]),
-                self.best(stretch + 1),
-            )
-            next_result = next(row for row in next_ranking if settings.items() <= row.items())
-            results.append(
-                {
-                    "stretch": stretch + 1,
-                    **settings,
-                    "net": next_result["net"],
-                    "total": next_result["total"],
-                    "best": next_ranking[0][self.goal],
-                }
-            )
-        return results
-
-    def _settings_of(self, row: Row) -> Row:
-        return {name: row[name] for name in self.names}
-
-    def _by_settings(self) -> Iterable[list[Row]]:
-        groups: dict[tuple[str, ...], list[Row]] = {}
-        for row in self.rows:
-            groups.setdefault(tuple(str(row[name]) for name in self.names), []).append(row)
-        return groups.values()
+from policies.sandbox.process import PolicyFault, PolicySpec
 
 
 def sweep(
@@ -176,6 +78,7 @@ def sweep(
     end: Moment = None,
     test: Sequence[Path | str] | Path | str = (),
     desk: str = "",
+    noise_draws: int = 0,
 ) -> Sweep:
     """Run a policy with many settings and return what each earned.
 
@@ -184,7 +87,7 @@ def sweep(
         policy: a name, `module:Class` or `file.py:Class`; or a class, which runs in this process.
         choices: the values of each setting.
         draw: the number of random combinations; 0: all combinations.
-        seeds: runs per combination.
+        seeds: runs per combination, with other bids of the rivals.
         stretches: the number of equal periods of the record, each run separately.
         rivals: `one` fixed bidder, a `crowd` of three that vary, or a JSON file.
         against: names of liquidation policies that also bid. The rewards then count in the ranking.
@@ -202,6 +105,7 @@ def sweep(
         end: the time at which the search stops. The best settings are then tested on the rest.
         test: other sources on which the best settings are tested, beside the built-in policy.
         desk: a venue in a node's record; empty: the network's own tasks.
+        noise_draws: the draws of other accounts on which the best two settings are run again.
 
     Raises:
         LookupError: there is no such policy, or it has no such setting.
@@ -212,6 +116,7 @@ def sweep(
     """
     if seeds < 1 or stretches < 1:
         raise ValueError(f"seeds and stretches must be at least 1, not {seeds} and {stretches}")
+    sweep_noise.check_draws(noise_draws)
     ranges = (
         [SettingRange(name, tuple(values)) for name, values in choices.items()]
         if isinstance(choices, Mapping)
@@ -285,27 +190,40 @@ def sweep(
         progress(len(saved.rows), len(plans))
         if remaining:
             searched.run([plans[at][1] for at in remaining], local, save_score)
-    rows = tuple(saved.rows[at] for at in range(len(plans)))
-    if path is not None:
-        export.save(export.columns_of(rows), path)
-        saved.close()
-    names = tuple(choice.name for choice in ranges)
-    has_rewards = against or run_settings.bond or isinstance(searched, RecordedSource)
-    goal = "total" if has_rewards else "net"
-    result = Sweep(
-        rows,
-        names,
-        searched.assumptions,
-        searched.notes,
-        caveats=searched.caveats,
-        goal=goal,
-        limits=searched.limits,
-    )
+        rows = tuple(saved.rows[at] for at in range(len(plans)))
+        if path is not None:
+            export.save(export.columns_of(rows), path)
+        has_rewards = against or run_settings.bond or isinstance(searched, RecordedSource)
+        result = Sweep(
+            rows,
+            tuple(choice.name for choice in ranges),
+            searched.assumptions,
+            searched.notes,
+            caveats=searched.caveats,
+            goal="total" if has_rewards else "net",
+            limits=searched.limits,
+            kind=run_settings.kind,
+            settings=run_settings if isinstance(searched, PriceSource) else None,
+        )
+        noise = sweep_noise.ONE_RECORD
+        if isinstance(searched, PriceSource):
+            done = itertools.count(len(plans) + 1)
+            noise = sweep_noise.measure_noise(
+                _best_two(result, spec),
+                searched,
+                record,
+                range(abs(run_settings.seed), abs(run_settings.seed) + noise_draws),
+                result.goal,
+                local,
+                on_run=lambda: progress(next(done), len(plans) + 2 * noise_draws),
+            )
+    saved.close()
     if not result.best():
         first_failure = result.failed()[0]
-        values = ", ".join(f"{name}={first_failure[name]}" for name in names)
+        values = _text_of(result.settings_of(first_failure))
         raise PolicyFault("every setting failed", f"with {values}: {first_failure['fault']}")
-    best = {name: result.best()[0][name] for name in result.names}
+    best = result.settings_of(result.best()[0])
+    result = replace(result, noise=noise, policy=replace(named, config={**named.config, **best}))
     built_in = "closer" if run_settings.kind is Kind.LIQUIDATION else run_settings.kind.value
 
     assumed = list(result.assumptions)
@@ -338,6 +256,17 @@ def sweep(
         *map(tested_on, tests),
     ]
     return replace(result, held_out=tuple(held_out), assumptions=tuple(assumed))
+
+
+def _text_of(config: Row) -> str:
+    return ", ".join(f"{name}={value}" for name, value in config.items())
+
+
+def _best_two(result: Sweep, spec: PolicySpec) -> dict[str, PolicySpec]:
+    """Return the best settings and the first that earned less, if there are any, by name."""
+    by_profit = {row[result.goal]: row for row in reversed(result.best())}
+    configs = (result.settings_of(by_profit[profit]) for profit in sorted(by_profit)[:-3:-1])
+    return {_text_of(one): replace(spec, config={**spec.config, **one}) for one in configs}
 
 
 def _columns_of(result: Score | PolicyFault) -> Row:

@@ -386,6 +386,8 @@ class Trial:
         score = simulator.finish()
         if job.closes:
             send(TrialProgress(count, closes, reported))
+        else:
+            score.bids, score.free_bonds = [], {}
         closes.clear()
         reported.clear()
         score.decisions_hash = digest.hexdigest()

@@ -19,7 +19,7 @@ from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
-from keeper.cli.policy import backtest, compare, control, convert, records
+from keeper.cli.policy import backtest, compare, control, convert, records, sweep
 from keeper.cli.policy.options import (
     ConfigFile,
     DataOption,
@@ -232,7 +232,7 @@ def check(
 app.command()(convert.convert)
 app.command()(backtest.backtest)
 app.command()(compare.compare)
-app.command()(backtest.sweep)
+app.command()(sweep.sweep)
 app.command()(backtest.days)
 app.command(name="rivals")(backtest.rivals_of)
 app.command(name="replay")(records.replay_)

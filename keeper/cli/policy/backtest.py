@@ -1,4 +1,4 @@
-"""`keeper policy backtest | sweep | days | rivals`: simulate policies on historical data.
+"""`keeper policy backtest | days | rivals`: simulate policies on historical data.
 
 `closer` is a built-in liquidation policy.
 """
@@ -15,14 +15,12 @@ from keeper.cli.policy.bond_options import BondOption, FinalityOption, RivalBond
 from keeper.cli.policy.options import (
     CandlePath,
     ChainOption,
-    ClusterOption,
     ConfigFile,
     CrashGasOption,
     DataOption,
     DatesOption,
     DecimalOption,
     GasOption,
-    JobsOption,
     MarketOption,
     PathOption,
     SkipBad,
@@ -44,20 +42,18 @@ from keeper.cli.policy.orders import (
     print_results,
     runs_on_orders,
 )
-from policies.backtest import fitted_rivals, report, rivals, sweep_report
-from policies.backtest import sweep as search
+from policies.backtest import fitted_rivals, report, rivals
 from policies.backtest.network_terms import FINALITY_S
 from policies.backtest.notebook import run
 from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.routing.runs import backtest_routing
-from policies.backtest.setting_ranges import parse_range
 from policies.backtest.trial import Settings
 from policies.data import datasets
 from policies.data import export as tabular
 from policies.sandbox.discovery import spec_of
 
 UUSD_PER_USD = 1_000_000
-_RIVALS_HELP = "The competing bidders: one (a fixed bid), crowd (three that vary), or a JSON file."
+RIVALS_HELP = "The competing bidders: one (a fixed bid), crowd (three that vary), or a JSON file."
 AgainstOption = Annotated[
     list[str] | None,
     typer.Option(help="A policy that bids in the same auctions, such as closer; repeatable."),
@@ -133,7 +129,7 @@ def backtest(
             "Share of the profit that a competitor bids, as 50% or in ppm.", maximum=1_000_000
         ),
     ] = 500_000,
-    rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "one",
+    rival_source: Annotated[str, typer.Option("--rivals", help=RIVALS_HELP)] = "one",
     against: AgainstOption = None,
     bond: BondOption = None,
     rival_bond: RivalBondOption = None,
@@ -272,160 +268,6 @@ def backtest(
 
 def _decisions_path(export: Path) -> Path:
     return export.with_name(f"{export.stem}-decisions{export.suffix}")
-
-
-def sweep(
-    context: typer.Context,
-    choices: Annotated[
-        list[str],
-        typer.Option("--set", help="NAME=1,2,3 or NAME=FROM..TO..STEP; repeat."),
-    ],
-    record: Annotated[
-        Path | None, typer.Argument(help="A record of a keeper or of `convert`, or any price file.")
-    ] = None,
-    policy: Annotated[str, typer.Option(help="Policy whose settings are tried.")] = "closer",
-    scenario: ScenarioOption = "",
-    data: DataOption = Path(),
-    accounts: AccountsOption = "0",
-    market: MarketOption = "",
-    decimal: DecimalOption = None,
-    dates: DatesOption = None,
-    skip_bad: SkipBad = False,
-    chain: ChainOption = "",
-    gas_gwei: GasOption = 0,
-    crash_gas_gwei: CrashGasOption = 0,
-    path: PathOption = CandlePath.FIXED,
-    sample_count: Annotated[
-        int, typer.Option("--random", min=0, help="Sample this many combinations; 0 tries all.")
-    ] = 0,
-    seeds: Annotated[
-        int, typer.Option(min=1, help="Runs per combination, with other rivals' bids.")
-    ] = 1,
-    walk_forward_parts: Annotated[
-        int,
-        typer.Option(
-            "--walk-forward",
-            min=1,
-            help="Split the record into parts, and test each part's best settings on the next.",
-        ),
-    ] = 1,
-    rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "crowd",
-    against: AgainstOption = None,
-    bond: BondOption = None,
-    rival_bond: RivalBondOption = None,
-    finality: FinalityOption = None,
-    seed: Annotated[
-        int, typer.Option(help="Seed of the random combinations, the path and the first run.")
-    ] = 1,
-    jobs: JobsOption = 0,
-    on: ClusterOption = "",
-    venue: VenueOption = "",
-    out: Annotated[
-        Path | None,
-        typer.Option(help="Write a row per run, .csv or .parquet; a sweep with it can be resumed."),
-    ] = None,
-    top: Annotated[int, typer.Option(min=1, help="How many of the best to show.")] = 10,
-    start: FromOption = "",
-    end: Annotated[
-        str, typer.Option("--to", help="Search up to this time, and test the best on the rest.")
-    ] = "",
-    test: Annotated[
-        list[str] | None,
-        typer.Option(help="A day or file to test the best settings on; repeatable."),
-    ] = None,
-    html: Annotated[Path | None, typer.Option(help="Write the charts as one HTML page.")] = None,
-    as_json: JsonFlag = False,
-) -> None:
-    """Backtest many settings of a policy on all cores or a cluster, and show the best."""
-    with user_errors():
-        settings = with_bond(Settings(seed=seed), context, bond, rival_bond, finality)
-        protect_inputs((out, html), (record, accounts, rival_source, *(test or ())))
-        check_page(html)
-        result = with_progress(
-            None,
-            as_json,
-            lambda step: search.sweep(
-                source_of(record, scenario),
-                policy,
-                [parse_range(choice) for choice in choices],
-                draw=sample_count,
-                seeds=seeds,
-                stretches=walk_forward_parts,
-                rivals="" if bond else rival_source,
-                against=against or (),
-                settings=with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
-                random_path=path is CandlePath.RANDOM,
-                how=read_options_of(market, decimal, dates, skip_bad),
-                data=data,
-                accounts=accounts,
-                out=out,
-                on=on,
-                at_once=jobs,
-                progress=lambda done, total: step("runs", done, total),
-                start=start,
-                end=end,
-                test=test or (),
-                desk=venue,
-            ),
-        )
-        if html is not None:
-            html.write_text(result.page(), encoding="utf-8")
-    best = result.best()[:top]
-    forward = result.forward()  # the walk-forward results; a "stretch" is a part of the record
-    if as_json:
-        remarks = {
-            "assumptions": result.assumptions,
-            "limits": result.limits,
-            "notes": result.notes,
-            "held_out": result.held_out,
-            "caveats": result.caveats,
-            "failed": result.failed(),
-        }
-        print_json({"runs": len(result.rows), "best": best, "forward": forward, **remarks})
-        return
-    print_table(
-        (*result.names, "runs", "net profit", "rewards", "max drawdown", "awards won", "bad debt"),
-        [
-            (
-                *(row[name] for name in result.names),
-                row["runs"],
-                report.format_usd(row["net"]),
-                report.format_usd(row["rewards"]),
-                report.format_usd(row["drawdown"]),
-                report.format_percent(row["win_ppm"]),
-                report.format_usd(row["bad_debt"]),
-            )
-            for row in best
-        ],
-        f"{len(result.rows)} runs of {policy}, by {sweep_report.GOALS[result.goal]}; means in USD",
-    )
-    if failed := result.failed():
-        _, *failures = sweep_report.failed_table(result.names, failed[:top])
-        title = f"{len(failed)} {sweep_report.FAILED_TITLE}"
-        print_table((*result.names, "runs", "fault"), failures, title)
-    if forward:
-        print_table(
-            ("part", *result.names, "earned there", "best possible there"),
-            [
-                (
-                    row["stretch"] + 1,
-                    *(row[name] for name in result.names),
-                    report.format_usd(row[result.goal]),
-                    report.format_usd(row["best"]),
-                )
-                for row in forward
-            ],
-            "the best settings of each part, on the next",
-        )
-    if result.held_out:
-        header, *rows = sweep_report.held_out_table(result.held_out, result.goal)
-        print_table(header, rows, sweep_report.HELD_OUT_TITLE)
-    elif not forward:
-        console().print(sweep_report.NOT_HELD_OUT, markup=False)
-    for remark in (*result.assumptions, *result.limits, *result.notes, *result.caveats):
-        console().print(remark, markup=False)
-    if out is not None:
-        console().print(f"all runs: {out}")
 
 
 def days(

@@ -22,7 +22,7 @@ from policies.backtest.bonds import AuctionedBid, SimulatedBond, covered_bid, lo
 from policies.backtest.network_terms import EXECUTION_MS, MAX_BIDS, ROUND_MS
 from policies.backtest.rewards import NetworkRewards
 from policies.backtest.rival_policies import RunningRival
-from policies.backtest.score import Score
+from policies.backtest.score import MAX_EXTRA_POINTS, Score
 from policies.backtest.simulators.network_market import NetworkMarket
 from policies.backtest.trial import (
     LiquidationSimulator,
@@ -221,6 +221,7 @@ class NetworkSimulator(LiquidationSimulator):
             self._mine_until(self._market.now_ms + EXECUTION_MS)
             self.sample()
         score = super().finish()
+        score.bids = self.own_bids[:: 1 + len(self.own_bids) // MAX_EXTRA_POINTS]
         score.rewards = self._payouts.reward_of(_OWN)
         score.wait_ms = self._waited_ms // max(1, score.tasks)
         score.collected_ppm = score.collected * PPM // max(1, score.bonuses)
