@@ -14,7 +14,7 @@ from policies import api
 
 
 class _Accounts(Sequence[api.Account]):
-    """What the view's field holds. msgspec compares, prints and encodes the field directly."""
+    """What the view's field holds. msgspec reads the field directly to encode a view."""
 
     def __init__(self, make: Callable[[], Iterable[api.Account]]) -> None:
         self._make = make
@@ -32,21 +32,27 @@ class _Accounts(Sequence[api.Account]):
     def __iter__(self) -> Iterator[api.Account]:
         return iter(self.rows)
 
-    def __eq__(self, other: object) -> bool:
-        return self.rows == other
-
-    def __hash__(self) -> int:
-        return hash(self.rows)
-
-    def __repr__(self) -> str:
-        return repr(self.rows)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return tuple, (self.rows,)
-
 
 class LazyView(api.MarketView, frozen=True):
-    """A view that `with_accounts` can fill. `replace` keeps its accounts uncomputed."""
+    """A view that `with_accounts` can fill. It compares, prints and pickles as a plain view."""
+
+    def _plain(self) -> api.MarketView:
+        return api.MarketView(**(asdict(self) | {"accounts": self.accounts}))
+
+    def __eq__(self, other: object) -> bool:
+        return self._plain() == (other._plain() if isinstance(other, LazyView) else other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(self._plain())
+
+    def __repr__(self) -> str:
+        return repr(self._plain())
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        return self._plain().__reduce__()
 
 
 _FIELD: Any = vars(api.MarketView)["accounts"]

@@ -6,11 +6,14 @@ A comparison here has fewer worlds than the default, which makes all three goals
 
 import hashlib
 from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from statistics import fmean
 
 from policies.api import PPM, LiquidationPolicy, MarketView, TaskQuote
 from policies.backtest.compare import compare
 from policies.backtest.network_terms import bond_value
+from policies.backtest.parallel import cores
 from policies.backtest.trial import Settings
 from policies.backtest.verdict import PolicyVerdict
 from scripts.benches._figure import at_least, at_most, figure
@@ -84,3 +87,11 @@ def print_figures(results: Sequence[PolicyVerdict]) -> None:
     at_most("verdict_names_the_worse", sum(one.winner == "halfabsent" for one in unequal), unit, 0)
     better = fmean(fmean(one.outcomes[0].profits) for one in results)
     figure("verdict_worse_policy_earns_less_by", 100 * fmean(map(_gain, unequal)) / better, "%")
+
+
+def main(first_seed: int) -> None:
+    """Run all comparisons on all cores, and print the figures."""
+    with ProcessPoolExecutor(cores()) as pool:
+        print_figures(
+            list(pool.map(partial(run_comparison, first_seed=first_seed), range(COMPARISONS)))
+        )
