@@ -58,7 +58,7 @@ class Crashes:
                 setting = f"bid_share_ppm={bid * PPM // 100}"
                 own = Strategy("closer", f"\n[policy.liquidation]\n{setting}\n")
                 result = self._result(str(bid), (own, CLOSER, CLOSER), bond)
-                live[bid] = first_members_profit(result)
+                live[bid] = members_profit(result, 0)
                 tested[bid] = _backtest_profit(result, f"closer@{setting}", bond)
                 figure(f"{bond} ETH, a bid of {bid} %: member", live[bid] // USD, "USD")
                 figure(f"{bond} ETH, a bid of {bid} %: backtest", tested[bid] // USD, "USD")
@@ -88,20 +88,20 @@ class Crashes:
                 figure(f"{bond} ETH, {name}: lowest equity", min(result.equities) // USD, "USD")
 
 
-def first_members_profit(result: CrashResult) -> int:
+def members_profit(result: CrashResult, keeper: int) -> int:
     """Return µUSD after prices and gas. Rewards are paid much later, so they are computed."""
     rules = Parameters.decode(result.parameters).competition
     executed = Counter[bytes]()
     profit = 0
     for task in result.executions:
         executed[bytes([task.keeper])] += task.bonus
-        if task.keeper == 0:
+        if task.keeper == keeper:
             gas = task.gas_wei * result.prices[-1] // WEI_PRICE_PER_MICRO_USD
             spent = task.gas_wei // rules.bond_per_unit
             refund = gas_refund(spent, rules.gas_allowance, task.bonus)
             profit += task.bonus - task.price - gas + refund
     pool = sum(task.price for task in result.executions) * AuctionRules().reward_ppm // PPM
-    return profit + pool_shares(pool, executed).get(bytes([0]), 0)
+    return profit + pool_shares(pool, executed).get(bytes([keeper]), 0)
 
 
 def _backtest_profit(result: CrashResult, policy: str, bond: int) -> int:

@@ -1,8 +1,9 @@
 """Check the verdict of `keeper policy compare`, and fixed bids, among whole keepers.
 
-Each run plays a crash on virtual time, and takes two to four CPU minutes. A world of `compare` is
-far too large for that. A live world therefore has only the two steepest minutes of its crash, two
-of its rivals and a few traders, with bonds that are small enough to be scarce.
+Each run plays a crash on virtual time, and takes about two CPU minutes. A world of `compare` is
+far too large for that. A live world therefore has only the two steepest minutes of its crash, one
+of its rivals and a few traders, with bonds that are small enough to be scarce. Both policies run in
+one network, because results depend on the seconds at which members see the prices.
 """
 
 import json
@@ -21,14 +22,15 @@ from policies.backtest.crash_worlds import CrashWorlds
 from policies.backtest.trial import Settings
 from policies.data.crashes import invented
 from policies.sandbox.discovery import split_settings
-from scripts.benches._competition_members import DAY, first_members_profit
+from scripts.benches._competition_members import DAY, members_profit
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.shared_data import shared_path
 from tests.support.virtual_devnet.competition import CrashPlan, CrashResult, run_crash
 
 CAPPED = "tests.support.virtual_devnet.capped_policy:Capped"
-LIMIT, RIVALS_LIMIT = 20 * USD, 15 * USD
-LAST_AWARDS_S = 40
+FIRST_FALL_STEPS = 17
+"""The prices of the real day until every trader has a task."""
+LAST_AWARDS_S = 20
 """How long a run continues after its last price."""
 PAIR = ("pacing", "closer")
 COMPARED_WORLDS = 30
@@ -62,60 +64,50 @@ def _steepest_minutes(seed: int) -> tuple[int, ...]:
     return price_steps(candles[start : start + 1 + MINUTES]) if fall_ppm >= MIN_FALL_PPM else ()
 
 
-def _live_profit(policy: str, seed: int, runs: Path) -> int:
-    """Return a policy's µUSD with rewards, as one of three members in a world."""
+def play_world(seed: int, runs: Path) -> CrashResult:
+    """Let the two policies and a world's first rival compete in its steepest minutes."""
     with TemporaryDirectory() as folder:
         _, settings = CrashWorlds(Settings(), accounts=1).write(seed, Path(folder, "world"))
-    rivals = (_strategy(rival.name) for rival in (settings.against * 2)[:2])
+    strategies = tuple(map(_strategy, (*PAIR, settings.against[0].name)))
     prices = _steepest_minutes(seed)
-    seconds = len(prices) * STEP_S + LAST_AWARDS_S
-    plan = CrashPlan((_strategy(policy), *rivals), BOND_ETHER, prices, TRADERS, seed, seconds)
-    return first_members_profit(_played(plan, runs / f"{seed}-{policy}.json"))
+    plan = CrashPlan(strategies, BOND_ETHER, prices, TRADERS, seed, _seconds_of(prices))
+    return _played(plan, runs / f"world-{seed}.json")
 
 
-def live_totals(runs: Path) -> dict[str, int]:
-    """Print each policy's profit in each live world, and return its total."""
-    totals = dict.fromkeys(PAIR, 0)
-    for seed in islice(filter(_steepest_minutes, count(FIRST_SEED)), WORLDS):
-        for policy in PAIR:
-            profit = _live_profit(policy, seed, runs)
-            figure(f"whole keepers, world {seed}: {policy}", profit / USD, "USD")
-            totals[policy] += profit
-    return totals
+def _seconds_of(prices: tuple[int, ...]) -> int:
+    return len(prices) * STEP_S + LAST_AWARDS_S
 
 
 def same_order(runs: Path) -> None:
     """Print whether the policy that `compare` names also earns more among whole keepers."""
+    totals = dict.fromkeys(PAIR, 0)
+    for seed in islice(filter(_steepest_minutes, count(FIRST_SEED)), WORLDS):
+        result = play_world(seed, runs)
+        for keeper, policy in enumerate(PAIR):
+            profit = members_profit(result, keeper)
+            figure(f"whole keepers, world {seed}: {policy}", profit / USD, "USD")
+            totals[policy] += profit
     (lead,) = compare(*PAIR, worlds=COMPARED_WORLDS).leads
-    name = f"{lead.ahead} over {lead.behind}"
+    name = f"lead of {lead.ahead} over {lead.behind}"
     least = lead.interval[0] if lead.interval else 0
-    figure(f"compare: the least lead of {name}", least / USD, "USD", "> 0", lead.is_clear)
-    totals = live_totals(runs)
+    figure(f"compare: the least {name}", least / USD, "USD", "> 0", lead.is_clear)
     live = totals[lead.ahead] - totals[lead.behind]
-    figure(
-        f"whole keepers on three new worlds: the lead of {name}", live / USD, "USD", "> 0", live > 0
-    )
+    figure(f"whole keepers on three new worlds: the {name}", live / USD, "USD", "> 0", live > 0)
 
 
 def fixed_bids(runs: Path) -> None:
-    """Print how many wins cost more than a policy of at most $20 has asked for."""
-    prices, rival = crash_steps(shared_path(DAY)), _strategy(f"{CAPPED}@limit={RIVALS_LIMIT}")
-    for name, fixed in (("scaled", "false"), ("fixed", "true")):
-        strategies = _strategy(f"{CAPPED}@limit={LIMIT},fixed_bids={fixed}"), rival, rival
-        plan = CrashPlan(strategies, 4, prices, seconds=len(prices) * STEP_S + LAST_AWARDS_S)
-        executions = _played(plan, runs / f"{name}.json").executions
-        wins = [task for task in executions if task.keeper == 0]
+    """Print how many wins cost more than a policy asked for, with fixed and with scaled bids."""
+    prices = crash_steps(shared_path(DAY))[:FIRST_FALL_STEPS]
+    rival = _strategy(f"{CAPPED}Rival")
+    plan = CrashPlan((_strategy(CAPPED), rival, rival), 4, prices, seconds=_seconds_of(prices))
+    executions = _played(plan, runs / "fixed-bids.json").executions
+    for name, is_fixed in (("scaled", False), ("fixed", True)):
+        wins = [task for task in executions if (task.keeper, task.is_fixed) == (0, is_fixed)]
         dearer = sum(task.price > task.asked for task in wins)
         at_least(f"live awards won with a {name} bid", len(wins), "awards", 1)
-        figure(
-            f"highest price of a {name} bid",
-            max((task.price for task in wins), default=0) / USD,
-            "USD",
-        )
-        if name == "fixed":
-            at_most("live awards that cost more than a policy's fixed bid", dearer, "awards", 0)
-        else:
-            figure("live awards that cost more than a policy's scaled bid", dearer, "awards")
+        # Unless some scaled bid costs more, the crash cannot tell the two kinds apart.
+        check, goal = (at_most, 0) if is_fixed else (at_least, 1)
+        check(f"live awards that cost more than a policy's {name} bid", dearer, "awards", goal)
 
 
 def main(runs: Path | None = None) -> None:

@@ -42,7 +42,8 @@ class Long(msgspec.Struct, frozen=True):
 class ExecutedTask(msgspec.Struct, frozen=True):
     """A liquidation. Times count from the first price, and amounts are µUSD.
 
-    `asked` is the highest price that the first keeper's policy has asked for in its auction.
+    `asked` is the highest price that the first keeper's policy has asked for in its auction, and
+    `is_fixed` is whether that bid was fixed.
     """
 
     keeper: int
@@ -54,6 +55,7 @@ class ExecutedTask(msgspec.Struct, frozen=True):
     price: int
     gas_wei: int
     asked: int = 0
+    is_fixed: bool = False
 
 
 class CrashResult(msgspec.Struct, frozen=True):

@@ -12,7 +12,6 @@ from tests.support.faults import clock
 clock.install()
 
 import sys
-from collections import Counter
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import patch
@@ -114,14 +113,16 @@ def _booked(keeper: KeeperProcess) -> int:
         return IncomeLedger(store).net(IncomeKind.LIQUIDATIONS)
 
 
-def _auctions_of(keeper: KeeperProcess) -> dict[bytes, tuple[AuctionRecord, int]]:
-    """Return each auction by its id, with the highest price that the policy had asked for."""
-    auctions, asked = {}, Counter[bytes]()
+def _auctions_of(keeper: KeeperProcess) -> dict[bytes, tuple[AuctionRecord, Act | None]]:
+    """Return each auction by its id, with the policy's highest bid for it."""
+    auctions, highest = {}, dict[bytes, Act]()
     for entry in entries_in(keeper.home / "records"):
         if isinstance(entry, Decided):
-            asked |= {act.task: act.price for act in entry.decisions if isinstance(act, Act)}
+            for act in entry.decisions:
+                if isinstance(act, Act) and act.price >= highest.get(act.task, act).price:
+                    highest[act.task] = act
         elif isinstance(entry, AuctionRecord):
-            auctions[entry.id] = entry, asked.pop(entry.task, 0)
+            auctions[entry.id] = entry, highest.pop(entry.task, None)
     return auctions
 
 
@@ -143,7 +144,7 @@ async def _result(
     keepers = [keeper.keys and keeper.keys.address for keeper in cluster.keepers]
     executions = []
     for log in facts[venue.id].events("Awards", EXECUTED_TOPIC):
-        auction, asked = auctions[log.topics[1]]
+        auction, act = auctions[log.topics[1]]
         executor = address(log.topics[3])
         bonus = unsigned(log.data, 3)
         listed_ms = auction.at_ms - (auction.view - auction.listed) * TICK_MS
@@ -157,7 +158,8 @@ async def _result(
                 bonus=bonus,
                 price=min(bonus, auction.price) if executor == auction.winner else 0,
                 gas_wei=unsigned(log.data, 4),
-                asked=asked,
+                asked=0 if act is None else act.price,
+                is_fixed=act is not None and bool(act.fixed),
             )
         )
     opened = [accounts.holdings(account, start_s) for account in ids]
