@@ -189,6 +189,7 @@ class ScriptedNode:
                 bond,
                 1_234,
                 56,
+                17_850_000,
             ).json()
             for one in keepers
         ]
@@ -236,6 +237,7 @@ async def test_the_page_keeps_text_as_text_and_is_live_only_with_fresh_views(tmp
             assert browser.text("#ranking .bond") == "$25.00 free, more in 30 s"
             assert browser.text("#ranking .direct") == "+1,234 filled"
             assert browser.text("#ranking .races") == "56 races lost"
+            assert browser.text("#ranking .unranked") == "$17.85 not yet ranked"
             until_present(browser, "#ranking polyline", 8)
             until_present(browser, "img", 0)
             pointer = "new PointerEvent('pointerdown', { bubbles: true })"

@@ -140,12 +140,12 @@ class LiveScore(ApiObject):
     slashed_wei: int  # the penalties that were taken from its bond
     slashed_uusd: int  # their value when they were taken
     net_uusd: int  # `earned_uusd` less the penalties and the gas of its liquidations
-    unranked_uusd: int | None  # income in the own ledger that is not final; null for other keepers
     curve_uusd: list[int]  # `net_uusd` at each of `curve_ms`, for the leaders and this keeper
     bond_wei: int  # its bond
     bond: Json[LiveBond] | None  # null if it does not compete
     direct_fills: int  # its paid deliveries without an award, such as early fills
     lost_races: int | None  # early orders that a rival delivered first; null for other keepers
+    unranked_uusd: int | None  # income in the own ledger that is not final; null for other keepers
 
 
 class LiveRanking(ApiObject):

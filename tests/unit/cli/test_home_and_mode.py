@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
 from keeper.cli.common import reload as command_side
@@ -15,8 +16,10 @@ from keeper.cli.common.amounts import parse_units
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.node import reload, startup
+from keeper.node.doctor import home as doctor
 from keeper.node.standalone import StandaloneNode
 from keeper.node.supervisor import locked
+from keeper.policy_runtime.control import PolicyControl
 from keeper.settings import config, keys
 from keeper.settings.promotion import name_policy
 from tests.support import conditions
@@ -208,3 +211,15 @@ def test_amounts_are_read_exactly_or_refused():
     for text in ("", "0", "-1", "1,5", "0,500", "1e3", "0.0000001", "nan", "9" * 99):
         with pytest.raises(ConfigError, match="not an amount"):
             parse_units(text, 6, "")
+
+
+def test_a_keeper_starts_with_a_setting_that_has_two_values_and_names_it(home):
+    name_policy(home, "liquidation", "closer@bid_share_ppm=1")
+    with (home / "keeper.toml").open("a") as file:
+        file.write("\n[policy.liquidation]\nbid_share_ppm = 2\n")
+    settings = config.load(home)
+    with capture_logs() as events:
+        spec = PolicyControl().configured_spec(settings, "liquidation")
+    assert spec.config == {"bid_share_ppm": 2}
+    assert "bid_share_ppm has two values" in events[0]["error"]
+    assert "bid_share_ppm has two values" in str(doctor.policies(settings))

@@ -87,7 +87,7 @@ function cells(score, place, node, token) {
         score.unranked_uusd &&
           html(
             "small",
-            { title: "In this keeper's ledger. The ranking counts a payment once it is final." },
+            { class: "unranked", title: "The ranking counts a payment once it is final" },
             `${dollars(score.unranked_uusd)} not yet ranked`,
           ),
         score.lost_races &&
