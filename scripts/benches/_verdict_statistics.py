@@ -1,7 +1,10 @@
 """Repeat comparisons with disjoint seeds, and count how often their verdicts are right.
 
-A small world has a tenth of the accounts and of the bond, and only the 30 minutes around the low.
-A comparison here has fewer worlds than the default, which makes all three goals harder.
+A small world has 200 accounts, and only the 20 minutes around the low. The usual bond runs out in
+few of them, so a policy that ignores half of its tasks is known to be worse; with a much smaller
+bond, it might gain by saving it.
+
+A comparison here has half of the default number of worlds.
 """
 
 import hashlib
@@ -18,8 +21,8 @@ from policies.backtest.trial import Settings
 from policies.backtest.verdict import PolicyVerdict
 from scripts.benches._figure import at_least, at_most, figure
 
-COMPARISONS, WORLDS, ACCOUNTS = 40, 30, 60
-SMALL = Settings(bond=bond_value(0.1), first=600, ticks=180)
+COMPARISONS, WORLDS, ACCOUNTS = 40, 30, 200
+SMALL = Settings(bond=bond_value(1), first=660, ticks=120)
 
 
 def _draw_ppm(salt: bytes, name: bytes) -> int:

@@ -1,4 +1,4 @@
-"""A sweep gives the same bytes on a Ray cluster as on this machine."""
+"""A sweep and a comparison give the same bytes on a Ray cluster as on this machine."""
 
 import os
 import subprocess
@@ -24,13 +24,15 @@ for out, on in (("here.csv", ""), ("there.csv", "ray")):
         out=Path(out),
         on=on,
     )
+    compared = policies.compare("mine/mine.py:Mine", "pacing", worlds=3, accounts=100, on=on)
+    compared.save(f"worlds-{out}")
 """
 # Ray listens on all interfaces and probes for cloud providers, so it gets a loopback-only network.
 LOOPBACK_ONLY = ["unshare", "-rn", "sh", "-c", 'ip link set lo up && "$@"', "-"]
 LOCAL_RAY = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 
 
-def test_a_sweep_runs_unchanged_on_a_cluster(tmp_path) -> None:
+def test_a_sweep_and_a_comparison_run_unchanged_on_a_cluster(tmp_path) -> None:
     pytest.importorskip("ray", reason="the extra `cluster` is not installed")
     if subprocess.run(["env", *LOOPBACK_ONLY, "true"], check=False).returncode:
         pytest.skip("needs unshare, ip and permission to create a network namespace")
@@ -45,3 +47,4 @@ def test_a_sweep_runs_unchanged_on_a_cluster(tmp_path) -> None:
         timeout=300,
     )
     assert (tmp_path / "there.csv").read_bytes() == (tmp_path / "here.csv").read_bytes()
+    assert (tmp_path / "worlds-there.csv").read_text() == (tmp_path / "worlds-here.csv").read_text()
