@@ -138,7 +138,7 @@ def too_slow(scores: Sequence[Score]) -> list[str]:
     """
     slow = sorted((one for one in scores if one.slow_views > 1), key=lambda one: one.slowest_ms)
     return [
-        f"{score.policy} took up to {score.slowest_ms:,} ms of CPU time for a view, and exceeded"
+        f"{score.policy} took up to {score.slowest_ms:,} ms for a view, and exceeded"
         f" its live limit of {score.budget_ms:,} ms in {score.slow_views:,} views of one run. A"
         " keeper would discard those answers, which this result counts. Make the policy faster, or"
         " raise `budget_ms` in its class."
@@ -155,7 +155,8 @@ def _network(record: Path, settings: Settings) -> list[str]:
         f" {(settings.rival_bond or settings.bond) // USD:,} USD. A winner executes after"
         f" {EXECUTION_MS // 1000} s, and its lock lasts {settings.finality_s:,} s more."
         " Rewards include gas refunds. Where bonds nearly suffice, a few seconds more or less can"
-        " halve the profit of a low bid.",
+        " halve the profit of a low bid. A policy sees each task as it was 4 s before its award,"
+        " and a bid that is not fixed keeps its share of the bonus.",
         f"The backtest keeps the {count(len(start.accounts), 'account')} with a perp and no loan."
         f" Margins and bonuses are those of a new network with {FINALITY_S // 60} minutes to"
         " finality, without offsets for hedges. No trader answers a margin call.",

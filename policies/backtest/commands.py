@@ -9,7 +9,7 @@ from typing import Any
 from policies.backtest.costs import GWEI
 from policies.backtest.network_terms import bond_value
 from policies.backtest.rival_policies import RivalPolicy
-from policies.backtest.rivals import CROWD
+from policies.backtest.rivals import CROWD, Rival
 from policies.backtest.trial import Settings
 from policies.sandbox.discovery import value_of
 from policies.sandbox.process import PolicySpec
@@ -39,7 +39,8 @@ def _options_of(settings: Settings, rivals: str) -> list[str]:
     """Return the options for the rivals, the bonds and the costs."""
     usual, words = Settings(), []
     if settings.rivals:
-        words += ["--rivals", "crowd" if settings.rivals == CROWD else rivals]
+        named = {CROWD: "crowd", (Rival("rival", usual.rival_ppm),): "one"}
+        words += ["--rivals", named.get(settings.rivals, rivals)]
     for rival in settings.against:
         words += ["--against", name_of(rival)]
     numbers = (
@@ -59,11 +60,11 @@ def backtest(
     source: Sequence[str],
     policies: Sequence[PolicySpec],
     settings: Settings,
-    rivals: str = "RIVALS",
+    rivals: str = "RIVALS.json",
 ) -> str:
     """Return the command for some policies.
 
-    `source` holds the options of the prices and accounts, and `rivals` the value of `--rivals`.
+    `source` holds the options of the prices and accounts, and `rivals` names the rivals' file.
     """
     words = ["keeper", "policy", "backtest", *source]
     for at, policy in enumerate(policies):

@@ -46,7 +46,8 @@ def judge(request: CompareRequest) -> PolicyComparison:
                 runs.append(Run(policy, world_settings, str(record)))
         first = Path(runs[0].record)
         remarks = [drawn.remark(), *assumptions.common_to_worlds(first, runs[0].settings)]
-        remarks += (*notes, *notes_in(first))
+        remarks += notes
+        remarks += (new for new in notes_in(first) if not any(new in note for note in notes))
         results = run_all(runs, request)
     each = len(request.specs)
     outcomes = tuple(

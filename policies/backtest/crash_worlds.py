@@ -24,6 +24,7 @@ from policies.data.convert import merge_by_market, notes_of, write
 from policies.data.crashes import CrashPrices
 from policies.data.datasets import DAYS, series_of
 from policies.data.series import ReadOptions, read
+from policies.data.sources import is_record
 
 ACCOUNTS = (200, 1_000)
 """The range of a world's accounts, from the default of a price file to that of a named day."""
@@ -86,6 +87,8 @@ def read_crashes(
         path = Path(source)
         if str(source) in DAYS and (isinstance(source, str) or not path.exists()):
             series = [series_of(str(source), data)]
+        elif path.is_dir() or (path.exists() and is_record(path)):
+            raise ValueError(f"{source} is no price file; each world draws its path from candles")
         elif path.exists():
             series = merge_by_market(read(path, how))
         else:
@@ -126,13 +129,13 @@ class CrashWorlds:
 
     def remark(self) -> str:
         """Return what varies between the worlds, and what does not."""
-        crash = (
-            f"one of the {count(len(self.given), 'crash', 'crashes')} in your prices"
-            if self.given
-            else f"an invented crash, shaped after {len(crashes.REAL_SHAPES)} real ones"
-        )
-        drawn, fixed = [crash, "the path inside its candles"], []
-        if self.given:
+        drawn, fixed = ["the path inside each candle"], []
+        if not self.given:
+            drawn.insert(0, f"an invented crash, shaped after {len(crashes.REAL_SHAPES)} real ones")
+        elif len(self.given) == 1:
+            fixed.append(f"this crash ({self.given[0].about})")
+        else:
+            drawn.insert(0, f"one of the {len(self.given)} crashes in your prices")
             fixed.append("these crashes")
         (fixed if isinstance(self.accounts, HoldingsFile) else drawn).append("the accounts")
         if self._draws_rivals:
@@ -141,7 +144,7 @@ class CrashWorlds:
             fixed.append("the rivals")
         if self._draws_bond:
             drawn.append("the rivals' bond, from half to twice yours")
-        text = f"Each world draws {'; '.join(drawn[:-1])}; and {drawn[-1]}."
+        text = f"Each world draws: {'; '.join(drawn)}."
         held = " and ".join(name.replace("the ", "these ") for name in fixed)
         return f"{text} The intervals hold only for {held}." if fixed else text
 

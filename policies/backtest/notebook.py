@@ -212,7 +212,7 @@ def run(
                 settings=None,
                 scores=tuple((score,) for score in rerun_scores),
                 limits=recorded.limits_of(desk),
-                caveats=lacks,
+                caveats=(*lacks, *too_slow(rerun_scores)),
             )
         settings = within(record, settings, start, end)
         check_accounts_apply(accounts, kind)

@@ -131,7 +131,8 @@ class _LocalSession:
     elapsed_us, printed = 0, ""
 
     def __init__(self, policy: api.Policy) -> None:
-        self.feed, self._caller = ViewFeed(ready_of(policy.manifest)), PolicyCaller(policy, None)
+        self.ready = ready_of(policy.manifest)
+        self.feed, self._caller = ViewFeed(self.ready), PolicyCaller(policy, None)
         api.plotted.clear()
 
     async def decide(self, view: MarketView) -> api.Answer:
@@ -213,6 +214,7 @@ async def rerun_policy(
 
     def on_answer(view: MarketView, answer: api.Answer) -> None:
         times.append(session.elapsed_us)
+        score.count_if_slow(view, session.elapsed_us // 1000)
         digest.update(decisions_bytes(answer.decisions))
         if score.ticks % sample_interval == 1 or sample_interval == 1:
             accounting.sample()
@@ -222,6 +224,7 @@ async def rerun_policy(
     async with (
         open_session(spec) if local is None else nullcontext(_LocalSession(local)) as session
     ):
+        score.budget_ms = session.ready.budget_ms
         await play(session, islice(entries_in(path), entries), accounting, between, on_answer)
     if not score.ticks:
         raise RecordError(f"{path}: has no views in this range of time")

@@ -7,6 +7,8 @@ import msgspec
 
 from keeper.common.units import PPM
 from policies.backtest.bonds import AuctionedBid
+from policies.interface.view import MarketView
+from policies.sandbox.limits import extra_s
 
 MAX_POINTS = 600
 """Points of a plotted curve, about one per pixel."""
@@ -199,6 +201,12 @@ class Score:
             times, series = self.values.setdefault(name, ([], []))
             times.append(at_ms)
             series.append(value)
+
+    def count_if_slow(self, view: MarketView, cpu_ms: int) -> None:
+        """Count an answer for which a node would not have waited."""
+        if cpu_ms > self.budget_ms and cpu_ms > self.budget_ms + 1000 * extra_s(view):
+            self.slow_views += 1
+            self.slowest_ms = max(self.slowest_ms, cpu_ms)
 
     def earn(self, amount: int) -> None:
         """Book a profit or a loss."""

@@ -23,6 +23,7 @@ import msgspec
 
 from policies.api import Kind
 from policies.backtest import sweep_noise
+from policies.backtest.assumptions import too_slow
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.notebook import (
     check_accounts_apply,
@@ -182,8 +183,12 @@ def sweep(
         saved = _SavedRows(path if digest else None, digest)
         remaining = [at for at in range(len(plans)) if at not in saved.rows]
 
+        slow: dict[str, Score] = {}
+
         def save_score(run_index: int, result: Score | PolicyFault) -> None:
             at = remaining[run_index]
+            if isinstance(result, Score) and too_slow([result]):
+                slow[result.policy] = result
             saved.add(at, plans[at][0] | _columns_of(result))
             progress(len(saved.rows), len(plans))
 
@@ -199,7 +204,7 @@ def sweep(
             tuple(choice.name for choice in ranges),
             searched.assumptions,
             searched.notes,
-            caveats=searched.caveats,
+            caveats=(*searched.caveats, *too_slow(list(slow.values()))),
             goal="total" if has_rewards else "net",
             limits=searched.limits,
             kind=run_settings.kind,

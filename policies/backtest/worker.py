@@ -48,7 +48,6 @@ from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker as sandbox
 from policies.sandbox.audit import AuditHook
 from policies.sandbox.diagnosis import decoding_error, missing_size
-from policies.sandbox.limits import extra_s
 from policies.views import ViewFeed
 
 ROWS_PER_MESSAGE = 2_000
@@ -362,10 +361,7 @@ class Trial:
                 elapsed = clock() - before
                 times_us[elapsed // 1_000] += 1
                 if elapsed > score.budget_ms * 1_000_000:
-                    cpu_ms = (time.thread_time_ns() - cpu_before) // 1_000_000
-                    if cpu_ms > score.budget_ms + 1000 * extra_s(shown):
-                        score.slow_views += 1
-                        score.slowest_ms = max(score.slowest_ms, cpu_ms)
+                    score.count_if_slow(shown, (time.thread_time_ns() - cpu_before) // 1_000_000)
             if isinstance(answer, api.Fault):
                 return answer
             digest.update(decisions_bytes(answer))

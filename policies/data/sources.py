@@ -73,7 +73,7 @@ def as_record(
     custom_accounts = accounts_or_count(accounts, how.decimal if how else "")
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
-    if day is None and (path.is_dir() or (path.exists() and _is_record(path))):
+    if day is None and (path.is_dir() or (path.exists() and is_record(path))):
         # `head_of` returns the header of a record, a dictionary.
         if path_seed is not None and (path.is_dir() or PATH_SEED not in head_of(path)):
             raise ValueError(
@@ -151,7 +151,8 @@ def _rewrite_with_accounts(record: Path, out: Path, accounts: int | HoldingsFile
     write_ticks(ticks, out, accounts, {"seed": 1, **head})
 
 
-def _is_record(path: Path) -> bool:
+def is_record(path: Path) -> bool:
+    """Return whether a file begins as a record does."""
     with path.open("rb") as file:
         return file.read(len(MAGIC)) == MAGIC
 

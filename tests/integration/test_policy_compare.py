@@ -1,6 +1,7 @@
 """`keeper policy compare` runs policies in the same worlds, which differ from each other."""
 
 import json
+import re
 import shlex
 import tomllib
 from pathlib import Path
@@ -47,7 +48,7 @@ def test_a_policy_that_bids_is_better_than_one_that_never_does() -> None:
     assert result.winner == "pacing"
     assert result.table["profit"][:12] == [0] * 12
     assert len(set(result.table["profit"][12:])) == 12
-    assert "hold only for these crashes and these rivals" in str(result)
+    assert re.search(r"hold only for this crash \(ETH.*\) and these rivals", str(result))
     assert (done[0], done[-1]) == ((0, 24), (24, 24))
 
 
@@ -120,6 +121,7 @@ def test_other_kinds_are_compared_on_a_price_file(policy: str, tmp_path: Path) -
         (["hedging", "observer"], {}, "cannot rank hedging"),
         (["closer", "pacing"], {"worlds": 0}, "1 to 5,000"),
         (["closer", "pacing"], {"prices": "none.csv"}, "no file none.csv"),
+        (["closer", "pacing"], {"prices": "."}, "is no price file"),
     ],
 )
 def test_bad_input_is_refused(names, options, message) -> None:
