@@ -228,6 +228,10 @@ def sweep(
         values = _text_of(result.settings_of(first_failure))
         raise PolicyFault("every setting failed", f"with {values}: {first_failure['fault']}")
     best = result.settings_of(result.best()[0])
+    profits = [row[result.goal] for row in result.best()]
+    if 1 < profits.count(profits[0]) < len(profits):
+        ties = f"The first {profits.count(profits[0])} rows earned exactly the same."
+        noise = replace(noise, sentence=f"{ties} {noise.sentence}")
     result = replace(result, noise=noise, policy=replace(named, config={**named.config, **best}))
     built_in = "closer" if run_settings.kind is Kind.LIQUIDATION else run_settings.kind.value
 

@@ -46,8 +46,9 @@ def test_a_sweep_says_whether_its_best_setting_is_within_the_noise(parities, wit
     assert ("is within the noise" in found.page()) is within_noise
 
 
-def test_a_sweep_without_the_test_against_noise_says_so() -> None:
-    found = policies.sweep("sample", Choosy, {"parity": [0, 1]}, **CRASH)
+def test_a_sweep_names_a_tie_and_says_that_it_did_not_test_the_noise() -> None:
+    found = policies.sweep("sample", Choosy, {"parity": [0, -1, 2]}, **CRASH)
+    assert found.noise.sentence.startswith("The first 2 rows earned exactly the same.")
     assert "not tested against noise" in found.noise.sentence
 
 
