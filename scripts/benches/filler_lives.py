@@ -17,13 +17,15 @@ clock.install()
 import argparse
 import json
 import resource
+import select
 import tempfile
 import traceback
-from concurrent.futures import ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
+from collections.abc import Iterator
 from dataclasses import asdict
 from multiprocessing import get_context
+from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import Any
 
 from scripts.benches._figure import at_most, figure
 from tests.support.filler_lives.checker import GOAL_S, LifeOutcome
@@ -39,17 +41,19 @@ def parse() -> argparse.Namespace:
     add("--seeds", default="0:20", help="FIRST:END, or seeds with commas")
     add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
     add("--retry", action="store_true", help="run the failed lives of that file again")
+    add("--workers", type=int, default=1, help="the lives that run at once")
+    add("--minutes", type=int, help="end each life after so many minutes")
     add("--verbose", action="store_true", help="show the events of every life")
     return parser.parse_args()
 
 
-def live(seed: int) -> LifeOutcome:
+def live(seed: int, cut_s: int | None) -> LifeOutcome:
     """Return the outcome of one life. An unexpected error counts as a violation."""
     outcome, plan = LifeOutcome(seed), Plan.of(seed)
     try:
         with tempfile.TemporaryDirectory() as folder:
             choices = set_up_of(plan, Path(folder))
-            run_in_world(choices, lambda world: Life(plan, world, outcome).run())
+            run_in_world(choices, lambda world: Life(plan, world, outcome).run(cut_s))
     except Exception:  # noqa: BLE001  the other lives go on
         outcome.violations.append(f"Recovery: the life ended early: {traceback.format_exc()}")
     usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
@@ -57,20 +61,37 @@ def live(seed: int) -> LifeOutcome:
     return outcome
 
 
-def run(seed: int, options: argparse.Namespace) -> LifeOutcome:
-    """Run a life in a copy of this process, and record it."""
-    try:
-        with ProcessPoolExecutor(1, get_context("fork")) as child:
-            outcome = child.submit(live, seed).result()
-    except BrokenProcessPool:
-        outcome = LifeOutcome(seed, ["Recovery: the life's process was killed"])
+def send_life(seed: int, cut_s: int | None, parent: Connection) -> None:
+    """Send the outcome of one life."""
+    parent.send(live(seed, cut_s))
+
+
+def run(seeds: list[int], workers: int, cut_s: int | None) -> Iterator[LifeOutcome]:
+    """Run each life in a copy of this process, and yield the outcomes as they come."""
+    context, running = get_context("fork"), dict[Any, tuple[int, Any]]()
+    while seeds or running:
+        while seeds and len(running) < workers:
+            seed, (here, there) = seeds.pop(0), context.Pipe()
+            running[here] = seed, context.Process(target=send_life, args=(seed, cut_s, there))
+            running[here][1].start()
+            there.close()
+        for here in select.select(list(running), [], [])[0]:
+            seed, process = running.pop(here)
+            try:
+                yield here.recv()
+            except EOFError:
+                yield LifeOutcome(seed, ["Recovery: the life's process was killed"])
+            process.join()
+
+
+def record(outcome: LifeOutcome, options: argparse.Namespace) -> None:
+    """Store a life's outcome, and show its events if it has failed."""
     if options.results:
         with options.results.open("a") as file:
             file.write(json.dumps(asdict(outcome)) + "\n")
     if outcome.violations or options.verbose:
-        replay = f"scripts/bench filler_lives --seeds {seed} --verbose"
+        replay = f"scripts/bench filler_lives --seeds {outcome.seed} --verbose"
         sys.stderr.write("\n  ".join([replay, *outcome.events, *outcome.violations]) + "\n")
-    return outcome
 
 
 def main() -> bool:
@@ -81,9 +102,10 @@ def main() -> bool:
     if options.results and options.results.exists():
         rows = map(json.loads, options.results.read_text().splitlines())
         done = {row["seed"]: LifeOutcome(**row) for row in rows}
-    for seed in seeds:
-        if seed not in done or (options.retry and done[seed].violations):
-            done[seed] = run(seed, options)
+    due = [seed for seed in seeds if seed not in done or (options.retry and done[seed].violations)]
+    for outcome in run(due, options.workers, options.minutes and 60 * options.minutes):
+        record(outcome, options)
+        done[outcome.seed] = outcome
     lives = [done[seed] for seed in seeds]
     resumed = [life.resumed_s for life in lives if life.resumed_s is not None]
     figure("filler_lives_run", len(lives), "lives")

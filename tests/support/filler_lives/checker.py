@@ -146,7 +146,7 @@ class Checker:
         health = await self._world.member.ready() if self._world.member.process else None
         if health is None:
             return
-        self.status = "; ".join(text for _, text in health["reasons"] + health["notes"])
+        self.status = "; ".join(row["text"] for row in health["reasons"] + health["notes"])
         transfers = transfers_of(self._world)
         has_sent, self._burns = len(transfers) > self._burns, len(transfers)
         if has_sent:

@@ -61,8 +61,11 @@ class Life:
         self._checker = Checker(plan, world, outcome)
         self._machine = trio.Lock()
 
-    async def run(self) -> None:
-        """Live through the orders and the faults, and then let everything become final."""
+    async def run(self, cut_s: float | None = None) -> None:
+        """Live through the orders and the faults, and then let everything become final.
+
+        With `cut_s`, the life ends at that time, and the ledger is not compared.
+        """
         plan, checker = self._plan, self._checker
         checker.note(f"{plan.targets} from {plan.funds}; {plan.limits}")
         end_s = max([ORDERS_S, *(fault.end_s + RECOVERY_S for fault in plan.faults)])
@@ -72,11 +75,14 @@ class Life:
                     nursery.start_soon(self._order, number)
                 for fault in plan.faults:
                     nursery.start_soon(self._strike, fault)
-                await self._watch(end_s)
-            await self._raise_limits()
-        await self._settle()
+                await self._watch(cut_s or end_s)
+                if cut_s:
+                    nursery.cancel_scope.cancel()
+            if not cut_s:
+                await self._raise_limits()
+                await self._settle()
+                checker.check_ledger()
         checker.check_lateness()
-        checker.check_ledger()
 
     @contextmanager
     def _views_recorded(self) -> Iterator[None]:

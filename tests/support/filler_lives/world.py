@@ -8,7 +8,7 @@ The operator's part follows the manual: `keeper bridge add`, and the sections of
 import os
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, chdir
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, chdir
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from unittest.mock import patch
@@ -50,6 +50,16 @@ USD = 10**6
 BLOCK_S, TICK_S = 12, 12
 FEED_S = 1_900
 """The time between two rounds of the feeds, whose prices do not change."""
+SLOWER_POLLS_S = {
+    "node.dashboard.overview.POLL_S": 60,
+    "network.status.risk.REPORT_INTERVAL_S": 60,
+    "network.duties.due_calls.sender.POLL_S": BLOCK_S,
+    "policy_runtime.control.POLL_S": BLOCK_S,
+    "policy_runtime.instance.POLL_S": BLOCK_S,
+    "guard.background.TICK_S": 60,
+    "guard.service.RELOAD_S": 60,
+}
+"""Loops that neither fill nor route. Each of their rounds costs CPU time."""
 FILLED_TOPIC = type_hash("Filled(bytes32,bytes32,address,bytes32)")
 
 
@@ -281,10 +291,11 @@ def run_in_world(choices: SetUp, story: Callable[[World], Awaitable[T]]) -> T:
         chdir(folder),
         patch.dict(os.environ, XDG_STATE_HOME=folder),
         patch.multiple(traders, VENUES=CHAINS[1:], TICK_S=TICK_S),
-        patch("keeper.node.dashboard.overview.POLL_S", 60),
-        patch("keeper.network.status.risk.REPORT_INTERVAL_S", 60),
+        ExitStack() as polls,
         virtual_anvils(),
         keepers_as_tasks(),
         inline_policies(),
     ):
+        for name, seconds in SLOWER_POLLS_S.items():
+            polls.enter_context(patch(f"keeper.{name}", seconds))
         return trio.run(main, clock=virtual)
