@@ -27,6 +27,7 @@ from keeper.network.runners.auction.market_view import ExecutionCosts, market_vi
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.orders import wait_for_order
+from keeper.network.runners.skips import RepeatedSkips
 from keeper.network.runners.stored_orders import StoredOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
@@ -98,13 +99,15 @@ class DeleverageRunner(PolicyLoop):
         self._unknown_on: set[ChainId] = set()
         self.reduced = 0
         self.reductions = FailedAttempts("reduction of an own position")
+        self._skips, self._hub = RepeatedSkips("reduction of an own position"), network.hub
         self._stored = StoredOrders(
             network, owner, executor, DELEVERAGE_PROFILE, chains, self.reductions
         )
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the reductions that fail, and those from before the start that hold up others."""
+        """Yield the reductions that fail or are skipped, and earlier ones that hold up others."""
         yield from self.reductions.pending()
+        yield from self._skips.pending()
         for chain in sorted(self._unknown_on):
             cause = "its outcome is unknown, so its account is not reduced further"
             yield PendingWork("earlier reduction", chain, None, 2 * SEND_S, cause)
@@ -123,6 +126,10 @@ class DeleverageRunner(PolicyLoop):
         earlier = await self._stored.beyond(snapshot, nursery)
         self._unknown_on = {order.chain for order in earlier if order.traded is None}
         outcome = await self._policy.decide(self._build_view(snapshot))
+        if self._executor.mode is Mode.LIVE:  # an account belongs to no single chain
+            self._skips.record(
+                outcome.decisions, {one.task: self._hub for one in outcome.decisions}
+            )
         for act in outcome.decisions:
             if not isinstance(act, Act) or act.task in self._busy:
                 continue

@@ -403,8 +403,8 @@ _NETWORK = {
     ),
     "overdue_work": AlertKind(
         SOON, NOTE, "overdue_work", "Work is overdue.", "No work is overdue for that cause",
-        "A withdrawal, decision, transfer, due call or periodic check has passed its expected time."
-        " The alert names it, its age and the last cause.",
+        "A withdrawal, decision, transfer, due call or periodic check has passed its expected time,"
+        " or a policy keeps skipping its work. The alert names the age and the last cause.",
         "Remove that cause if it is your keeper's. Otherwise tell the owner or the governor.",
         raise_after_s=20.0,
     ),

@@ -17,6 +17,8 @@ from keeper.network.runners.stored_orders import StoredOrder
 
 ASSUMED_LATENCY_MS = 45_000
 """The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
+LATENCY_LIFE_S = 600.0
+"""An older measurement is ignored, because a slow fill may prevent those that would correct it."""
 COOLDOWN_S = 30.0
 """The cooldown after a venue rejects an order."""
 
@@ -52,6 +54,7 @@ class PendingOrders:
         self.unknown_on: set[ChainId] = set()
         """The chains with a stored order whose outcome is not known."""
         self._latency_ms = dict.fromkeys(chains, ASSUMED_LATENCY_MS)
+        self._fills = defaultdict[ChainId, Schedule](Schedule)
         self._rejections = defaultdict[PositionKey, Schedule](Schedule)
 
     def add(self, position: PositionKey, size: int) -> PendingOrder:
@@ -63,7 +66,15 @@ class PendingOrders:
     def mark_filled(self, order: PendingOrder) -> None:
         """Record a fill, and average its latency into the estimate for its chain."""
         order.is_filled, chain = True, order.position.chain
-        self._latency_ms[chain] = (self._latency_ms[chain] + order.age_ms) // 2
+        self._latency_ms[chain] = (self._usual_ms(chain) + order.age_ms) // 2
+        self._fills[chain].start()
+
+    def _usual_ms(self, chain: ChainId) -> int:
+        measured_ms, has_expired = (
+            self._latency_ms[chain],
+            self._fills[chain].is_due(LATENCY_LIFE_S),
+        )
+        return min(measured_ms, ASSUMED_LATENCY_MS) if has_expired else measured_ms
 
     def drop(self, order: PendingOrder) -> None:
         """Forget an order that was not placed."""
@@ -110,4 +121,4 @@ class PendingOrders:
             for order in self._orders
             if order.position == position and not order.is_filled
         ]
-        return max([self._latency_ms[position.chain], *ages_ms])
+        return max([self._usual_ms(position.chain), *ages_ms])

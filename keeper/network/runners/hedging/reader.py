@@ -25,6 +25,7 @@ from policies import api
 
 log = structlog.get_logger(__name__)
 
+NO_VENUE = "no own account has collateral or credit, or no venue can be read"
 READ_TIMEOUT_S = 6.0
 """The time for the three requests that read one chain."""
 UNUSED_CREDIT_PPM = 50_000
@@ -116,7 +117,7 @@ class HedgeReader:
                 return f"the funds on chain {chain} are unknown; check its endpoints"
             if self._orders.any_on(chain):
                 return f"the outcome of an order on chain {chain} is unknown; check its endpoints"
-        return "" if venues else "no own account has collateral or credit, or no venue can be read"
+        return "" if venues else NO_VENUE
 
     async def _read_chain(
         self, spec: ChainSpec, base_view: api.MarketView

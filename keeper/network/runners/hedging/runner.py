@@ -38,9 +38,10 @@ from keeper.network.runners.auction.market_view import ExecutionCosts, market_vi
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.deleverage import OWN_ACCOUNTS
 from keeper.network.runners.hedging.pending import PendingOrder, PendingOrders, PositionKey
-from keeper.network.runners.hedging.reader import HedgeReader
+from keeper.network.runners.hedging.reader import NO_VENUE, HedgeReader
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.orders import wait_for_order
+from keeper.network.runners.skips import HINDERED_S
 from keeper.network.runners.stored_orders import StoredOrder, StoredOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
@@ -128,9 +129,13 @@ class Hedger(PolicyLoop):
             yield pending_read("read of the venue for hedging", chain, error)
         for chain in self._chains_with_unknown_orders:
             yield PendingWork("hedge", chain, "paused", 2 * SEND_S, self._paused)
-        if self._executor.mode is Mode.LIVE and not self._paused:
+        hub = self._network.hub  # an exposure belongs to no single chain
+        is_live = self._executor.mode is Mode.LIVE
+        if is_live and self._paused == NO_VENUE and not self._reader.errors:
+            cause = "no own account has collateral or credit at a venue; see `credit`"
+            yield PendingWork("hedge", hub, "no venue", HINDERED_S, cause, remedy=_SHOW)
+        if is_live and not self._paused:
             for skip in filter(is_blocked, self._decisions):
-                hub = self._network.hub  # an exposure belongs to no single chain
                 yield PendingWork("hedge", hub, skip.task, 2 * SEND_S, skip.why, remedy=_SHOW)
         yield from self._renewals.pending()
         yield from self._attempts.pending()

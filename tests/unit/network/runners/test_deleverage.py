@@ -16,16 +16,19 @@ from keeper.common.units import ChainId
 from keeper.network.runners import deleverage
 from keeper.network.runners.deleverage import MAX_TASKS, DeleverageRunner
 from keeper.network.runners.orders import OrderOutcome
+from keeper.network.runners.skips import HINDERED_S
 from keeper.settings.keys import address_of
 from keeper.transactions.request import Mode, Status, TaskOutcome
-from policies.api import Act, PlanStep, Wide
+from policies.api import Act, PlanStep, Skip, Wide
 from tests.support.clearing_model import USD, A, ClearingEnv
 from tests.support.scripted_policy import ScriptedPolicy, complete_round
 from tests.support.stub_lenders import StubChain
 
 CHAIN, VENUE, MARKET, ACCOUNT = ChainId(7), b"\x70" * 20, b"ETH-USD".ljust(32, b"\0"), b"\x11" * 32
 SPEC = SimpleNamespace(id=CHAIN, contract=lambda _name: VENUE)
-NETWORK = SimpleNamespace(chains=(SPEC,), account=lambda _owner, at: bytes([0x11 + at]) * 32)
+NETWORK = SimpleNamespace(
+    hub=CHAIN, chains=(SPEC,), account=lambda _owner, at: bytes([0x11 + at]) * 32
+)
 LEG = Leg(CHAIN, VENUE, MARKET, LegKind.PERP, 100, 0, 0)
 
 
@@ -147,3 +150,23 @@ async def test_a_failed_reduction_ends_when_the_policy_wants_none(monkeypatch, a
     await trio.sleep(READ_S)
     await complete_round(rig.runner, SNAPSHOT)
     assert not list(rig.runner.reductions.pending())
+
+
+@pytest.mark.parametrize(
+    ("mode", "why", "is_overdue"),
+    [
+        (Mode.LIVE, "the price of ETH-USD is 90000 ms old", True),
+        (Mode.LIVE, "health is already at the target of 1200000 ppm", False),
+        (Mode.SHADOW, "the price of ETH-USD is 90000 ms old", False),
+    ],
+)
+async def test_a_reduction_that_stays_skipped_is_overdue(
+    monkeypatch, autojump_clock, mode, why, is_overdue
+):
+    rig = Rig(monkeypatch, Status.SUCCEEDED, mode)
+    rig.policy.decisions = (Skip(b"task", why),)
+    for _ in range(12):
+        await complete_round(rig.runner, SNAPSHOT)
+        await trio.sleep(HINDERED_S / 10)
+    causes = [work.cause for work in rig.runner.pending() if work.expected_s == 0]
+    assert causes == [f"{why}; see max_age_ms"] * is_overdue

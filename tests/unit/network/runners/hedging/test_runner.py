@@ -19,6 +19,12 @@ from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call, topic
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import BorrowingIndex
+from keeper.network.runners.hedging.pending import (
+    ASSUMED_LATENCY_MS,
+    LATENCY_LIFE_S,
+    PendingOrders,
+    PositionKey,
+)
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import NEWEST_RULE_SET
@@ -414,3 +420,24 @@ async def test_a_venue_of_version_5_offers_less_credit_for_less_time(autojump_cl
         await runner.run()
     older, newer = policy.views[0].venues
     assert (newer.room, newer.until_ms) == (older.room // 2, older.until_ms - 120_000)
+
+
+async def test_a_policy_without_any_venue_is_pending(autojump_clock, nursery, monkeypatch):
+    async def no_venues(*_):
+        return []
+
+    monkeypatch.setattr("keeper.network.runners.hedging.reader.HedgeReader.read", no_venues)
+    runner, *_ = hedger()
+    await run_round(runner, nursery)
+    (work,) = runner.pending()
+    assert "no own account has collateral or credit" in work.cause
+
+
+async def test_one_slow_fill_does_not_price_a_venue_out_for_good(autojump_clock):
+    pending, position = PendingOrders([FIRST]), PositionKey(b"account", FIRST, b"market")
+    order = pending.add(position, 1)
+    await trio.sleep(6 * 3_600)
+    pending.mark_filled(order)
+    assert pending.latency_ms(position) > 3 * 3_600_000
+    await trio.sleep(LATENCY_LIFE_S)
+    assert pending.latency_ms(position) == ASSUMED_LATENCY_MS
