@@ -14,7 +14,6 @@ The keeper's own transfers do not count as demand. If a view (the policy's input
 them, they are estimated from the funds in flight.
 """
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Annotated, ClassVar
 
@@ -28,12 +27,15 @@ from policies.interface.units import Wide
 from policies.interface.view import BridgeQuote, Holding, MarketView
 from policies.lib.duties import held_needs
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
+from policies.lib.skip_causes import CLOSED_LANES, NO_BALANCE, SHORT, refill_task
 from policies.lib.view_index import EVERYWHERE, active_stops
 
 Key = tuple[int, bytes]
 """(chain, asset) of a balance."""
 IN_USE_MS = 7 * 86_400_000
 """How long a balance keeps its reserve after it was last spent from."""
+NEAR_LEVEL = 20
+"""A balance that is this many times its shortfall is no cause for an alert."""
 _MAX_WIDE = (1 << 126) - 1
 """A bound that fits `Wide`, the API's 128-bit integer."""
 
@@ -194,8 +196,8 @@ def refill(
     assets = ", ".join(sorted({symbol_text(asset) for _, asset in stocks})) or "unknown"
     unknown = [
         Skip(
-            _task_id(key),
-            f"this keeper has no balance of {_name(key)} to refill; its assets are {assets}",
+            refill_task(*key),
+            f"{NO_BALANCE} {_name(key)} to refill; its assets are {assets}",
         )
         for key in sorted(targets.keys() - stocks.keys())
     ]
@@ -224,6 +226,7 @@ def _transfers(
     spare_funds = {key: spare(stock, targets[key]) for key, stock in stocks.items()}
     return [
         _replenish(key, shortfall, lasts_ms.get(key, _MAX_WIDE), view, spare_funds, config)
+        or _skip(key, shortfall, stocks[key], view, spare_funds, config)
         for key in sorted(stocks, key=lambda key: (key not in uncovered, key))
         if (shortfall := order_quantity(stocks[key], targets[key])) > 0
     ]
@@ -231,10 +234,6 @@ def _transfers(
 
 def _name(key: Key) -> str:
     return f"{symbol_text(key[1])} on chain {key[0]}"
-
-
-def _task_id(key: Key) -> bytes:
-    return hashlib.sha256(b"routing" + key[0].to_bytes(8, "big") + key[1]).digest()
 
 
 def _lanes(view: MarketView, config: RoutingConfig) -> list[BridgeQuote]:
@@ -259,8 +258,8 @@ def _replenish(
     view: MarketView,
     spare_funds: dict[Key, int],
     config: RoutingConfig,
-) -> Decision:
-    """Return the best transfer to a balance that will run out in `lasts_ms`.
+) -> Act | None:
+    """Return the best transfer to a balance that will run out in `lasts_ms`, if there is one.
 
     Any remainder of the shortfall waits for the next view.
     """
@@ -268,24 +267,14 @@ def _replenish(
     for lane in _lanes(view, config):
         if (lane.destination, lane.asset) != key:
             continue
-        free = min(spare_funds.get((lane.origin, lane.asset), 0), int(lane.capacity))
-        amount = min(ceil_div((shortfall + lane.fee_fixed) * PPM, PPM - lane.fee_ppm), free)
-        if amount <= lane.fee_fixed:
-            continue
-        cost = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
-        rate = ceil_div(cost * PPM, amount)
-        if rate > config.max_cost_ppm:
+        amount, rate = _amount_and_rate(lane, shortfall, spare_funds)
+        if amount <= lane.fee_fixed or rate > config.max_cost_ppm:
             continue
         late_ms = max(0, lane.p95_ms - lasts_ms)
         offer = (late_ms, rate, lane.p95_ms, lane.bridge, amount, lane)
         best = offer if best is None or offer[:4] < best[:4] else best
-    name, task_id = _name(key), _task_id(key)
     if best is None:
-        why = f"{name} is {shortfall} short, and no bridge can refill it within limits"
-        classes = [lane.security for lane in view.bridges if (lane.destination, lane.asset) == key]
-        if classes and min(classes) > config.max_security:
-            why += f"; its bridges need max_security = {min(classes)}"
-        return Skip(task_id, why)
+        return None
     _, rate, _, _, amount, lane = best
     spare_funds[(lane.origin, lane.asset)] -= amount
     min_out = amount - ceil_div(amount * lane.fee_ppm, PPM) - lane.fee_fixed
@@ -301,15 +290,70 @@ def _replenish(
         ),
         blobs=(("asset", lane.asset),),
     )
-    reason = f"{name} is {shortfall} short; {amount} from chain {lane.origin} at {rate} ppm"
+    reason = f"{_name(key)} is {shortfall} short; {amount} from chain {lane.origin} at {rate} ppm"
     return Act(
-        task_id,
+        refill_task(*key),
         price=0,
         size=Wide(amount),
         ttl_ms=config.deadline_ms,
         why=reason,
         steps=(step,),
     )
+
+
+def _amount_and_rate(
+    lane: BridgeQuote, shortfall: int, spare_funds: Mapping[Key, int]
+) -> tuple[int, int]:
+    """Return the amount to send over a lane, and its cost in ppm."""
+    free = min(spare_funds.get((lane.origin, lane.asset), 0), int(lane.capacity))
+    amount = min(ceil_div((shortfall + lane.fee_fixed) * PPM, max(PPM - lane.fee_ppm, 1)), free)
+    cost = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
+    return amount, ceil_div(cost * PPM, max(amount, 1))
+
+
+def _skip(
+    key: Key,
+    shortfall: int,
+    stock: Stock,
+    view: MarketView,
+    spare_funds: Mapping[Key, int],
+    config: RoutingConfig,
+) -> Skip:
+    """Return why no lane refills a balance, with the setting that rules out each one."""
+    causes = [
+        _obstacle(lane, shortfall, view, spare_funds, config)
+        for lane in view.bridges
+        if (lane.destination, lane.asset) == key
+    ]
+    decimals = next((row.decimals for row in view.prices if row.market == key[1]), None)
+    amount = shortfall if decimals is None else f"{shortfall / 10**decimals:,.2f}"
+    verdict = "it is near its level" if shortfall * NEAR_LEVEL <= stock.position else SHORT
+    why = "; ".join(dict.fromkeys(causes)) or CLOSED_LANES
+    return Skip(refill_task(*key), f"{_name(key)} is {amount} short, and {verdict}; {why}")
+
+
+def _obstacle(
+    lane: BridgeQuote,
+    shortfall: int,
+    view: MarketView,
+    spare_funds: Mapping[Key, int],
+    config: RoutingConfig,
+) -> str:
+    """Return why a lane was not chosen."""
+    if lane.security > config.max_security:
+        return f"its bridges need max_security = {lane.security} in [policy.routing]"
+    if lane.p95_ms > config.deadline_ms:
+        return f"a lane takes {lane.p95_ms} ms, over deadline_ms = {config.deadline_ms}"
+    if lane.fee_ppm > config.max_cost_ppm or lane.fee_ppm >= PPM:
+        return f"a lane costs {lane.fee_ppm} ppm, over max_cost_ppm = {config.max_cost_ppm}"
+    if lane not in _lanes(view, config):
+        return "a circuit breaker stops a lane"
+    amount, rate = _amount_and_rate(lane, shortfall, spare_funds)
+    spare_there = spare_funds.get((lane.origin, lane.asset), 0)
+    cost = f"a transfer costs {rate} ppm, over max_cost_ppm = {config.max_cost_ppm}"
+    if amount == spare_there:
+        return f"chain {lane.origin} has too few spare funds" + f": {cost}" * (amount > 0)
+    return CLOSED_LANES + f": {cost}" * (amount > 0) if amount == lane.capacity else cost
 
 
 def _lasts_ms(stock: Stock, demand: Demand) -> int:

@@ -12,7 +12,7 @@ spending limit, `[routing] window_s`. A step's `least_out` is its minimum output
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from keeper.bridges import shipments
 from keeper.bridges.port import (
@@ -21,6 +21,7 @@ from keeper.bridges.port import (
     Crossing,
     LaneTerms,
     amount_after_fees,
+    build_lane,
     step_calls,
 )
 from keeper.bridges.shipments import ChainAsset, Shipment
@@ -204,12 +205,15 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     if quoted.lane.p95_ms > deadline_ms:
         raise ValueError(
             f"the lane takes {quoted.lane.p95_ms} ms, over the deadline of {deadline_ms} ms"
+            " (deadline_s)"
         )
     if quoted.terms.value > limits.coin_wei:  # the bridge's native-token fee, and its limit
         raise ValueError(
             f"the bridge charges {quoted.terms.value} wei, over {limits.coin_wei} (coin_wei)"
         )
-    backoff_until = shipments.backoff_until(state.shipments, crossing)
+    backoff_until = shipments.backoff_until(
+        (one for one in state.shipments if one.bridge == quoted.lane.bridge), crossing
+    )
     if state.now_ms < backoff_until:
         raise ValueError(
             f"the previous transfer failed; retry in {backoff_until - state.now_ms} ms"
@@ -217,7 +221,7 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     if crossing.origin in state.busy_chains:
         raise ValueError(f"another transfer is being sent on chain {crossing.origin}")
     if (room := _room(state, quoted.lane.verifier)).setting in ("transfers", "window_s"):
-        raise ValueError(room.text)
+        raise ValueError(_room_text(room))
     price = state.prices.get(crossing.asset)
     if price is None or price.price <= 0:
         raise ValueError("the asset has no price, so the USD limits cannot be checked")
@@ -235,6 +239,51 @@ def _room(state: RoutingState, verifier: bytes) -> SendingRoom:
         shipments.exposure(state.shipments, verifier),
     )
     return sending_room(state.limits, use)
+
+
+def _room_text(room: SendingRoom) -> str:
+    is_count = room.setting in ("transfers", "window_s")
+    text = room.text if is_count else f"{room.value // USD} USD are left of {room.text}"
+    return f"[routing] {room.setting}: {text}"
+
+
+def binding_limit(state: RoutingState, quoted: QuotedLane) -> str:
+    """Return the limit or the fault that decides `max_sendable`."""
+    try:
+        _check_lane(state, quoted)
+    except ValueError as refusal:
+        return str(refusal)
+    if max_sendable(state, quoted) == quoted.lane.available:
+        return f"{quoted.bridge.name} takes only {quoted.lane.available} more units"
+    return _room_text(_room(state, quoted.lane.verifier))
+
+
+def with_probes(state: RoutingState, *, is_stuck: bool) -> RoutingState:
+    """Return the state in which measurements exclude no crossing that has no transfer under way.
+
+    Such a crossing's lanes get their advertised figures if the policy `is_stuck`, or if all are
+    too slow for `deadline_s`. One transfer can then start, and it measures its lane again.
+    """
+    deadline_ms = state.limits.deadline_s * 1000
+    served = {shipment.crossing for shipment in state.shipments if shipment.open}
+    if not is_stuck:
+        lanes = (one for one in state.quotes.values() if one.usable and not state.is_stopped(one))
+        served |= {one.crossing for one in lanes if one.lane.p95_ms <= deadline_ms}
+
+    def probed(quoted: QuotedLane) -> QuotedLane:
+        advertised, measured = build_lane(quoted.bridge, quoted.crossing, quoted.terms), quoted.lane
+        lane = replace(
+            measured,
+            fee_ppm=advertised.fee_ppm,
+            p50_ms=min(measured.p50_ms, advertised.p50_ms),
+            p95_ms=min(measured.p95_ms, advertised.p95_ms),
+        )
+        return replace(quoted, lane=lane)
+
+    quotes = {
+        key: one if one.crossing in served else probed(one) for key, one in state.quotes.items()
+    }
+    return replace(state, quotes=quotes)
 
 
 def max_sendable(state: RoutingState, quoted: QuotedLane) -> int:
@@ -271,9 +320,10 @@ def _checked_calls(
 def _checked_value(state: RoutingState, quoted: QuotedLane, price: AssetPrice, amount: int) -> int:
     """Return the µUSD an amount is worth, within the operator's limits."""
     value = price.value(amount)
-    remaining, _, limit = _room(state, quoted.lane.verifier)
+    remaining, setting, limit = _room(state, quoted.lane.verifier)
     if value > remaining:
         raise ValueError(
             f"the transfer is worth {value} µUSD, but only {remaining} are left of {limit}"
+            f" ({setting})"
         )
     return value

@@ -7,7 +7,7 @@ of each lane (one direction of a bridge). Each row's body is a msgpack list.
 A shipment's `crossing` is its asset, origin and destination, `task` is the policy's id for it, and
 `verifier` is the party that secures its bridge. `quoted_out` should arrive, and no delivery can be
 before the destination's `first_block`. `left_ms` is when its transaction was first seen mined.
-`value` is its amount in µUSD, and `latency_measured` means that its arrival was observed live.
+`value` is its amount in µUSD, and `latency_measured` means that the bridge was timed live.
 """
 
 import sqlite3
@@ -27,6 +27,9 @@ _TABLES = (
         decided_ms INTEGER NOT NULL, body BLOB NOT NULL)""",
     "CREATE INDEX shipment_open ON shipment (open, decided_ms)",
 )
+_TIMES = """CREATE TABLE shipment_time (
+    id BLOB PRIMARY KEY, bridge_from_ms INTEGER, bridge_until_ms INTEGER, arrived_ms INTEGER)"""
+"""A table of its own, because older releases read only bodies of a fixed length."""
 RETAINED_SHIPMENTS = 512
 """Ended shipments to keep, at 0.5 kB each: twice the sample for a lane's quantiles."""
 
@@ -42,11 +45,15 @@ class ShipmentStore:
     def __init__(self, store: Store) -> None:
         self._store = store
         store.table("shipments", _VERSION, *_TABLES, added=True)
+        store.table("shipment_times", 1, _TIMES, added=True)
 
     def all(self) -> list[Shipment]:
         """Return every shipment that is kept."""
-        rows = self._store.read("SELECT body FROM shipment ORDER BY number")
-        return [_decode(body) for (body,) in rows]
+        rows = self._store.read(
+            "SELECT body, bridge_from_ms, bridge_until_ms, arrived_ms"
+            " FROM shipment LEFT JOIN shipment_time USING (id) ORDER BY number"
+        )
+        return [_decode(body, *(time or 0 for time in times)) for body, *times in rows]
 
     def ended_ids(self) -> set[bytes]:
         """Return the IDs of the kept shipments that have a final outcome."""
@@ -61,6 +68,10 @@ class ShipmentStore:
                     " ON CONFLICT (id) DO UPDATE SET open = excluded.open, body = excluded.body",
                     (shipment.id, shipment.open, shipment.decided_ms, _encode(shipment)),
                 )
+                times = shipment.bridge_from_ms, shipment.bridge_until_ms, shipment.arrived_ms
+                rows.execute(
+                    "REPLACE INTO shipment_time VALUES (?, ?, ?, ?)", (shipment.id, *times)
+                )
 
     def prune(self, since_ms: int) -> int:
         """Delete ended shipments decided before a time, except the newest `RETAINED_SHIPMENTS`."""
@@ -70,6 +81,7 @@ class ShipmentStore:
                 " (SELECT number FROM shipment WHERE open = 0 ORDER BY number DESC LIMIT ?)",
                 (since_ms, RETAINED_SHIPMENTS),
             )
+            rows.execute("DELETE FROM shipment_time WHERE id NOT IN (SELECT id FROM shipment)")
             return cursor.rowcount
 
 
@@ -94,7 +106,7 @@ def _encode(shipment: Shipment) -> bytes:
     return packed
 
 
-def _decode(body: bytes) -> Shipment:
+def _decode(body: bytes, bridge_from_ms: int, bridge_until_ms: int, arrived_ms: int) -> Shipment:
     row: list[Any] = msgpack.unpackb(body)
     shipment_id, task, origin, destination, asset, bridge, verifier, *rest = row
     (
@@ -135,4 +147,7 @@ def _decode(body: bytes) -> Shipment:
         ended_ms=ended_ms,
         latency_measured=latency_measured,
         warned=warned,
+        bridge_from_ms=bridge_from_ms,
+        bridge_until_ms=bridge_until_ms,
+        arrived_ms=arrived_ms,
     )

@@ -61,9 +61,11 @@ class Shipment:
         left_ms: when its transaction was first seen mined, or 0.
         transfer: as the bridge logged it, once that is final.
         ended_ms: when its outcome was first seen, or 0.
-        latency_measured: its arrival was observed live, so its latency is a measurement.
+        latency_measured: the bridge's time was observed live, so it is a measurement.
         why: the policy's reason, followed by the reason for its outcome.
-        warned: a warning about it has been issued.
+        warned: it is late or inconsistent, and a warning about that has been issued.
+        bridge_from_ms, bridge_until_ms: the bridge's time without the keeper's waits; 0: not yet.
+        arrived_ms: when the destination's latest block first showed the arrival, or 0.
     """
 
     id: bytes
@@ -84,6 +86,9 @@ class Shipment:
     ended_ms: int = 0
     latency_measured: bool = False
     warned: bool = False
+    bridge_from_ms: int = 0
+    bridge_until_ms: int = 0
+    arrived_ms: int = 0
 
     @property
     def open(self) -> bool:
@@ -195,30 +200,6 @@ def advance(
 def _ended(shipment: Shipment, state: ShipmentState, now_ms: int, reason: str) -> Shipment:
     text = f"{shipment.why}; {reason}" if reason else shipment.why
     return replace(shipment, state=state, ended_ms=now_ms, why=text)
-
-
-def delay_reason(
-    shipment: Shipment, observed: ShipmentObservation, now_ms: int, late_multiple: int
-) -> str:
-    """Return a warning about an open shipment, or an empty string.
-
-    Args:
-        shipment: the shipment.
-        observed: the newest observation.
-        now_ms: the node's clock.
-        late_multiple: it is late after this multiple of the lane's 95th percentile.
-    """
-    if not shipment.open:
-        return ""
-    if observed.final_stage is Stage.ARRIVED and observed.paid is False:
-        return "the bridge reports its arrival, but no log shows that it was paid"
-    if observed.succeeded and observed.receipt is not None and shipment.transfer is None:
-        return "its transaction succeeded, and no log shows a transfer to this keeper"
-    since = shipment.left_ms or shipment.decided_ms
-    if now_ms - since > late_multiple * shipment.p95_ms:
-        took_s = (now_ms - since) // 1000
-        return f"it takes {took_s} s, more than {late_multiple} times the lane's p95 latency"
-    return ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -413,7 +413,7 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
         await node.round(clock)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (0, FLOOR)
         await ended(node, clock)
-        assert (node.shipments[0].latency_measured, node.shipments[0].warned) == (False, True)
+        assert (node.shipments[0].latency_measured, node.shipments[0].warned) == (False, False)
         assert node.metrics.registry.get_sample_value("keeper_shipments_late") == 0
 
 
@@ -602,6 +602,7 @@ async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_pat
 
     env, clock = short(0), Clock()
     async with node_process(env, tmp_path, clock) as node:
+        node.policy.config = RoutingConfig()  # it has no target
         assert set(causes().values()) == {"it has not run yet"}
         with monkeypatch.context() as patch:
             patch.setattr(env.chains[AWAY], "calls", refuse)
@@ -637,3 +638,34 @@ async def test_transfers_that_cannot_start_stay_pending_through_their_backoff(
         clock.now += AFTER_FAILURES.max_s
         await ended(node, clock)
         assert not unsent()
+
+
+@pytest.mark.parametrize(
+    ("funds", "settings", "limits", "cause"),
+    [
+        (1_000, {"max_security": 0}, {}, "its bridges need max_security = "),
+        (1_000, {"deadline_ms": 1_000}, {}, "over deadline_ms = 1000"),
+        (1_000, {"max_cost_ppm": 1}, {}, "over max_cost_ppm = 1"),
+        (1_000, {}, {"window_usd": 200}, "[routing] window_usd: 0 USD are left"),
+        (1_000, {}, {"deadline_s": 1}, "(deadline_s)"),
+        (1_000, {}, {"cost_ppm": 1}, "the node refuses the transfer"),
+        (300, {}, {}, f"chain {HOME} has too few spare funds"),
+    ],
+)
+async def test_an_unmet_target_is_pending_with_what_binds(tmp_path, funds, settings, limits, cause):
+    env, clock = short(funds * USD), Clock()
+    async with node_process(env, tmp_path, clock, limits=structs.replace(WIDE, **limits)) as node:
+        node.policy.config = RoutingConfig(floor=FLOOR, **settings)
+        for _ in range(5):
+            await node.round(clock, deliver=True)
+        (work,) = node.router.pending()
+        assert (work.name, work.chain) == ("refill of a balance", AWAY)
+        assert cause in work.cause
+
+
+async def test_a_target_that_is_nearly_met_is_not_pending(tmp_path):
+    env, clock = short(FLOOR), Clock()
+    env.fund(AWAY, ME, FLOOR - USD)
+    async with node_process(env, tmp_path, clock) as node:
+        await node.round(clock)
+        assert (node.policy.acts, list(node.router.pending())) == (0, [])

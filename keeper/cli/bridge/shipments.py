@@ -29,7 +29,7 @@ def shipments(
     """List this keeper's own bridge transfers, newest first.
 
     A "late" transfer is long overdue or inconsistent; `keeper status` shows which. Its bridge is
-    not used until the transfer ends.
+    not used until the transfer arrives.
     """
     selected = [shipment for shipment in reversed(_read(home)) if shipment.open or not only_open]
     rows = [_shipment_json(shipment) for shipment in selected]

@@ -14,7 +14,9 @@ from keeper.bridges.limits import (
     QuotedLane,
     RoutingState,
     approve_shipment,
+    binding_limit,
     max_sendable,
+    with_probes,
 )
 from keeper.bridges.port import Crossing, LaneTerms
 from keeper.bridges.shipments import Shipment, ShipmentState
@@ -269,3 +271,35 @@ def test_the_documented_routing_section_matches_the_defaults() -> None:
     assert RoutingLimits(**section["routing"]) == RoutingLimits()
     assert set(section["policies"]) == set(section["policy"]) <= set(POLICY_KINDS)
     RoutingConfig(**section["policy"]["routing"])
+
+
+def _capacities(state: RoutingState, *, is_stuck: bool = False) -> list[int]:
+    probed = with_probes(state, is_stuck=is_stuck)
+    return [max_sendable(probed, lane) // USD for lane in probed.quotes.values()]
+
+
+def test_a_lane_that_its_measurements_exclude_gets_one_transfer_if_it_is_the_last() -> None:
+    slow = {(VENUE, OUT): quoted(p95_ms=10**7)}
+    assert _capacities(routing_state(quotes=slow)) == [1_000]
+    assert _capacities(routing_state(quotes=slow, shipments=(shipment(),)), is_stuck=True) == [0]
+    both = routing_state(quotes=slow | {(b"other", OUT): quoted()})
+    assert _capacities(both) == [0, 1_000]
+    assert _capacities(both, is_stuck=True) == [1_000, 1_000], "the policy rejects the other lane"
+
+
+def test_a_refund_pauses_only_its_own_bridge() -> None:
+    refunded = shipment(state=ShipmentState.RETURNED, ended_ms=NOW)
+    assert _capacities(routing_state(shipments=(refunded,))) == [0]
+    assert _capacities(routing_state(shipments=(replace(refunded, bridge=b"other"),))) == [1_000]
+
+
+@pytest.mark.parametrize(
+    ("shipments", "text"),
+    [
+        ((shipment(), shipment(2), shipment(3)), "[routing] transfers: 3 transfers"),
+        ((shipment(value=2_000 * USD),), "[routing] exposure_usd: 0 USD are left of 2000"),
+        ((shipment(value=2_990 * USD, state=ShipmentState.ARRIVED),), "window_usd: 10 USD are"),
+    ],
+)
+def test_the_limit_that_binds_is_named(shipments, text) -> None:
+    assert text in binding_limit(routing_state(shipments=shipments), quoted())

@@ -1,6 +1,7 @@
 """Shipments: state transitions, their effect on inventories, and their storage."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.port import REFUND_S, Crossing, LaneTerms, Stage, Transfer
 from keeper.bridges.shipment_store import RETAINED_SHIPMENTS, ShipmentStore
+from keeper.bridges.shipment_times import DELIVERY_MS, MAX_OWN_WAIT_MS, delay_reason, with_times
 from keeper.bridges.shipments import (
     MAX_PAYLOAD,
     AssetInventory,
@@ -18,12 +20,11 @@ from keeper.bridges.shipments import (
     advance,
     backoff_until,
     balance_changes,
-    delay_reason,
     dropped_in_a_row,
     inventories,
     transfer_of,
 )
-from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
+from keeper.bridges.statistics import SAMPLE_LIFE_MS, LaneTraffic, current_lane, lane_history
 from keeper.chain.port import BlockRef, Log, Receipt
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
@@ -218,21 +219,6 @@ def test_only_a_transfer_to_the_own_account_counts() -> None:
         assert transfer_of(WANTED, ROUTE, receipt, ME) is None
 
 
-def test_late_and_wrong_transfers_are_reported() -> None:
-    assert delay_reason(WANTED, ShipmentObservation(), NOW + 240_000, 4) == ""
-    assert "it takes 240 s" in delay_reason(WANTED, ShipmentObservation(), NOW + 240_001, 4)
-    assert delay_reason(FLYING, ShipmentObservation(), NOW + 240_001, 4) == "", "since it left"
-    assert "paid" in delay_reason(
-        FLYING, ShipmentObservation(final_stage=Stage.ARRIVED, paid=False), NOW, 4
-    )
-    odd = ShipmentObservation(succeeded=True, receipt=_receipt())
-    assert "no log shows a transfer" in delay_reason(WANTED, odd, NOW, 4)
-    assert (
-        delay_reason(replace(FLYING, state=ShipmentState.ARRIVED), ShipmentObservation(), 10**12, 4)
-        == ""
-    )
-
-
 def test_a_lane_backs_off_after_a_dropped_or_refunded_shipment() -> None:
     """A refund takes hours. Without a backoff, the keeper would keep sending meanwhile."""
     dropped = shipment(2, state=ShipmentState.DROPPED, ended_ms=NOW)
@@ -252,7 +238,14 @@ def test_a_shipment_that_has_left_ends_a_row_of_dropped_ones() -> None:
 def test_a_shipment_round_trips_through_the_store() -> None:
     book = ShipmentStore(Store(":memory:"))
     long = replace(
-        FLYING, amount=BIG, transfer=replace(SENT, amount=BIG), latency_measured=True, warned=True
+        FLYING,
+        amount=BIG,
+        transfer=replace(SENT, amount=BIG),
+        latency_measured=True,
+        warned=True,
+        bridge_from_ms=1,
+        bridge_until_ms=2,
+        arrived_ms=3,
     )
     book.put(WANTED, shipment(2, state=ShipmentState.DROPPED, ended_ms=7))
     book.put(replace(long, id=WANTED.id))
@@ -277,9 +270,11 @@ def test_the_number_of_stored_shipments_is_bounded() -> None:
     assert remaining[1].decided_ms == 50
 
 
-def _arrived(number: int, took: int, **changes: Any) -> Shipment:
+def _arrived(number: int, took: int, began: int = NOW, **changes: Any) -> Shipment:
+    """Its arrival is final much later, which is no part of its latency."""
     return shipment(
-        number, state=ShipmentState.ARRIVED, left_ms=NOW, ended_ms=NOW + took, transfer=SENT,
+        number, state=ShipmentState.ARRIVED, left_ms=began, ended_ms=began + took + 10**6,
+        bridge_from_ms=began, bridge_until_ms=began + took, transfer=SENT,
         **{"latency_measured": True, **changes},
     )  # fmt: skip
 
@@ -321,7 +316,7 @@ def test_overdue_shipments_slow_a_lane_and_reduce_its_capacity() -> None:
         ROUTE, OUT, terms, lane_history((), terms, observed.latencies_of(ROUTE.name, OUT)[:20], NOW)
     )
     assert (quick.p95_ms, quick.available) == (10_000, 1_000)
-    late = [shipment(at, left_ms=NOW) for at in range(3)]
+    late = [shipment(at, left_ms=NOW, bridge_from_ms=NOW) for at in range(3)]
     young = current_lane(
         ROUTE,
         OUT,
@@ -336,3 +331,71 @@ def test_overdue_shipments_slow_a_lane_and_reduce_its_capacity() -> None:
         lane_history(late, terms, observed.latencies_of(ROUTE.name, OUT)[:20], NOW + 600_000),
     )
     assert (jam.p50_ms, jam.p95_ms) == (10_000, 600_000)
+
+
+def test_samples_expire() -> None:
+    slow, terms = [_arrived(at, 90_000) for at in range(MIN_DELIVERIES)], LaneTerms()
+    assert len(lane_history(slow, terms, (), NOW + SAMPLE_LIFE_MS).deliveries) == len(slow)
+    assert lane_history(slow, terms, (), NOW + SAMPLE_LIFE_MS + 90_000).deliveries == ()
+    traffic = LaneTraffic(clock=SimpleNamespace(unix_ms=lambda: NOW))
+    traffic.record("ccip", OUT, 90_000)
+    traffic.clock = SimpleNamespace(unix_ms=lambda: NOW + SAMPLE_LIFE_MS)
+    assert traffic.latencies_of("ccip", OUT) == ()
+
+
+def test_only_a_timely_transfer_after_an_outage_removes_the_outages_samples() -> None:
+    outage = [_arrived(at, 5_000_000) for at in range(MIN_DELIVERIES)]
+
+    def latencies(last: Shipment) -> set[int]:
+        history = lane_history([*outage, last], LaneTerms(), (), NOW + 10**7, late_ms=240_000)
+        return {delivery.latency_ms for delivery in history.deliveries}
+
+    assert latencies(_arrived(9, 20_000, began=NOW + 6_000_000)) == {20_000}
+    assert latencies(_arrived(9, 900_000, began=NOW + 6_000_000)) == {900_000, 5_000_000}
+    assert latencies(_arrived(9, 20_000, began=NOW + 1_000)) == {20_000, 5_000_000}
+
+
+def _seen(one: Shipment, stage: Stage, after_ms: int, started_ms: int = 0) -> Shipment:
+    return with_times(one, stage, NOW + after_ms, started_ms, is_attested=True)
+
+
+def _delay(one: Shipment, after_ms: int, **options: int) -> str:
+    return delay_reason(one, ShipmentObservation(), NOW + after_ms, 4, **options)
+
+
+def test_waits_for_finality_are_neither_late_nor_part_of_the_bridges_time() -> None:
+    burned = _seen(replace(WANTED, left_ms=NOW), Stage.SENT, 0)
+    assert _delay(burned, 1_100_000) == ""
+    final = _seen(replace(burned, state=ShipmentState.SENT), Stage.SENT, 1_100_000)
+    attested = _seen(final, Stage.READY, 1_110_000)
+    minted = _seen(attested, Stage.ARRIVED, 1_150_000)
+    assert _delay(minted, 2_300_000) == ""
+    (sample,) = lane_history([minted], LaneTerms(), (), NOW + 2_300_000).deliveries
+    assert sample.latency_ms == 10_000
+    assert _seen(minted, Stage.READY, 1_200_000).arrived_ms == 0, "a reorg has removed the mint"
+    assert not _seen(final, Stage.READY, 1_110_000, started_ms=NOW + 1).latency_measured
+
+
+@pytest.mark.parametrize(
+    ("times", "limit_ms", "text"),
+    [
+        ({}, MAX_OWN_WAIT_MS, "not final on its origin"),
+        ({"bridge_from_ms": NOW}, 240_000, "it takes 240 s"),
+        ({"bridge_from_ms": 1, "bridge_until_ms": NOW}, DELIVERY_MS, "not delivered"),
+        ({"bridge_until_ms": 1, "arrived_ms": NOW}, MAX_OWN_WAIT_MS, "arrival is not final"),
+    ],
+)
+def test_each_step_of_a_transfer_has_its_own_limit(times, limit_ms, text) -> None:
+    one, late_ms = replace(FLYING, **times), limit_ms + 1
+    assert _delay(one, limit_ms) == ""
+    assert text in _delay(one, late_ms)
+    assert _delay(one, late_ms, started_ms=NOW + 1) == "", "the keeper was stopped"
+    assert text in _delay(replace(one, warned=True), late_ms, started_ms=NOW + late_ms)
+
+
+def test_inconsistent_transfers_are_reported() -> None:
+    unpaid = ShipmentObservation(final_stage=Stage.ARRIVED, paid=False)
+    assert "paid" in delay_reason(FLYING, unpaid, NOW, 4)
+    odd = ShipmentObservation(succeeded=True, receipt=_receipt())
+    assert "no log shows a transfer" in delay_reason(WANTED, odd, NOW, 4)
+    assert _delay(replace(FLYING, state=ShipmentState.ARRIVED), 10**12) == ""

@@ -48,6 +48,7 @@ from keeper.network.runners.filling.funds import (
 )
 from keeper.network.runners.filling.orders import delivery_income, orders_of
 from keeper.network.runners.loop import Decider, PolicyLoop
+from keeper.network.runners.skips import RepeatedSkips
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
@@ -126,6 +127,7 @@ class Filler(PolicyLoop):
         """The block and the balances of each chain's latest reading."""
         self._rounds = FailedAttempts("read of the funds for orders")
         self._checks = FailedAttempts("check of an order's delivery")
+        self._skips = RepeatedSkips("bid for an order")
         self.deliveries = Deliveries(executor, watchers, account, metrics)
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
@@ -146,10 +148,14 @@ class Filler(PolicyLoop):
         ).json()
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the undelivered orders, and the requests that keep this keeper from filling."""
-        for worker in (self.deliveries, self._rounds, self._checks, self._early):
+        """Yield the undelivered orders, and the requests and limits that keep it from filling."""
+        for worker in (self.deliveries, self._rounds, self._checks, self._skips, self._early):
             if worker is not None:
                 yield from worker.pending()
+
+    def taken_orders(self) -> set[bytes]:
+        """Return the orders that this keeper has bid for, is delivering or has delivered."""
+        return self._committed_orders().keys() | self.deliveries.delivered
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the order auctions from a finalized snapshot, and schedule a round."""
@@ -212,6 +218,9 @@ class Filler(PolicyLoop):
         outcome = await self._policy.decide(await self._view(snapshot, candidates, tasks, early))
         bids: list[DesiredBid] = []
         candidates |= early
+        if self._executor.mode is Mode.LIVE:
+            destinations = {order: one.open.destination for order, one in candidates.items()}
+            self._skips.record(outcome.decisions, destinations)
         for act in (decision for decision in outcome.decisions if isinstance(decision, api.Act)):
             # The order is removed, so a repeated decision has no effect.
             if (deliverable := candidates.pop(act.task, None)) is None:

@@ -81,6 +81,8 @@ def connect_routing(
         return
     duties = auction.duty_bidder
     routing.duties = standby.held if duties is None else duties.held
+    if auction.filler is not None:
+        routing.taken_orders = auction.filler.taken_orders
     for user in (auction.filler, duties):
         if user is not None:
             user.lanes = lambda: routing.quotes

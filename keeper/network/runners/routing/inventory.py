@@ -10,7 +10,7 @@ from typing import Any
 import structlog
 
 from keeper.bridges.limits import AssetPrice, QuotedLane
-from keeper.bridges.port import Bridge, Crossing
+from keeper.bridges.port import AttestedBridge, Bridge, Crossing
 from keeper.bridges.shipments import AssetInventory, ChainAsset
 from keeper.common.units import ChainId, ceil_div, symbol_text
 from keeper.margin.breaker import chain_scope, class_scope
@@ -103,8 +103,8 @@ def holding(place: ChainAsset, funds: AssetInventory, own_change: int | None) ->
     )
 
 
-def quote_row(quoted: QuotedLane, capacity: int) -> api.BridgeQuote:
-    """Return a lane's quote for the policy. `capacity` is its current capacity."""
+def quote_row(quoted: QuotedLane, capacity: int, finality_s: int = 0) -> api.BridgeQuote:
+    """Return a lane's quote for the policy. `finality_s` is that of the lane's origin."""
     lane = quoted.lane
     return api.BridgeQuote(
         lane.bridge,
@@ -118,6 +118,7 @@ def quote_row(quoted: QuotedLane, capacity: int) -> api.BridgeQuote:
         lane.security.value,
         _wide(capacity),
         min(quoted.native_cost or 0, _MAX_INT64),
+        1000 * finality_s if isinstance(quoted.bridge, AttestedBridge) else 0,
     )
 
 

@@ -11,9 +11,8 @@ last, so that a decision reflects all earlier ones.
 only), dry (simulate) or live.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
 
 import msgspec
 import structlog
@@ -26,6 +25,7 @@ from keeper.bridges.limits import (
     RoutingState,
     approve_shipment,
     max_sendable,
+    with_probes,
 )
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import ChainFaults, read_terms
@@ -41,7 +41,7 @@ from keeper.bridges.shipments import (
 )
 from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import Call, Chain
+from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
@@ -54,17 +54,16 @@ from keeper.common.units import ChainId
 from keeper.network.objects import RoutingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
 from keeper.network.runners.context import NodeContext
-from keeper.network.runners.filling.orders import orders_of
-from keeper.network.runners.filling.runner import MAX_ORDERS
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.routing import inventory
+from keeper.network.runners.routing.shortfalls import shortfalls, without_lanes
 from keeper.network.runners.routing.tracker import PollResult, ShipmentTracker
+from keeper.network.runners.routing.waiting_orders import WaitingOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import RoutingLimits
+from keeper.settings.waits import expected_waits
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.settlement.deliverable import deliverable_orders
-from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderBook, OrderStage
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SHIPMENT_PROFILE
@@ -82,6 +81,8 @@ READ_PAUSES_S = (2, 4, 8, 10)
 """They outlast a short outage. A dropped shipment wastes its approval, and doubles the backoff."""
 MAX_ACTS = 32
 """Acts handled per view. A policy needs one per underfunded chain and asset, and there are few."""
+
+OrderReader = Callable[[Snapshot, Mapping[ChainId, BlockRef]], Awaitable[tuple[api.Order, ...]]]
 
 
 class RoutingRunner(PolicyLoop):
@@ -105,6 +106,7 @@ class RoutingRunner(PolicyLoop):
         *,
         clock: Callable[[], float] = CLOCK.unix,
         round_s: float = ROUND_S,
+        read_orders: OrderReader | None = None,
     ) -> None:
         """Store the dependencies.
 
@@ -122,11 +124,15 @@ class RoutingRunner(PolicyLoop):
             metrics: the metrics registry.
             clock: returns unix seconds.
             round_s: the time between rounds.
+            read_orders: returns the orders that wait for a filler at the given blocks.
         """
         super().__init__(policy, round_s)
         self._executor, self._chains = executor, chains
         self._build_view, self._account, self._limits = build_view, account, limits
-        self._traffic, self._clock = traffic, clock
+        self._traffic, self._clock, self._read_orders = traffic, clock, read_orders
+        self._hub = network.hub
+        waits = expected_waits(network) if network.parameters else {}
+        self._finality_s = {chain: wait.final_s for chain, wait in waits.items()}
         self._lanes = tuple(inventory.own_lanes(network, bridges))
         if not self._lanes:
             remedy = "add [bridges.NAME] to keeper.toml; see docs/how-to/configure-bridges.md"
@@ -146,6 +152,11 @@ class RoutingRunner(PolicyLoop):
         """The lanes of the latest round. The filler prices the return of its funds with them."""
         self.duties: Callable[[], tuple[api.Duty, ...]] = tuple
         """Returns this keeper's duties for standby orders."""
+        self.taken_orders: Callable[[], Container[bytes]] = tuple
+        """Returns the orders for which this keeper's filler has reserved funds, or paid them."""
+        self._shortfalls: list[PendingWork] = []
+        self._is_stuck = False
+        """Whether the policy skipped a task in the latest round, or the node refused an act."""
         self._last_poll: PollResult | None = None
         self._lane_problems: dict[ChainId, str] = {}
         """Why the latest round could not read a chain's lanes, or found one of them unusable."""
@@ -171,21 +182,26 @@ class RoutingRunner(PolicyLoop):
         now_ms = int(self._clock() * 1000)
         poll = await self._track(now_ms, nursery)
         if self._executor.mode is Mode.OFF:
-            self._lane_problems = {}
+            self._lane_problems, self._shortfalls = {}, []
             return
         snapshot = self._newest or snapshot  # a newer view may have stopped a lane meanwhile
         base_view = self._build_view(snapshot)
         prices = self._prices(base_view)
         quotes = await self._quotes(base_view, prices, poll, now_ms)
+        if self._read_orders is not None:
+            orders, taken = await self._read_orders(snapshot, poll.heads), self.taken_orders()
+            orders = tuple(order for order in orders if order.order not in taken)
+            base_view = msgspec.structs.replace(base_view, orders=orders)
         stopped = inventory.stop_predicate(base_view)  # whether a circuit breaker stops a lane
         state = self._routing_state(prices, quotes, poll, stopped, now_ms)
+        state = with_probes(state, is_stuck=self._is_stuck)
         view = self._view(base_view, state, poll)
         self.quotes = view.bridges
         outcome = await self._policy.decide(view)
-        refused, unsent = set[bytes](), set[bytes]()
+        refused, unsent = dict[bytes, str](), set[bytes]()
         acts = [decision for decision in outcome.decisions if isinstance(decision, api.Act)]
         for act in acts[:MAX_ACTS]:
-            state = self._routing_state(prices, quotes, poll, stopped, now_ms)
+            state = self._routing_state(prices, state.quotes, poll, stopped, now_ms)
             approval = self._check_act(state, base_view.view, act)
             if isinstance(approval, ApprovedShipment) and self._executor.mode is Mode.LIVE:
                 await self.tracker.begin(approval.shipment)
@@ -195,11 +211,13 @@ class RoutingRunner(PolicyLoop):
                 if act.task not in self._unsent:
                     await self._log_unsent(approval)
             else:
-                refused.add(act.task)
+                refused[act.task] = approval
                 self._refused.inc()
                 if act.task not in self._refused_tasks:
                     log.warning("routing_act_refused", task=act.task.hex()[:128], error=approval)
-        self._refused_tasks, self._unsent = refused, unsent
+        self._refused_tasks, self._unsent = set(refused), unsent
+        self._is_stuck = bool(refused) or len(acts) < len(outcome.decisions)
+        self._shortfalls = shortfalls(outcome.decisions, refused, state, self._hub)
 
     # the policy's view, and the state against which its acts are validated
 
@@ -231,8 +249,9 @@ class RoutingRunner(PolicyLoop):
                 bridge.address(crossing),
                 self._traffic.latencies_of(bridge.name, crossing),
             )
+            late_ms = self._limits.late_after * bridge.timing.p95_ms
             history = lane_history(
-                by_lane.get((address, crossing), ()), terms, other_latencies, now_ms
+                by_lane.get((address, crossing), ()), terms, other_latencies, now_ms, late_ms
             )
             native_cost = inventory.native_cost(
                 gas.get(crossing.origin),
@@ -272,7 +291,9 @@ class RoutingRunner(PolicyLoop):
                 for place, funds in rows.items()
             ),
             bridges=tuple(
-                inventory.quote_row(lane, max_sendable(state, lane))
+                inventory.quote_row(
+                    lane, max_sendable(state, lane), self._finality_s.get(lane.crossing.origin, 0)
+                )
                 for _, lane in sorted(state.quotes.items(), key=lambda item: item[0])
                 if lane.usable and not state.is_stopped(lane)
             ),
@@ -319,13 +340,15 @@ class RoutingRunner(PolicyLoop):
         return approve_shipment(state, act.task, steps, act.ttl_ms, act.why)
 
     def pending(self) -> Iterator[PendingWork]:
-        """Yield the late or unsent transfers, and the chains whose lanes cannot be read."""
+        """Yield the unmet targets, the late or unsent transfers, and the unreadable lanes."""
         poll = self._last_poll
         step = Remedy("Check the endpoints and the lanes:", "keeper route lanes")
         for chain in sorted({chain for chain, _ in self._tokens}):
             fault = "it has not run yet" if poll is None else poll.faults.get(chain)
             if problem := fault or self._lane_problems.get(chain):
                 yield pending_read("check of the routing lanes", chain, str(problem), step)
+        if self._executor.mode is Mode.LIVE:
+            yield from self._shortfalls if self._lanes else without_lanes(self._hub)
         yield from self._unsent_transfers()
         yield from self.tracker.pending(poll.observations if poll else {})
 
@@ -430,22 +453,9 @@ def build_routing_runner(
     if KIND not in config.policies:
         return None
     bridges = bridges_of(config.bridges, node.network.id, str(config.home / "keeper.toml"))
-    book = OrderBook(node.network)
 
     def build_view(snapshot: Snapshot) -> api.MarketView:
-        view = market_view(setting, snapshot, costs.gas(snapshot), costs.bonuses)
-        tables = {}
-        for ref in snapshot.header.cut:
-            table = node.watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
-            if table is not None:
-                tables[ref.chain] = table
-        book.update(tables, {ref.chain: ref.timestamp for ref in snapshot.header.cut})
-        largest = book.largest(OrderStage.WAITING, snapshot.state.prices, DUST_UUSD)
-        deliverable = deliverable_orders(node.network, tables, islice(largest, MAX_ORDERS))
-        open_orders = {order.open.id: order for order in deliverable}
-        parameters = snapshot.parameters(setting)
-        orders = orders_of(node.network, parameters, snapshot, open_orders, turns={}, rebates={})
-        return msgspec.structs.replace(view, orders=orders)
+        return market_view(setting, snapshot, costs.gas(snapshot), costs.bonuses)
 
     return RoutingRunner(
         node.network,
@@ -459,4 +469,5 @@ def build_routing_runner(
         ShipmentStore(node.store),
         traffic,
         node.metrics,
+        read_orders=WaitingOrders(node, setting).read,
     )

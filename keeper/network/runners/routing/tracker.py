@@ -24,6 +24,7 @@ import trio
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Delivery, Stage, Transfer
 from keeper.bridges.reader import ChainFaults, read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
+from keeper.bridges.shipment_times import delay_reason, with_times
 from keeper.bridges.shipments import (
     NO_OBSERVATION,
     ChainAsset,
@@ -32,7 +33,6 @@ from keeper.bridges.shipments import (
     ShipmentState,
     advance,
     balance_changes,
-    delay_reason,
     transfer_of,
 )
 from keeper.bridges.tracking import TrackedTransfer, stage_of
@@ -130,7 +130,7 @@ class ShipmentTracker:
         self._deliveries = ShipmentDeliveries(executor, chains)
         self._tracked: dict[bytes, TrackedTransfer] = {}
         self._sending: set[bytes] = set()
-        self._sent_by_this_run: set[bytes] = set()
+        self._started_ms = 0
         self._written_off = False
         self._effects: dict[bytes, tuple[int, int]] | None = None
         self._proofs: dict[bytes, Delivery] = {}
@@ -161,7 +161,6 @@ class ShipmentTracker:
             del self._shipments[shipment.id]
             raise
         self._sending.add(shipment.id)
-        self._sent_by_this_run.add(shipment.id)
 
     def mark_submitted(self, shipment: Shipment) -> None:
         """Record that sending has finished, so that the executor's task now decides its state."""
@@ -185,9 +184,8 @@ class ShipmentTracker:
         """
         for shipment in self._shipments.values():
             if shipment.open and shipment.warned and self._bridge(shipment) is bridge:
-                return (
-                    f"shipment {shipment.id.hex()[:16]} over this bridge is overdue or inconsistent"
-                )
+                name = f"bridge transfer {shipment.id.hex()[:16]} over {bridge.name}"
+                return f"{name} is overdue or inconsistent"
         return ""
 
     def balance_changes_since(self, poll: PollResult) -> dict[ChainAsset, int] | None:
@@ -231,7 +229,7 @@ class ShipmentTracker:
 
     async def poll(self, now_ms: int) -> PollResult:
         """Poll all shipments once, and store their changes."""
-        self._faults = {}
+        self._faults, self._started_ms = {}, self._started_ms or now_ms
         heads = await read_heads(self._chains, self._faults)
         finals = await read_heads(self._chains, self._faults, Level.FINAL)
         open_shipments = [shipment for shipment in self._shipments.values() if shipment.open]
@@ -251,6 +249,9 @@ class ShipmentTracker:
                 observation = await self._with_outcome(
                     shipment, sent, observation, heads[destination], finals.get(destination), now_ms
                 )
+            elif stage is Stage.SENT and shipment.arrived_ms and self._is_attested(shipment):
+                # After a restart, the arrival cannot be read until the attestation is back.
+                observation = replace(observation, head_stage=Stage.ARRIVED)
             observations[shipment.id] = observation
         await self._apply(open_shipments, observations, transfers, now_ms)
         for shipment in open_shipments:
@@ -340,6 +341,9 @@ class ShipmentTracker:
     def _bridge(self, shipment: Shipment) -> Bridge | None:
         return self._bridges.get((shipment.bridge, shipment.crossing))
 
+    def _is_attested(self, shipment: Shipment) -> bool:
+        return isinstance(self._bridge(shipment), AttestedBridge)
+
     async def _read_at(
         self,
         heads: Mapping[ChainId, BlockRef],
@@ -427,17 +431,22 @@ class ShipmentTracker:
         self._written_off |= bool(changed)  # FORGOTTEN: the operator wrote its funds off
         errors = dict[bytes, str]()
         for shipment in open_shipments:
-            after = advance(shipment, observations[shipment.id], transfers[shipment.id], now_ms)
-            text = self._delay_reason(after, observations[shipment.id], now_ms)
+            seen, is_attested = observations[shipment.id], self._is_attested(shipment)
+            advanced = advance(shipment, seen, transfers[shipment.id], now_ms)
+            after = with_times(
+                advanced, seen.head_stage, now_ms, self._started_ms, is_attested=is_attested
+            )
+            has_moved = after != advanced
+            text = self._delay_reason(after, seen, now_ms)
             if text:
                 errors[shipment.id] = text
             if text and not after.warned:
                 log.warning("shipment_late", trouble=text, **_log_fields(after))
-                after = replace(after, warned=True)
+            # A warning lasts until the shipment's next step, also across a restart.
+            after = replace(after, warned=bool(text) or (after.warned and not has_moved))
             if after.state is ShipmentState.ARRIVED:  # the fee may have been below its maximum
                 after = replace(after, transfer=self._proofs[shipment.id].transfer)
             if not after.open:
-                after = replace(after, latency_measured=shipment.id in self._sent_by_this_run)
                 self._log_end(after)
             if after != shipment:
                 changed.append(after)
@@ -452,16 +461,26 @@ class ShipmentTracker:
     def _delay_reason(
         self, shipment: Shipment, observations: ShipmentObservation, now_ms: int
     ) -> str:
-        if shipment.open and self._bridge(shipment) is None:
-            return "its bridge is no longer configured, so it is not tracked"
-        text = delay_reason(shipment, observations, now_ms, self._limits.late_after)
+        if (bridge := self._bridge(shipment)) is None:
+            return "its bridge is no longer configured, so it is not tracked" * shipment.open
+        # An attestation is fetched and delivered only while the keeper runs and reads the chain.
+        started_ms = self._started_ms if isinstance(bridge, AttestedBridge) else 0
+        if shipment.crossing.destination in self._faults:
+            started_ms = now_ms
+        text = delay_reason(
+            shipment,
+            observations,
+            now_ms,
+            self._limits.late_after,
+            advertised_ms=bridge.timing.p95_ms,
+            started_ms=started_ms,
+        )
         tracked = self._tracked.get(shipment.id)
         return f"{text}; {tracked.delay}" if text and tracked and tracked.delay else text
 
     def _log_end(self, shipment: Shipment) -> None:
         """Log and count the end of a shipment."""
-        for ids in (self._sent_by_this_run, self._sending):
-            ids.discard(shipment.id)
+        self._sending.discard(shipment.id)
         self._proofs.pop(shipment.id, None)
         self._final_stages.forget(shipment.id)
         self._searches.pop(shipment.id, None)

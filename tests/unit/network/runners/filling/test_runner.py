@@ -20,6 +20,7 @@ from keeper.network.runners.auction.market_view import market_view
 from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.network.runners.filling.deliveries import MAX_TRIES
 from keeper.network.runners.filling.runner import Filler
+from keeper.network.runners.routing.waiting_orders import WaitingOrders
 from keeper.node.monitoring.overdue import OverdueWork
 from keeper.settings.keys import address_of
 from keeper.snapshot.competition.bids import MAX_BIDS, decode_reveal
@@ -424,3 +425,31 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     assert entry == UncertifiedBid(
         vector.view, vector.offers[0].subject, vector.offers[0].price, ROUND_EXPIRED
     )
+
+
+@pytest.mark.parametrize(("mode", "alerts"), [(Mode.LIVE, 1), (Mode.SHADOW, 0)])
+async def test_an_order_that_stays_unfunded_is_overdue(autojump_clock, mode, alerts):
+    async with running(mode) as node:
+        overdue, node.tokens = OverdueWork(node.filler.pending), 0
+        node.env.open()
+        await node.view()
+        for _ in range(32):
+            await trio.sleep(10)
+            node.filler.on_final(node.env.snapshot)
+            causes = [condition.cause for condition in overdue.conditions() if condition.subject]
+        assert ["is more than the 0 held there" in cause for cause in causes] == [True] * alerts
+
+
+@pytest.mark.parametrize(("filler", "waits"), [(bytes(32), True), (b"\x01" * 32, False)])
+async def test_routing_sees_no_order_that_is_filled_or_bid_for(monkeypatch, filler, waits):
+    async def read_all(_chains, reads, _heads, faults):
+        return [filler] * len(reads)
+
+    monkeypatch.setattr("keeper.network.runners.routing.waiting_orders.read_all", read_all)
+    async with running() as node:
+        order, env = node.env.open(), node.env
+        await node.view()
+        assert node.filler.taken_orders() == {order}
+        parts = SimpleNamespace(network=env.network, watchers={A: node, B: node})
+        shown = await WaitingOrders(parts, env.setting).read(env.snapshot, {})
+        assert [row.order for row in shown] == [order] * waits
