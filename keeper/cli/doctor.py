@@ -112,10 +112,13 @@ def examine(
     if not standalone:
         from keeper.network.doctor.key_share import what_to_keep
         from keeper.network.doctor.peers import loopback
+        from keeper.network.doctor.policy_reach import check_reach
 
         add(*loopback(settings))
         if keys is not None:
             add(what_to_keep(keys))
+        if spec is not None:
+            add(*check_reach(settings, spec, keys, status))
     if status is not None:
         add(*running.check_status(status), *running.check_running_policies(status, settings))
     if not offline:

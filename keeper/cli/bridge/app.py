@@ -12,6 +12,7 @@ from keeper.bridges.reader import ChainFaults, causes_of, read_heads, read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.cli.bridge import shipments
 from keeper.cli.bridge.transfer import configured_routes, send_test_transfer
+from keeper.cli.bridge.trust import settle_trust, trust_advice
 from keeper.cli.common import reload
 from keeper.cli.common.amounts import chain_of
 from keeper.cli.common.loop import asynchronous
@@ -69,12 +70,15 @@ async def add(
     unused_committee_id = bytes(32)  # these checks do not need the committee's id
     # This call validates all sections.
     bridges_of(settings.bridges | {name: section}, unused_committee_id, str(path))
-    await _check_contracts(settings, bridges_of({name: section}, unused_committee_id, str(path))[0])
+    (bridge,) = bridges_of({name: section}, unused_committee_id, str(path))
+    await _check_contracts(settings, bridge)
     change_settings(settings.home, {"bridges": {name: section}})
+    needed = settle_trust(settings, bridge, may_ask=not as_json)
     outcome = reload.apply(settings)
     if as_json:
         chains = [int(chain_id) for chain_id in section["chains"]]
-        print_json({"section": name, "chains": chains, "restart_needed": outcome == reload.RESTART})
+        written = {"section": name, "chains": chains, "restart_needed": outcome == reload.RESTART}
+        print_json(written | ({} if needed is None else {"needs_max_security": needed}))
         return
     chain_names = ", ".join(
         known.chain_name(ChainId(int(chain_id))) for chain_id in section["chains"]
@@ -84,6 +88,8 @@ async def add(
         f" {outcome} `keeper bridge list` checks each route.",
         markup=False,
     )
+    if needed is not None:
+        console().print(trust_advice(settings, bridge), markup=False)
 
 
 def _supported_chains(
