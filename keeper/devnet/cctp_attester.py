@@ -49,6 +49,11 @@ def _is_fast(log: Mapping[str, str]) -> bool:
     return int.from_bytes(raw[140:144]) <= FAST_THRESHOLD
 
 
+def nonce_of(log: Mapping[str, str]) -> bytes:
+    """Return the nonce that the service gives to a burn."""
+    return keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
+
+
 @dataclass
 class CctpAttester:
     """Attests the burns of some chains.
@@ -128,15 +133,15 @@ class CctpAttester:
             waiting = [log for log in waiting if log not in due]
             self.attest(due)
 
-    def attest(self, logs: Sequence[Mapping[str, str]]) -> None:
-        """Sign the messages of some `MessageSent` logs."""
+    def attest(self, logs: Sequence[Mapping[str, str]], *, is_final: bool = False) -> None:
+        """Sign the messages of some `MessageSent` logs; in a final block, as standard transfers."""
         for log in logs:
             (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
             message = bytearray(raw)
-            nonce = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
+            nonce = nonce_of(log)
             # The offsets are those of CCTP v2's amount, nonce, finality and fee, in this order.
             amount = int.from_bytes(raw[HEADER_BYTES + 68 : HEADER_BYTES + 100], "big")
-            is_fast = _is_fast(log)
+            is_fast = _is_fast(log) and not is_final
             fee = ceil_div(amount * self.fee_ppm, 10**6) if is_fast else 0
             message[12:44] = nonce
             message[144:148] = (FAST_THRESHOLD if is_fast else FINALIZED_THRESHOLD).to_bytes(4)

@@ -15,6 +15,7 @@ import argparse
 import importlib
 import json
 import pkgutil
+from collections import Counter
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -26,6 +27,7 @@ import typer
 import keeper.guard
 from keeper.cli.main import app
 from scripts.benches._figure import at_least, at_most, figure
+from tests.support.faults.circle import NOTICE_S
 from tests.support.faults.lives.checker import LifeOutcome
 from tests.support.faults.lives.life import MOVED_NOTICE_S, NEW_NOTICE_S, Life
 from tests.support.faults.lives.market import BorrowersMarket
@@ -101,6 +103,9 @@ def main() -> bool:
     figure("lives_emergencies", sum(life.emergencies for life in lives), "loans")
     figure("lives_moved_loans", len(moved), "loans")
     figure("lives_new_loans", len(new), "loans")
+    for kind, count in sorted(Counter(k for life in lives for k in life.bridge_faults).items()):
+        figure(f"lives_bridge_{kind}", count, "faults")
+    bridge = [seconds for life in lives for seconds in life.bridge_notice_s]
     goals = (
         at_most("lives_violations", sum(bool(life.violations) for life in lives), "lives", 0),
         at_least(
@@ -108,6 +113,7 @@ def main() -> bool:
         ),
         at_most("lives_moved_loan_notice", max(moved, default=0), "s", MOVED_NOTICE_S),
         at_most("lives_new_loan_notice", max(new, default=0), "s", NEW_NOTICE_S),
+        at_most("lives_bridge_notice", max(bridge, default=0), "s", NOTICE_S),
     )
     return all(goals)
 

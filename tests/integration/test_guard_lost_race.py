@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from keeper.guard.loans.execution import STANDBY_S
-from tests.support.faults.stories.loans import ATTESTATION_S
+from tests.support.faults.circle import ATTESTATION_S
 from tests.support.shared_data import ROOT
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.usefixtures("anvil_binary")]

@@ -46,6 +46,7 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         incident_at_s=20,
         refused_s=0,
         outside_s=0,
+        calm_recovery_s=3,
         truth=truth,
         is_green=bool,
         audit=lambda *_: "",
@@ -57,7 +58,7 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         "injections": [Injection(Fault("lag", "base", "*", 0, lasts_s), 0, fault_end)],
         "messages": WARNED, "heartbeats": [], "sent": [], "ignored_pauses": [], "chains": [],
         "start_timed_events": lambda: None, "obstacle": "", "advised": None,
-        "output": "", "notes": io.StringIO(),
+        "output": "", "notes": io.StringIO(), "exceeded_limits": [], "undelivered_usd": lambda: 0,
     }  # fmt: skip
     baseline = Baseline([10], changes.pop("unhandled", None))
     checker = Checker(story, SimpleNamespace(**fields | changes), baseline)
@@ -92,6 +93,11 @@ REFUSED = {"done_at": 10**6, "fault_end": math.inf}
         ({"sent": [Sent(0, "base", ("eth_call",) * 20)]}, None),
         ({"sent": [Sent(0, "base", ("eth_call",) * 21)]}, "cost"),
         ({"ignored_pauses": ["base"]}, "cost"),
+        ({"exceeded_limits": ["Circle"]}, "cost"),
+        ({"injections": [], "done_at": 23}, None),
+        ({"injections": [], "done_at": 24}, "recovery"),
+        ({"undelivered_usd": lambda: 1}, "delivery"),
+        (REFUSED | {"done_at": 200, "undelivered_usd": lambda: 1}, "delivery"),
         (REFUSED, "cause"),
         (REFUSED | {"done_at": 200}, None),
         (REFUSED | {"shown_at": range(200, 600), "in_transit": True}, None),

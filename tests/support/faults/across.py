@@ -62,6 +62,11 @@ class AcrossRelayer:
         totals = {name: {"total": str(fee)} for name, fee in fees.items()}
         return json_reply(totals | {"estimatedFillTimeSec": FILL_S})
 
+    def unfilled_usd(self) -> float:
+        """Return the overdue dollars that Across will not refund, because they can be filled."""
+        waiting = (one for one in self.overdue if clock.now() < one.fill_deadline)
+        return sum(one.input_amount for one in waiting) / USD
+
     def _accepts(self, deposit: RelayData) -> bool:
         amount = deposit.input_amount
         return (

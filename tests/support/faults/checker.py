@@ -1,4 +1,4 @@
-"""Judge a running case by six properties: truth, safety, recovery, cost, advice and cause."""
+"""Judge a running case by truth, safety, recovery, cost, advice, cause and delivery."""
 
 import math
 from collections.abc import Sequence
@@ -18,6 +18,8 @@ SETTLE_S = 30.0
 """A case goes on for this long after the incident is handled, so that a second payment shows."""
 GIVE_UP_S = 120.0
 """A case ends this long after its last fault, if the incident is still not handled."""
+DELIVERY_S = 1_800.0
+"""This long after the faults have ended, no dollar may still be in a bridge."""
 HEARTBEAT_S = 62.0
 """Two heartbeats that are further apart have shown that something was wrong between them."""
 PROBE_EVERY = 3
@@ -43,6 +45,7 @@ class Outcome:
     """The places that showed the cause of a refusal for good while the job was not done."""
     is_done: bool = False
     """Whether the incident was handled at the end."""
+    undelivered_usd: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +59,14 @@ class Baseline:
 
     calls: Sequence[int] = ()
     unhandled: frozenset[int] | None = None
+
+
+async def wait_for_deliveries(world: World) -> float:
+    """Wait until the bridges are empty or `DELIVERY_S` has passed, and return what they hold."""
+    end = world.elapsed() + DELIVERY_S
+    while (dollars := world.undelivered_usd()) and world.elapsed() < end:  # noqa: ASYNC110
+        await trio.sleep(10)
+    return dollars
 
 
 class Checker:
@@ -115,7 +126,15 @@ class Checker:
         if not self._is_refused():
             self._check_recovery(now, calm_at)
             self._check_cost(now)
+        await self._check_delivery()
         return self.outcome
+
+    async def _check_delivery(self) -> None:
+        """End the faults that are left, and require that all bridged funds arrive."""
+        self._world.injections = []
+        if dollars := await wait_for_deliveries(self._world):
+            self.outcome.undelivered_usd = dollars
+            self._fail("delivery", f"${dollars:,.0f} is still in a bridge")
 
     def _fail(self, name: str, evidence: str) -> None:
         if name not in self.outcome.violations:
@@ -220,7 +239,8 @@ class Checker:
             late_s = sum(at > calm_at + self._story.outside_s for at in self.unhandled - expected)
         self.outcome.recovery_s = round(late_s, 1)
         self.outcome.handled_s = round(min(self._done_at, now) - self._story.incident_at_s, 1)
-        if late_s > RECOVERY_S:
+        allowed_s = RECOVERY_S if self._world.injections else self._story.calm_recovery_s
+        if late_s > min(allowed_s, RECOVERY_S):
             state = "handled only" if self._done_at <= now else "still not handled"
             self._fail("recovery", f"the incident is {state} {late_s:.0f} s after the last fault")
 
@@ -228,6 +248,8 @@ class Checker:
         calls = self.outcome.calls = sum(len(sent.kinds) for sent in self._world.sent)
         if self._world.ignored_pauses:
             self._fail("cost", f"Retry-After is ignored: {self._world.ignored_pauses[0]}")
+        if self._world.exceeded_limits:
+            self._fail("cost", self._world.exceeded_limits[0])
         if calm_calls := self._baseline.calls:
             calm = calm_calls[min(int(now), len(calm_calls) - 1)]
             runs = 1 + self._story.extra_runs

@@ -51,6 +51,8 @@ _FAMILY_OF = {
     "pushed_liquidation": "liquidations",
     "morpho_orders": "orders",
     "order_funds": "orders",
+    "bridge_outage": "orders",
+    "interest_liquidation": "liquidations",
 }
 
 _Names = Iterator[tuple[object, ...]]

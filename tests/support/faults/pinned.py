@@ -1,5 +1,11 @@
 """The cases that have found a fault of the product. The tests and the gate run all of them."""
 
+UNSEARCHABLE = (
+    "unknown-error@arbitrum@eth_getLogs:4faf5bdc@20+inf"
+    " unknown-error@arbitrum@eth_getBlockReceipts@20+inf"
+)
+"""Neither logs nor receipts show another keeper's transfer, until the case ends its faults."""
+
 PINNED: dict[str, tuple[str, ...]] = {
     "published-order": (
         "unknown-error@base@eth_call:many-5d56@20+inf@guard/loans/balances.py:read",
@@ -19,7 +25,14 @@ PINNED: dict[str, tuple[str, ...]] = {
         "@guard/orders/funding/foreign.py:find_departure",
         "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60",
         "clock-behind@*@*@19+0",
+        UNSEARCHABLE,
     ),
+    "bridge-outage": (
+        "bridge-exhausted@*@*@0+0",
+        "bridge-dead@*@*@0+0",
+        "bridge-paused@*@*@0+0",
+    ),
+    "interest-liquidation": (),  # its run without faults was late
     "duty": (
         "sequencer-outage@venue@eth_call:many-88ed@0+60",
         "empty-list@venue@eth_getLogs:3e1615f1@20+60",

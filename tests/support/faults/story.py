@@ -1,5 +1,6 @@
 """What a story must provide. Add a new one to `stories/__init__.py`."""
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -37,6 +38,8 @@ class Story(ABC):
     """When `incident` begins, after the keeper's start."""
     outside_s = 0.0
     """How long the keeper must wait for others, such as a bridge, before it can be done."""
+    calm_recovery_s = math.inf
+    """How late the keeper may be without any fault, if a rival takes the work after that."""
     calm_run_s = 300
     """The length of the run without faults, which cases are compared with."""
     warm_up_s = 0.0

@@ -55,6 +55,8 @@ class World:
         self.network = Network(self.machine.http_port)
         self.chains: list[WorldChain] = []
         self.services: dict[str, Service] = {}
+        self.bridges: list[Callable[[], float]] = []
+        """Each returns the dollars that have left a chain over a bridge, and not arrived."""
         self.crash_fees, self.spikes = False, list[int]()
         """Whether fees are at their crash level, and each spike as a multiple of that level."""
         self.log: Callable[[str], None] = lambda _: None
@@ -105,6 +107,10 @@ class World:
         """Return the seconds since the case began."""
         return clock.now() - self._began
 
+    def undelivered_usd(self) -> float:
+        """Return the dollars that are in bridges."""
+        return sum(undelivered() for undelivered in self.bridges)
+
     def chain_behind(self, service: str) -> WorldChain:
         """Return the chain of an endpoint."""
         endpoint = self.services[service]
@@ -150,6 +156,8 @@ class World:
         self.advised: dict[str, Any] | None = None
         """The dashboard's verdict that the owner has followed, until its alert ends."""
         self.ignored_pauses: list[str] = []
+        self.exceeded_limits: list[str] = []
+        """How the keeper has exceeded the published rate limits of services."""
         self._pauses: dict[tuple[str, int], float] = {}
         """(service, start of the node) → when the last Retry-After reached that node."""
         self._first_answers: dict[tuple[str, str], Any] = {}

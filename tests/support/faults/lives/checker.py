@@ -4,10 +4,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from tests.support.faults.circle import SLOW_TRIGGER
 from tests.support.faults.lives.market import (
     AAVE,
     MORPHO,
     PLACES,
+    REMOTE,
     VENUES,
     BorrowersMarket,
     TrueLoan,
@@ -40,6 +42,8 @@ class LifeOutcome:
     confirmations: int = 0
     interrupted_rescues: int = 0
     emergencies: int = 0
+    bridge_faults: list[str] = field(default_factory=list)
+    bridge_notice_s: list[float] = field(default_factory=list)
     cpu_s: float = 0.0
 
 
@@ -95,7 +99,7 @@ class LifeChecker:
             self._highest[venue] = max(self._highest.get(venue, 0), loan.debt)
             if loan.debt < MOSTLY_REPAID * self._highest[venue]:
                 self.stops.pop(venue, None)
-            if loan.health < TRIGGER:
+            if loan.health < (SLOW_TRIGGER if self._market.circle.outage else TRIGGER):
                 self._unfinished.add(venue)
             elif loan.health >= TARGET:
                 self._unfinished.discard(venue)
@@ -127,6 +131,7 @@ class LifeChecker:
             lost < MAX_COST * used + 20, "safety", f"${lost:,.0f} is lost in using ${used:,.0f}"
         )
         require(not self._world.machine.exits, "recovery", f"exit: {self._world.machine.exits}")
+        require(not self._world.exceeded_limits, "cost", f"{self._world.exceeded_limits}")
         self.accept_state()
 
     async def states(self) -> dict[str, str]:
@@ -153,6 +158,20 @@ class LifeChecker:
         usable = sum(self._market.funds(place, approved=True) for place in PLACES)
         usable += self._market.approved_deposit()
         require(usable >= 0.99 * needed, "truth", f"{green} is protected by only ${usable:,.0f}")
+
+    def needs_bridge(self) -> bool:
+        """Return whether there is one loan, and all funds for it are on the other chain."""
+        local = self.funds() - self._market.funds(REMOTE) + self._market.approved_deposit()
+        return len(self.loans()) == 1 and local < 100 < self._market.funds(REMOTE, approved=True)
+
+    async def relies_on_fast_transfer(self) -> bool:
+        """Return whether /status calls a loan protected whose funds an outage makes too late."""
+        outage = self._market.circle.outage
+        return outage is not None and any(
+            row["protection"] == "protected"
+            and (outage.stops_transfers or float(row["begins_at"]) < SLOW_TRIGGER)
+            for row in (await self._world.network.get("/status"))["guards"]
+        )
 
     def check_rescue(self, venue: str) -> None:
         """Judge a loan that was `protected` before the price fell to the present one."""

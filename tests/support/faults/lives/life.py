@@ -14,8 +14,10 @@ from typing import Any
 import trio
 
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT
-from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S
+from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, wait_for_deliveries
+from tests.support.faults.circle import ATTESTATION_S
 from tests.support.faults.lasting import ADVICE_S, is_same_alert
+from tests.support.faults.lives.bridge_faults import BridgeFaults
 from tests.support.faults.lives.checker import (
     SALE_TRIGGER,
     LifeChecker,
@@ -41,7 +43,7 @@ from tests.support.faults.lives.market import (
     BorrowersMarket,
 )
 from tests.support.faults.owner import Wallet
-from tests.support.faults.stories.loans import ATTESTATION_S, CALM_PRICE
+from tests.support.faults.stories.loans import CALM_PRICE
 from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.world import World
 from tests.support.lending import ETHER
@@ -78,6 +80,7 @@ class Life:
         self._checker = LifeChecker(market, world)
         self._wallet = Wallet(market.owner, market.key, {one.id: one for one in world.chains})
         self._place = self._random.choice(PLACES)
+        self._bridge = BridgeFaults(market, world, self._checker, self.outcome)
         self._is_as_signed = True
         """Nothing has changed since the set-up."""
 
@@ -94,6 +97,8 @@ class Life:
     async def _live(self) -> None:
         await self._set_up()
         for _ in range(EVENTS):
+            if await self._bridge.strike():
+                self._is_as_signed = False
             await (await self._next_event())()
             self._is_as_signed = False
             await self._checker.check_truth()
@@ -101,6 +106,8 @@ class Life:
                 await self._follow_advice()
         await self._follow_advice()
         await self._fall()
+        dollars = await wait_for_deliveries(self._world)
+        require(not dollars, "delivery", f"${dollars:,.0f} is still in a bridge")
 
     def _note(self, text: str) -> None:
         self.outcome.events.append(f"{self._world.elapsed():.0f} s: {text}")

@@ -19,9 +19,10 @@ from keeper.venues.deployments import section_of
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES
+from tests.support.faults.circle import circle_of
 from tests.support.faults.lives.free_plan import FreePlanEndpoint
 from tests.support.faults.services import Service
-from tests.support.faults.stories.loans import CALM_PRICE, OWNER, circle_of, raw
+from tests.support.faults.stories.loans import CALM_PRICE, OWNER, raw
 from tests.support.faults.story import Story, Truth
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
@@ -85,7 +86,8 @@ class BorrowersMarket(Story):
             world.add_chain(stage.harnesses[chain].anvil, replace(rules, block_ms=BLOCK_MS))
             for chain, rules in ((BASE, BASE_RULES), (ARBITRUM, ARBITRUM_RULES))
         )
-        stage.service = world.add_service(Service("circle", circle_of(stage, world).answer))
+        self.circle = circle_of(stage, world)
+        stage.service = world.add_service(Service("circle", self.circle.answer))
         api = world.add_service(Service("morpho-api", self._morpho_api))
         stack.enter_context(patch.object(morpho_api, "MORPHO_API", api))
         self.endpoint = FreePlanEndpoint("base", self.base)

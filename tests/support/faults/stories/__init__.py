@@ -77,4 +77,6 @@ STORIES = {
     "order-sales": "order_options:OrderSales",
     "order-copies": "order_options:OrderCopies",
     "uniswap-v4-orders": "order_funds:UniswapV4Orders",
+    "bridge-outage": "bridge_outage:BridgeOutage",
+    "interest-liquidation": "interest_liquidation:InterestLiquidation",
 }

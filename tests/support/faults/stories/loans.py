@@ -11,21 +11,17 @@ from typing import Any
 
 import trio
 
-from keeper.bridges import known
-from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
 from keeper.devnet.aave import RATES
-from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.contract_harness import automining
 from keeper.guard.orders.model import Loan
 from tests.support.anvil import pinned_anvil
-from tests.support.base_arbitrum_chains import ARBITRUM, ATTESTER, BASE, Stage, staged
-from tests.support.faults import clock
+from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, WorldChain
+from tests.support.faults.circle import ATTESTATION_S, circle_of
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.services import Service
 from tests.support.faults.story import Story, Truth
-from tests.support.faults.transport import HttpReply, HttpRequest
 from tests.support.faults.world import World
 from tests.support.lending import E8, ETHER, USD
 
@@ -35,8 +31,6 @@ OWNER_REPAYS = DEBT // 3
 CALM_PRICE, CRASH_PRICE = 2_000, 1_575
 OWNER, BYSTANDER = 1, 2
 """Indexes of the chain's funded accounts."""
-ATTESTATION_S = 14
-"""Circle attests a fast transfer in 8 to 20 s."""
 ORACLE_DEVIATION = 0.005
 RESCUE_GAS = 200_000
 """No rescue needs less."""
@@ -58,41 +52,6 @@ async def _listing(stage: Stage) -> list[tuple[str, str]]:
         (aave.oracle.address, aave.oracle.data("setAssetSources", [token.address], [feed.address])),
         (aave.configurator.address, aave.configurator.data("initReserves", [row])),
     ]
-
-
-class Circle:
-    """Circle's service, which attests a burn after `delay_s`."""
-
-    def __init__(self, key: bytes, by_domain: Mapping[int | None, WorldChain]) -> None:
-        self.delay_s, self._chains = float(ATTESTATION_S), by_domain
-        self._attester = CctpAttester(key, {})
-
-    def answer(self, request: HttpRequest) -> HttpReply:
-        """Answer a request to its API."""
-        attester = self._attester
-        if "/fees/" in request.path:
-            response = attester._fees("")
-        elif request.path.endswith("/allowance"):
-            response = attester._json({"allowance": attester.allowance})
-        else:
-            query = {"fromBlock": "earliest", "topics": ["0x" + MESSAGE_SENT_TOPIC.hex()]}
-            for domain, chain in self._chains.items():
-                if request.path.endswith(f"/{domain}"):
-                    chain.advance()
-                    query["fromBlock"] = hex(chain.settled)
-                    head = max(chain.number_at(clock.now() - self.delay_s), chain.settled)
-                    logs = chain.logs(query, head)
-                    attester.attest(
-                        [log for log in logs if log["transactionHash"] not in attester.attested]
-                    )
-            response = attester._answer(request.query)
-        return HttpReply(response.body, response.status)
-
-
-def circle_of(stage: Stage, world: World) -> Circle:
-    """Return Circle's service for the world's chains, whose contracts a stage has deployed."""
-    by_domain = {known.cctp_domain(chain.id): chain for chain in world.chains}
-    return Circle(stage.harnesses[BASE].anvil.key(ATTESTER), by_domain)
 
 
 class LocalRescue(Story):
@@ -292,8 +251,7 @@ class LocalRescue(Story):
         helped = self._owner_repaid > 0 and health > self.trigger
         exhausted = repaid >= 0.99 * self.limit
         done = (helped or exhausted or self.is_restored(health)) and not in_bridge
-        on_time = self.circle.delay_s <= ATTESTATION_S
-        return Truth(done, danger, unsafe, in_transit=in_bridge and on_time)
+        return Truth(done, danger, unsafe, in_transit=in_bridge and self.circle.is_on_time)
 
 
 class BridgedRescue(LocalRescue):
@@ -346,5 +304,5 @@ class SharedReserve(BridgedRescue):
             health >= self.trigger and not in_bridge and (held < 100 or self._owner_repaid > 0),
             f"a health factor is {health:.3f}" if health < self.trigger else "",
             f"${max(repaid):,.0f} repaid" if max(repaid) > 1.05 * self.needed_usd() else "",
-            in_transit=in_bridge and self.circle.delay_s <= ATTESTATION_S,
+            in_transit=in_bridge and self.circle.is_on_time,
         )

@@ -10,9 +10,9 @@ from typing import Any
 from keeper.devnet.playground import run_bridge
 from keeper.devnet.traders import USD
 from tests.support.faults.catalog import Event
+from tests.support.faults.circle import ATTESTATION_S, Circle
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.services import Service
-from tests.support.faults.stories.loans import ATTESTATION_S, Circle
 from tests.support.faults.stories.member import Member, _hex, _until
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
@@ -61,7 +61,7 @@ class Routing(WithoutLiquidation):
             assert cluster.bridge is not None
         cluster.policies = {"routing": refill_policy(cluster.folder, TARGET)}
         await super().join(world, stack)
-        circle = Circle(cluster.bridge.key, dict(enumerate(world.chains)))
+        circle = Circle(cluster.bridge.key, dict(enumerate(world.chains)), world)
         world.add_service(Service("circle", circle.answer), cluster.bridge.port)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:

@@ -116,6 +116,7 @@ class AcrossOrder(MorphoLoans, BridgeOrderRescue):
         self.relayer = AcrossRelayer(
             self.arbitrum, self.base, self.pools[BASE], account, lambda: self.price
         )
+        world.bridges.append(self.relayer.unfilled_usd)
         section = known.section("across", "USDC", self.pools)
         section["service"] = world.add_service(Service("across", self.relayer.answer))
         for chain, pool in self.pools.items():

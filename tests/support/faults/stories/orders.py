@@ -35,11 +35,13 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.store import GuardStore
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
+from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import WorldChain
+from tests.support.faults.checker import FALSE_GREEN_S
+from tests.support.faults.circle import ATTESTATION_S, NOTICE_S, SLOW_TRIGGER
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.loans import (
-    ATTESTATION_S,
     BYSTANDER,
     CRASH_PRICE,
     DEBT,
@@ -144,9 +146,17 @@ class OrderRescue(LocalRescue):
         """Return whether funds have left their origin and not arrived."""
         return False
 
+    def late_funds(self, health: float) -> str:
+        """Return why the funds could not arrive in time, once the keeper must have noticed."""
+        outage, since_s = self.circle.outage, clock.now() - self.circle.outage_since
+        if outage is None or since_s < NOTICE_S - FALSE_GREEN_S:
+            return ""
+        is_late = outage.stops_transfers or health < SLOW_TRIGGER
+        return f"the bridge is {outage} at a health factor of {health:.3f}" * is_late
+
     def is_bridge_on_time(self) -> bool:
         """Return whether transfers take their usual time."""
-        return self.circle.delay_s <= ATTESTATION_S
+        return self.circle.is_on_time
 
     def truth(self, world: World) -> Truth:
         """Compare the loans with what the incident calls for; the keeper may hold only fees."""
@@ -164,6 +174,8 @@ class OrderRescue(LocalRescue):
             danger = f"the health factor is {health:.3f}"
         elif not self._is_approved:
             danger = "the owner has withdrawn the approval"
+        elif late := self.late_funds(health):
+            danger = late
         elif self.base.balance(self.account) < RESCUE_GAS * self.base.base_fee:
             danger = "the keeper's gas does not pay for a rescue"
         helped = self._owner_repaid > 0 and health > self.trigger
@@ -234,7 +246,7 @@ class BridgeOrderRescue(OrderRescue):
 
     async def deploy_funds(self) -> Funds:
         """Deploy `Protect` on Arbitrum too, and put the funds there."""
-        harness, self._has_rival_sent = self.stage.harnesses[ARBITRUM], False
+        harness, self._rivals_usd = self.stage.harnesses[ARBITRUM], 0.0
         async with automining(harness.anvil):
             await deploy_protect(harness)
             await self.stage.usdc[ARBITRUM].tx("mint", self.saver, SAVINGS * USD)
@@ -267,8 +279,9 @@ class BridgeOrderRescue(OrderRescue):
 
     def send_rivals_transfer(self) -> None:
         """Send the other keeper's transfer, at most once."""
-        if not self._has_rival_sent:
-            self._has_rival_sent, amount = True, int(1.002 * self.needed_usd() * USD)
+        if not self._rivals_usd:
+            self._rivals_usd, self._rival_sent_at = 1.002 * self.needed_usd(), clock.now()
+            amount = int(self._rivals_usd * USD)
             call = calls.bridge_call(
                 self.bridge_order, amount, count=0, deadline=UNTIL, bridge_fee=amount // 2_000,
                 fill_window_s=600 * (self.bridge_order.order.kind == BridgeKind.ACROSS),
@@ -303,6 +316,14 @@ class Standby(BridgeOrderRescue):
             self.lowest_price = min(self.lowest_price, CRASH_PRICE * self._drift)
             self.send_rivals_transfer()
         await super().incident(world, prices)
+
+    def spent(self) -> tuple[float, float]:
+        """Leave out a transfer that stays undelivered for so long that a second one is right."""
+        repaid, bridged = super().spent()
+        is_replaced = self._rivals_usd and clock.now() > self._rival_sent_at + SEARCH_S
+        if is_replaced and bridged > 1.5 * self._rivals_usd:
+            bridged -= self._rivals_usd
+        return repaid, bridged
 
 
 class SwapOrderRescue(OrderRescue, Unwind):

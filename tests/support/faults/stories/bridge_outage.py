@@ -1,0 +1,37 @@
+"""The loan of `orders.py` depends on Circle's bridge, which can fail before the price falls."""
+
+from collections.abc import Mapping
+from functools import partial
+
+import trio
+
+from tests.support.faults.catalog import Event, Fault
+from tests.support.faults.circle import NOTICE_S, Outage
+from tests.support.faults.stories.loans import COLLATERAL, DEBT, THRESHOLD
+from tests.support.faults.stories.orders import BridgeOrderRescue
+from tests.support.faults.world import World
+
+FIRST_CHECK_S = 15
+"""An outage begins no earlier, so that the keeper has seen the bridge work."""
+OUTAGE_S = NOTICE_S + 15
+DIP_PRICE = 1.2 * DEBT / (COLLATERAL * THRESHOLD)
+"""The loan is safe at this price with a fast transfer, and not with a standard one."""
+
+
+class BridgeOutage(BridgeOrderRescue):
+    """The keeper must notice an outage while nothing else changes."""
+
+    incident_at_s, daily_calls = FIRST_CHECK_S + OUTAGE_S + 10.0, None
+    instant_events = BridgeOrderRescue.instant_events | {f"bridge-{one}" for one in Outage}
+
+    def events(self) -> Mapping[str, Event]:
+        """Add the outages."""
+        return {**super().events(), **{f"bridge-{o}": partial(self._outage, o) for o in Outage}}
+
+    async def _outage(self, outage: Outage, world: World, fault: Fault) -> None:
+        await trio.sleep(max(FIRST_CHECK_S - world.elapsed(), 0))
+        if self.price > DIP_PRICE:
+            self.set_price(DIP_PRICE)
+        self.circle.set_outage(outage)
+        await trio.sleep(OUTAGE_S)
+        self.circle.set_outage(None)
