@@ -8,12 +8,19 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol, runtime_checkable
 
+import trio
+
 from keeper import __version__
 from keeper.bridges.port import AttestedBridge, Crossing, LaneTerms, Transfer
+from keeper.common.endpoint_url import EndpointUrl
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.web.remote import Remote, Service
 
 SERVICE = Service(timeout_s=5, max_bytes=1 << 20, longest_pause_s=600)
+REQUESTS_PER_S, BURST = 20, 10
+"""A token bucket for each host. Circle blocks a client for five minutes after more than 35 requests
+in a second, and the rest is a margin for requests that the network delays."""
+_bucket_full_at = trio.lowlevel.RunVar[dict[tuple[str, int], float]]("bridge services")
 _MAX_ERROR_CHARS = 160
 """Characters of a service's own error message that are shown to the user."""
 # Circle's `delayReason` codes. A fast transfer is attested before the origin block is final.
@@ -83,13 +90,22 @@ async def fetch_json(
         headers or {}
     )
     try:
+        remote = Remote(url, SERVICE)
+        await _wait_for_turn(remote.url)
         # Quotes change nothing, and a second request for an attestation does no harm.
-        response = await Remote(url, SERVICE).request(
-            method, json=body, headers=headers, repeatable=True
-        )
+        response = await remote.request(method, json=body, headers=headers, repeatable=True)
     except (RemoteFault, ConfigError) as error:
         return ServiceAnswer(error=str(error), status=0)
     return _parsed(response.origin, response.status, response.body)
+
+
+async def _wait_for_turn(url: EndpointUrl) -> None:
+    """Wait until a request fits into its host's token bucket."""
+    _bucket_full_at.set(full_at := _bucket_full_at.get({}))
+    host, now = (url.host, url.port), trio.current_time()
+    full_at[host] = max(full_at.get(host, now), now) + 1 / REQUESTS_PER_S
+    if (wait_s := full_at[host] - now - BURST / REQUESTS_PER_S) > 0:
+        await trio.sleep(wait_s)
 
 
 def _parsed(host: str, status: int, raw: bytes) -> ServiceAnswer:

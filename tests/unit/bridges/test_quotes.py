@@ -353,3 +353,20 @@ def test_amounts_are_exact():
     assert [amount_text(*pair) for pair in ((0, 6), (100, 0), (10**30 + 1, 18))] == [
         "0", "100", "1000000000000.000000000000000001",
     ]  # fmt: skip
+
+
+async def test_a_burst_of_requests_stays_within_circles_rate_limit(autojump_clock, monkeypatch):
+    times = {"a.invalid": [], "b.invalid": []}
+
+    async def request(remote, *_, **__):
+        times[remote.url.host].append(trio.current_time())
+        return SimpleNamespace(origin=remote.name, status=200, body=b"{}")
+
+    monkeypatch.setattr("keeper.bridges.services.Remote.request", request)
+    began = trio.current_time()
+    async with trio.open_nursery() as nursery:
+        for host in ("a.invalid",) * 100 + ("b.invalid",):
+            nursery.start_soon(fetch_json, "GET", f"https://{host}/fees")
+    sent = sorted(times["a.invalid"])
+    assert all(late - early > 1 for early, late in zip(sent, sent[35:], strict=False))
+    assert (len(sent), sent[0], times["b.invalid"]) == (100, began, [began])
