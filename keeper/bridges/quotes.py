@@ -225,6 +225,25 @@ async def check_routes(
     return quotes
 
 
+async def renewed_quote(
+    quote: RouteQuote, outputs: Sequence[bytes], amount: int, fetch: Fetch
+) -> RouteQuote:
+    """Return a usable quote with its service's present terms. It makes no RPC call.
+
+    `outputs` are newer ones of the bridge's `quote_reads`. The tokens and the gas are not checked.
+    """
+    bridge, crossing = quote.bridge, quote.crossing
+    renewed = RouteQuote(
+        bridge, crossing, quote.account, bridge.quoted(crossing, outputs), _usual_s(bridge),
+        balance=quote.balance, allowance=quote.allowance, decimals=quote.decimals,
+    )  # fmt: skip
+    return renewed if renewed.reason else await _with_service(renewed, amount, fetch)
+
+
+def _usual_s(bridge: Bridge) -> int:
+    return ceil_div(bridge.timing.p95_ms, 1000)
+
+
 def _reads(bridge: Bridge, crossing: Crossing, account: bytes) -> tuple[BridgeRead, ...]:
     token_in, token_out = bridge.tokens(crossing)
     allowance = calldata("allowance(address,address)", account, bridge.address(crossing))
@@ -244,7 +263,7 @@ def _quote_from_contracts(
     replies: Sequence[tuple[BridgeRead, bytes | None]],
     faults: ChainFaults,
 ) -> RouteQuote:
-    quote = RouteQuote(bridge, crossing, account, LaneTerms(), ceil_div(bridge.timing.p95_ms, 1000))
+    quote = RouteQuote(bridge, crossing, account, LaneTerms(), _usual_s(bridge))
     outputs = []
     for read, output in replies:
         if output is None:

@@ -48,13 +48,13 @@ DEPOSIT_S = 40
 """An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
 FORWARDING_S = 20
 """An estimate of the forwarding alone, which follows a standard transfer too."""
-QUOTE_S, URGENT_QUOTE_S = 120, 15
+QUOTE_S, URGENT_QUOTE_S = 30, 15
 """The intervals between requests to Circle: usually, and in danger or while its fee is too high."""
 FIRST_WAIT_S, TIMEOUT_S = 2, 10
 """A reading waits this long for the first request to Circle, which then continues beside it."""
-QUOTE_KEPT_S = 5 * QUOTE_S
+QUOTE_KEPT_S = 600
 """A fee outlasts failed requests up to this age, because no deposit is possible without one."""
-ALLOWANCE_KEPT_S = 2 * QUOTE_S
+ALLOWANCE_KEPT_S = 75
 """An allowance outlasts failed requests up to this age, because a slow route raises the trigger."""
 MAX_FEE_PPM, MAX_FORWARD_FEE, MIN_DEPOSIT = 2_000, 5 * USD, 10 * USD
 

@@ -115,7 +115,7 @@ class Balances:
         self.native_prices: dict[ChainId, int] = {}
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._watched: dict[ChainId, tuple[Call, ...]] = {}
-        self._liquidity: dict[ChainId, tuple[Call, ...]] = {}
+        self._liquidity: dict[ChainId, dict[str, tuple[Call, ...]]] = {}
         # Without new fees, the last tip and the base fee of the balances' block still give a price.
         self._fees = {
             chain: Observed(partial(self._read_fees, chain), timeout_s=TIMEOUT_S, clock=clock)
@@ -168,9 +168,9 @@ class Balances:
             self.funds[chain] = replace(self.funds[chain], read_at=NEVER)
         self._watched[chain] = tuple(calls)
 
-    def watch_liquidity(self, chain: ChainId, calls: Iterable[Call]) -> None:
-        """Replace the views of pools and vaults. They change often, and cause no reading."""
-        self._liquidity[chain] = tuple(dict.fromkeys(calls))
+    def watch_liquidity(self, chain: ChainId, calls: Iterable[Call], subject: str = "") -> None:
+        """Replace a subject's views of pools, vaults or bridges. They cause no reading."""
+        self._liquidity.setdefault(chain, {})[subject] = tuple(calls)
 
     @property
     def in_use(self) -> list[ChainId]:
@@ -195,7 +195,8 @@ class Balances:
             RemoteFault: the chain cannot be read.
         """
         tokens, watched = dict(self._tracked.get(chain, {})), self._watched.get(chain, ())
-        liquidity = self._liquidity.get(chain, ())
+        groups = self._liquidity.get(chain, {}).values()
+        liquidity = dict.fromkeys(call for group in groups for call in group)
         asked = [*tokens.values(), *calls, *watched, *liquidity]
         try:
             reading = await read(self.chains[chain], asked, balances=[self.account])

@@ -176,6 +176,7 @@ class LendingVenues:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(repeat, "routes", self.routes.refresh)
+            nursery.start_soon(repeat, "quotes of routes", self.routes.renew)
             for chain in self.chains.values():
                 nursery.start_soon(repeat, "balances", partial(read_funds, chain.chain))
                 nursery.start_soon(repeat, "liquidations", partial(_watch, chain.liquidations))

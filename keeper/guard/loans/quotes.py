@@ -1,26 +1,37 @@
 """Check bridge routes in the background, and cache the results.
 
 A quote's `reason` is why its route is unusable, or empty. The planner uses the cached quotes, so it
-waits for none. They are renewed rarely while all accounts are far from their triggers, and often
-when one is near.
+waits for none.
+
+A *check* makes RPC calls, so it is rare while all accounts are far from their triggers. Between
+checks, a usable route with funds is *renewed* from its service, and from views that the chains'
+regular readings include. A renewal that finds it unusable or slower only makes a check due, because
+one wrong answer must not raise a trigger and so move funds.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import Bridge, Crossing
-from keeper.bridges.quotes import GasFunds, RouteQuote, check_routes
+from keeper.bridges.quotes import GasFunds, RouteQuote, check_routes, renewed_quote
 from keeper.bridges.services import Fetch
-from keeper.common.clock import NEVER
+from keeper.chain.concurrent import gather
+from keeper.common.clock import NEVER, Instant
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId, symbol_text
 from keeper.guard.background import RECHECK
 from keeper.guard.loans.balances import Balances
+from keeper.guard.loans.trigger import VOLATILE_RULE
+from keeper.guard.planner.sources import REACTION_S
 
 ROUTE_PREFIX = "bring "
 ROUTE_IDLE_S, ROUTE_URGENT_S = 1_800, 60
 """The age at which a usable route is checked again: usually, and while a rescue is near."""
+RENEW_S = 30
+"""The age at which a quote is renewed. With the reading of its chain before that and a check after
+it, the status follows a bridge's failure within 90 s."""
 PREPARE_S, MAX_PREPARE_S = 14.0, 28.0
 """How long a rescue waits for its route's check or its swap's quote: usually, and on slow services.
 The accounts of its chain are not read meanwhile."""
@@ -34,7 +45,8 @@ class BridgeRoute:
     `crossing` is its origin, destination and asset. `needed` means that it delivers a token which a
     guarded account owes. `inputs` are the balances and read errors at the time of the check.
     `ordered` are the token units that a bridge order could send over it. `had_gas` is whether the
-    account had any gas on its origin at the check.
+    account had any gas on its origin at the check. `quoted_at` is the instant of the last check or
+    renewal, and `is_worse` means that this renewal awaits a check.
     """
 
     bridge: Bridge
@@ -47,12 +59,14 @@ class BridgeRoute:
     inputs: tuple[int, ...] = ()
     ordered: int = 0
     had_gas: bool = True
+    quoted_at: Instant = NEVER
+    is_worse: bool = False
 
     def record(self, quote: RouteQuote) -> None:
         """Keep the result of a check. A warning, such as a slow transfer, counts as a failure."""
         if self.quote and bool(quote.reason) != bool(self.quote.reason):
             self.checks.succeed()  # another kind of problem begins its own backoff
-        self.quote = quote
+        self.quote, self.is_worse = quote, False
         self.checks.finish(quote.reason or quote.warning)
 
     def distrust(self, reason: str) -> None:
@@ -93,8 +107,42 @@ class RouteQuotes:
         needed_routes = [route for route in self.routes if route.needed]
         funds = self._balances.funds
         ready = [route for route in needed_routes if funds[route.crossing.origin].read_at > NEVER]
-        if any(route.checks.idle_s >= self._interval_s(route) for route in ready):
+        if any(map(self._is_due, ready)):
             await self.check([(route, route.ordered) for route in ready])
+
+    async def renew(self) -> None:
+        """Keep the views of the routes with funds in the readings, and renew those that are due."""
+        balances = self._balances
+        funded = [one for one in self.routes if one.needed and (one.ordered or self._held(one))]
+        reads = [read for route in funded for read in route.bridge.quote_reads(route.crossing)]
+        for chain in balances.chains:
+            calls = (read.call for read in reads if read.chain == chain)
+            balances.watch_liquidity(chain, calls, subject="routes")
+        due = [one for one in funded if balances.clock.age_s(one.quoted_at) >= RENEW_S]
+        await gather([partial(self._renew, route) for route in due])
+
+    async def _renew(self, route: BridgeRoute) -> None:
+        quote, funds = route.quote, self._balances.funds
+        reads = route.bridge.quote_reads(route.crossing)
+        is_read = all(read.call in funds[read.chain].liquidity for read in reads)
+        if quote is None or quote.reason or route.is_worse or not is_read:
+            return
+        outputs = [funds[read.chain].liquidity[read.call] for read in reads]
+        held = replace(quote, balance=self._held(route))
+        renewed = await renewed_quote(held, outputs, route.ordered, self._fetch)
+        if route.quote is quote:  # otherwise a check has ended meanwhile
+            route.is_worse = bool(renewed.reason) or _is_slower(renewed, quote)
+            route.quote = quote if route.is_worse else renewed
+            route.quoted_at = self._balances.clock.now()
+
+    def _held(self, route: BridgeRoute) -> int:
+        token = route.bridge.tokens(route.crossing)[0]
+        return self._balances.funds[route.crossing.origin].tokens.get(token, 0)
+
+    def _is_due(self, route: BridgeRoute) -> bool:
+        if route.is_worse and self._balances.clock.age_s(route.quoted_at) >= RECHECK.first_s:
+            return True
+        return route.checks.idle_s >= self._interval_s(route)
 
     def _interval_s(self, route: BridgeRoute) -> float:
         if (quote := route.quote) is None:
@@ -144,7 +192,14 @@ class RouteQuotes:
         )
         for (route, _), quote in zip(amounts, quotes, strict=True):
             route.record(quote)
+            route.quoted_at = balances.clock.now()
             route.inputs, route.had_gas = self._inputs(route), route.crossing.origin in funded
+
+
+def _is_slower(new: RouteQuote, old: RouteQuote) -> bool:
+    """Return whether a route now needs a higher trigger. Across's estimates vary by seconds."""
+    new_level, old_level = (VOLATILE_RULE.level(one.seconds + REACTION_S) for one in (new, old))
+    return new_level > old_level
 
 
 def route_id(bridge_address: bytes, crossing: Crossing) -> str:

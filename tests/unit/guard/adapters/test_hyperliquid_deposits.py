@@ -126,12 +126,12 @@ async def test_an_unusable_route_names_its_cause(fee, funds, reason):
     assert bool(unusable) == bool(reason)
 
 
-async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(autojump_clock):
+async def test_the_fee_is_read_every_30_seconds_and_sooner_after_a_failure(autojump_clock):
     stage = DepositEnv()
     await stage.source()
     stage.fast = None
     # Each request fails after 10 s, and the next follows after 2 s, and then after 4 s.
-    for at, requests in ((119, 1), (120, 2), (131, 2), (132, 3), (145, 3), (146, 4)):
+    for at, requests in ((29, 1), (30, 2), (41, 2), (42, 3), (55, 3), (56, 4)):
         await trio.sleep_until(at)
         source = await stage.source()
         assert len(stage.urls) == requests
@@ -171,14 +171,14 @@ async def test_the_allowance_is_read_more_often_in_danger_and_outlasts_a_failure
     assert stage.allowance_reads == 0
     for at, stage.allowance, urgent, reads, seconds in (
         (0, 10**7, False, 1, 40),
-        (119, 0, False, 1, 40),
-        (120, 0, False, 2, 1_160),
-        (134, 10**7, True, 2, 1_160),
-        (135, 10**7, True, 3, 40),
-        (255, None, False, 4, 40),
-        (270, None, False, 5, 40),
-        (375, None, False, 6, 1_160),
-        (393, 10**7, False, 7, 40),
+        (29, 0, False, 1, 40),
+        (30, 0, False, 2, 1_160),
+        (44, 10**7, True, 2, 1_160),
+        (45, 10**7, True, 3, 40),
+        (75, None, False, 4, 40),
+        (90, None, False, 5, 40),
+        (121, None, False, 6, 1_160),
+        (139, 10**7, False, 7, 40),
     ):
         await trio.sleep_until(at)
         source = await stage.source(urgent)
