@@ -134,6 +134,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         fair: the price from which such an order's cost is measured, by the group's other legs.
         units: of `token`, which it takes from the keeper's account; 0 if they equal its µUSD.
         debt: of its loan when it was decided; 0 if unknown. A sale can raise more than that.
+        sent_s: the chain time at which another keeper sent this transfer; 0 if unknown.
     """
 
     id: bytes
@@ -181,12 +182,19 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
     fair: Decimal = Decimal(0)
     units: int = 0
     debt: int = 0
+    sent_s: int = 0
 
     @property
     def applied(self) -> int:
         """Its amount, without the proceeds of a sale that go to the owner."""
         is_sale = self.method is RescueMethod.UNWIND and self.debt
         return min(self.amount, self.debt) if is_sale else self.amount
+
+    @property
+    def is_unfound(self) -> bool:
+        """Whether it is another keeper's transfer that has ended without a known transaction."""
+        has_failed = self.foreign and self.state is RescueState.FAILED
+        return has_failed and self.crossing is not None and not self.departure
 
     @property
     def chain(self) -> ChainId:

@@ -34,6 +34,7 @@ from keeper.guard.orders.funding.transfers import (
     serves,
     smallest_amount,
 )
+from keeper.guard.orders.funding.unfound import SEARCHED_S
 from keeper.guard.orders.funding.watched import OrderRehearsal
 from keeper.guard.orders.model import BridgeOrder, Source
 from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
@@ -69,7 +70,7 @@ class BridgeOrders(SignedOrders[RouteOrder]):
         return bool(rescue.order) and rescue.method is RescueMethod.TRANSFER
 
     def conditions(self) -> Iterator[Condition]:
-        """Report the foreign transfers that were given up."""
+        """Report the foreign transfers that were not found in time."""
         return self.book.unfound.conditions(self.balances.clock.unix_s())
 
     def offers(self, loan: GuardedLoan, reading: LendingReading) -> Iterator[SourceOffer]:
@@ -171,8 +172,10 @@ class BridgeOrders(SignedOrders[RouteOrder]):
         for key, entry in progress.items():
             if self.owns(entry.rescue):
                 progress[key] = followed = self._followed(entry)
-                if followed.phase in (Phase.DONE, Phase.FAILED):
+                is_over = followed.phase in (Phase.DONE, Phase.FAILED)
+                if is_over and key not in self.book.unfound.by_id:
                     self._departures.forget(entry.rescue)
+        self._reopen_found(progress, reading)
         live = (one.rescue for one in progress.values() if one.phase not in FAILED_PHASES)
         self._own[reading.chain] = set(filter(None, map(self._transfer, filter(self.owns, live))))
         self._add_foreign(progress, reading)
@@ -193,6 +196,8 @@ class BridgeOrders(SignedOrders[RouteOrder]):
             detail = "a reorg has undone the other keeper's transfer"
             return RescueProgress(rescue, Phase.FAILED, detail=detail, superseded=True)
         failure = self._departures.failure(rescue)
+        if last is not None and last.count == rescue.number:  # earlier releases did not store it
+            rescue = rescue.changed(sent_s=last.time)
         if (departure := rescue.departure or self._departures.find(rescue, last)) is None:
             detail = failure or "the logs do not show its transaction"
             now_s = self.balances.clock.unix_s()
@@ -200,6 +205,23 @@ class BridgeOrders(SignedOrders[RouteOrder]):
             return RescueProgress(rescue, Phase.FAILED, detail=detail)
         found = rescue.changed(departure=departure)
         return replace(entry, rescue=found, detail=failure or entry.detail)
+
+    def _reopen_found(self, progress: dict[bytes, RescueProgress], reading: LendingReading) -> None:
+        """Search for the transfers that have ended unfound, and follow those that are found."""
+        unfound, now_s = self.book.unfound.by_id, self.balances.clock.unix_s()
+        for key, rescue in list(unfound.items()):
+            assert rescue.crossing is not None
+            if key in progress:
+                if progress[key].phase is not Phase.FAILED:  # it is stored as open again
+                    del unfound[key]
+            elif now_s - rescue.ended_s > SEARCHED_S or rescue.chain not in self.balances.chains:
+                del unfound[key]
+                self._departures.forget(rescue)
+            elif rescue.crossing.destination == reading.chain and (
+                departure := self._departures.find(rescue, None)
+            ):
+                found = rescue.ended(RescueState.OPEN, 0, "").changed(departure=departure)
+                progress[key] = RescueProgress(found, Phase.IN_TRANSIT, debited=True)
 
     def _add_foreign(self, progress: dict[bytes, RescueProgress], reading: LendingReading) -> None:
         # Another loan's attempt with the same number may have failed, and cleared `recorded`.

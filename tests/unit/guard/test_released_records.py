@@ -43,7 +43,7 @@ ADDED = {
         # These were not observed or recorded.
         "delivered": False, "returned": False, "missing": False, "refused": False, "source": "",
         "fee": 0, "cost": 0, "price": 0, "limit": 0, "fill_price": 0, "fair": 0, "units": 0,
-        "debt": 0,
+        "debt": 0, "sent_s": 0,
     },
     # The stored amounts identify the loan, and no repayment of the guard is counted.
     "KnownLoan": {"shares": 0, "highest_shares": 0, "repaid_block": 0},

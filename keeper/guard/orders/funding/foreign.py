@@ -2,7 +2,8 @@
 
 The order's state proves that a transfer has left. Its delivery also needs its transaction, which is
 searched in the logs, and then in the receipts. A transfer that neither shows cannot be delivered,
-so the guard sends another. Both go to the owner, and a longer wait would risk the loan.
+so the guard sends another. Both go to the owner, and a longer wait would risk the loan. The search
+for the first goes on at growing intervals, and the guard delivers it once it is found.
 """
 
 from collections.abc import Iterable
@@ -15,6 +16,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.units import BlockNumber, ceil_div
+from keeper.guard.background import RECHECK
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.orders import reads
@@ -23,7 +25,7 @@ from keeper.guard.orders.funding.transfers import RouteOrder
 from keeper.guard.rescue import Rescue, RescueMethod
 
 SEARCH_S = 180
-"""A foreign transfer that is not found within this time is given up."""
+"""The guard does not wait for a foreign transfer that is not found within this time."""
 _SEARCHES = Backoff(1, 10, share=1 / 2)
 """A search takes about seven calls, and twice as many with the receipts."""
 _NOT_FOUND = "neither the logs nor the receipts show its transaction"
@@ -47,6 +49,14 @@ class _Departure:
     failure: str = ""
     """Why the last search has not found it."""
 
+    @property
+    def is_due(self) -> bool:
+        """Whether it is searched now. After `SEARCH_S`, no rescue waits for it."""
+        attempts = self.attempts
+        backoff = _SEARCHES if attempts.failing_s < SEARCH_S else RECHECK
+        is_open = bool(self.sent_s) and not self.transaction
+        return is_open and attempts.idle_s >= backoff.pause_s(attempts.failures, attempts.failing_s)
+
 
 class Departures:
     """The foreign transfers whose transaction is not stored yet."""
@@ -57,11 +67,11 @@ class Departures:
         self._searches: dict[bytes, _Departure] = {}
 
     def find(self, rescue: Rescue, last: reads.LastTransfer | None) -> bytes | None:
-        """Return a transfer's transaction: empty while it is searched, and None once given up.
+        """Return a transfer's transaction: empty while it is searched, and None once it is late.
 
         `last` is its owner's last transfer, which gives the time at which to search.
         """
-        new = _Departure(rescue, self._clock.now(), Schedule(_SEARCHES, self._clock))
+        new = _Departure(rescue, self._clock.now(), Schedule(clock=self._clock), rescue.sent_s)
         search = self._searches.setdefault(rescue.id, new)
         if last is not None and last.count == rescue.number:
             search.sent_s = last.time
@@ -84,7 +94,7 @@ class Departures:
             RemoteFault: a chain cannot be read.
         """
         for one in list(self._searches.values()):
-            if one.sent_s and not one.transaction and one.attempts.is_due():
+            if one.is_due:
                 one.attempts.fail(_NOT_FOUND)  # also if the search raises
                 chain = self._balances.chains[one.rescue.chain]
                 head = self._balances.funds[one.rescue.chain]
@@ -109,7 +119,7 @@ def foreign_transfer(bridged: RouteOrder, account: bytes, now_s: int) -> Rescue 
         f"another keeper has sent {approx_dollars(amount)} of {bridged.view.name}", now_s,
         route.quote.seconds if route.quote else ceil_div(route.bridge.timing.p95_ms, 1000),
         bridge=bridged.watched.order.bridge, crossing=route.crossing, source=bridged.source_id,
-        order=last.digest, number=last.count, foreign=True,
+        order=last.digest, number=last.count, foreign=True, sent_s=last.time,
     )  # fmt: skip
 
 

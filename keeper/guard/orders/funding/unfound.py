@@ -1,4 +1,4 @@
-"""Report the foreign transfers that the guard has given up, because it cannot deliver them."""
+"""List and report the foreign transfers whose transaction the guard has not found in time."""
 
 from collections.abc import Iterator
 
@@ -8,34 +8,40 @@ from keeper.common.formatting import utc_time
 from keeper.common.units import ChainId
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import DAY_S
-from keeper.guard.rescue import Rescue, RescueState
+from keeper.guard.rescue import Rescue
 
 KIND = "unfound_transfer"
 _REMEDY = Remedy(
-    "If the funds have not reached the owner's wallet, start the other keeper, or complete the"
-    " transfer at its bridge. A block explorer lists it among the owner's token transfers."
+    "This keeper delivers it once an endpoint shows it. If that takes too long, start the other"
+    " keeper, or complete the transfer at its bridge. A block explorer lists it among the owner's"
+    " token transfers."
 )
+SEARCHED_S = 7 * DAY_S
+"""The search ends after this time, because it costs up to 2,000 calls a day."""
 
 
 class UnfoundTransfers:
-    """The newest such transfer from each chain. The history has the others."""
+    """The transfers that have ended without their transaction, oldest first."""
 
     def __init__(self) -> None:
-        self._newest: dict[ChainId, Rescue] = {}
+        self.by_id: dict[bytes, Rescue] = {}
+        self._reported: set[ChainId] = set()
 
     def note(self, rescue: Rescue) -> None:
         """Keep an ended rescue if it is a foreign transfer that was never found."""
-        is_unfound = rescue.foreign and rescue.state is RescueState.FAILED and not rescue.departure
-        # One that was old when the guard noticed it is not `partial`, and has usually arrived.
-        if is_unfound and rescue.crossing and rescue.partial:
-            self._newest[rescue.chain] = rescue
+        if rescue.is_unfound:
+            self.by_id[rescue.id] = rescue
 
     def conditions(self, now_s: int) -> Iterator[Condition]:
-        """Yield each transfer for a day. The guard cannot see whether it arrives."""
-        for chain, rescue in self._newest.items():
+        """Yield the newest transfer from each chain, until it is found or a day has passed."""
+        # One that was old when the guard noticed it is not `partial`, and has usually arrived.
+        recent = (one for one in self.by_id.values() if now_s - one.ended_s < DAY_S)
+        newest = {rescue.chain: rescue for rescue in recent if rescue.partial}
+        yield from (ok(KIND, str(chain)) for chain in self._reported - newest.keys())
+        self._reported |= newest.keys()
+        for chain, rescue in newest.items():
             cause = (
                 f"another keeper sent {approx_dollars(rescue.amount)} from {chain_name(chain)} at"
                 f" about {utc_time(rescue.began_s)}, which this one cannot deliver: {rescue.result}"
             )
-            is_recent = now_s - rescue.ended_s < DAY_S
-            yield bad(KIND, str(chain), cause, _REMEDY) if is_recent else ok(KIND, str(chain))
+            yield bad(KIND, str(chain), cause, _REMEDY)

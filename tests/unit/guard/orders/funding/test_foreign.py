@@ -1,5 +1,6 @@
 """Another keeper's transfer is found although one kind of request fails."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -97,3 +98,24 @@ def test_a_transfer_that_was_given_up_is_reported_for_a_day_also_after_a_restart
     assert [one.state for one in unfound.conditions(SEARCH_S + DAY_S)] == ["ok"]
     others = [TRANSFER, given_up.changed(foreign=False), given_up.changed(departure=TRANSACTION)]
     assert not list(OrderFunding(None, others).unfound.conditions(DAY_S))
+
+
+def test_the_alert_ends_when_the_transfer_is_found():
+    unfound = OrderFunding(None, [TRANSFER.ended(RescueState.FAILED, SEARCH_S, "")]).unfound
+    assert [one.state for one in unfound.conditions(SEARCH_S)] == ["bad"]
+    del unfound.by_id[TRANSFER.id]
+    assert [one.state for one in unfound.conditions(SEARCH_S)] == ["ok"]
+
+
+async def test_a_late_transfer_is_searched_at_growing_intervals_from_its_stored_time():
+    origin, stored = Origin(), TRANSFER.changed(sent_s=SENT_S)
+    origin.departures = Departures(origin)
+    for origin.clock.elapsed_s in range(0, DAY_S + 900, 10):
+        assert not origin.departures.find(stored, None)
+        origin.block = SENT_S * BLOCKS_PER_S if origin.clock.elapsed_s >= DAY_S else None
+        with suppress(RemoteFault):
+            await origin.departures.search()
+        if origin.departures.find(stored, None):
+            break
+    assert origin.departures.find(stored, None) == TRANSACTION
+    assert origin.history.call_count < 150
