@@ -47,7 +47,7 @@ BETWEEN_POLLS = (
 )
 BACKRUN = (
     "it was still healthy one block earlier;"
-    " an auction winner or a faster bot backran the oracle update"
+    " an auction winner or a faster bot directly followed an oracle update or the interest"
 )
 _KEPT_DECISIONS = 4
 _EXAMINED_BLOCKS = 4_096

@@ -3,7 +3,8 @@
 Real markets always hold positions that cannot be liquidated at a profit, for example because the
 collateral has no buyer. They must neither cost a read in every block nor hide a position that pays.
 
-- A position is active for `ACTIVE_S` after it becomes liquidatable or its health factor moves.
+- A position is active for `ACTIVE_S` after it becomes a candidate or its health factor moves.
+  Interest takes hours from there to 1, so a candidate is new again when it falls below 1.
   Afterwards it is chosen only in a review, every `REVIEW_S`.
 - Of the `MAX_CANDIDATES` that are chosen, half have the highest profit. The other half have waited
   longest, new ones first, so every position is reached.
@@ -72,6 +73,8 @@ class CandidateSelector:
         rows = below[scores.profit[below] > min_profit]
         state[np.setdiff1d(self._liquidatable, rows, assume_unique=True)] = 0
         self._liquidatable, dust = rows, len(below) - len(rows)
+        crossed = (scores.health[rows] < 1) & (state["health"][rows] >= 1)
+        state[rows[crossed]] = 0
         moved = rows[np.abs(scores.health[rows] - state["health"][rows]) > MIN_HEALTH_CHANGE]
         state["since"][moved], state["health"][moved] = now_s, scores.health[moved]
         if may_review and now_s >= self._review_s:
