@@ -61,7 +61,9 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     ] = False
     bid_share_ppm: Annotated[int, _ppm("Share of the profit above min_profit to bid.")] = 800_000
     min_profit: Annotated[int, _non_negative("Minimum profit after the bid, µUSD.")] = 1_000_000
-    max_impact_ppm: Annotated[int, _ppm("Largest price impact of one close.")] = 20_000
+    max_impact_ppm: Annotated[
+        int, _ppm("Largest price impact of one close itself, beyond the pool's gap to the oracle.")
+    ] = 20_000
     max_volume: Annotated[
         int, _non_negative("Maximum µUSD closed per market and window; 0: no limit.")
     ] = 0

@@ -37,7 +37,13 @@ from keeper.venues.routes.onchain import (
     UniswapV4Route,
 )
 from keeper.venues.routes.port import Route, RouteSource, Swap
-from keeper.venues.sale_curves import RouteQuotes, SaleCurves, best_routes, curve_sizes
+from keeper.venues.sale_curves import (
+    RouteQuotes,
+    SaleCurves,
+    best_routes,
+    curve_sizes,
+    with_price_gap,
+)
 from keeper.venues.uniswap_v3 import Asset, Dex
 from policies import api
 from policies.api import Wide
@@ -320,7 +326,10 @@ class Sales:
 
     def _depth(self, pair: Pair, curves: SaleCurves) -> list[api.Depth]:
         # `Wide` marks an integer that is sent to the policy with 128 bits.
-        rows = [tuple((Wide(n), impact) for n, impact in points) for _, points in curves.points()]
+        rows = [
+            tuple((Wide(size), impact) for size, impact in with_price_gap(points))
+            for _, points in curves.points()
+        ]
         chain, router = self.dex.chain, self.dex.router
         return [
             api.Depth(chain, router, pair[0], points, pair[1], shared=True)

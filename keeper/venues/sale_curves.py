@@ -45,6 +45,15 @@ class SaleCurves:
         return min(impacts, key=lambda row: row[0], default=None)
 
 
+def with_price_gap(points: Sequence[tuple[int, int]]) -> Sequence[tuple[int, int]]:
+    """Return a curve that begins at size 1 with the loss of its smallest quote.
+
+    That loss is the pool's fee and its distance from the oracle, which no smaller sale avoids.
+    """
+    size, impact = points[0]
+    return points if size <= 1 else ((1, impact), *points)
+
+
 def curve_sizes(largest: int, sold: Asset) -> list[int]:
     """Return the rising sizes of a curve. Small sales get points beside a very large one."""
     sizes = [size for share in DEPTH_DIVISORS if (size := largest // share)]

@@ -31,8 +31,8 @@ from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
 MIN_OUTPUT_PPM = 995_000
 """A sale's minimum output, as a share of the depth curve's quote."""
 MAX_SHARED_IMPACT_PPM = 44_000
-"""The most impact that a sale accepts behind the others of its view. With the margin above, it
-stays within the 5 % at which the keeper refuses a sale."""
+"""The most that a sale loses with a price gap, or behind the others of its view. With the margin
+above, it stays within the 5 % at which the keeper refuses a sale."""
 Sold = Mapping[tuple[int, bytes, bytes], int]
 """By chain, sold asset and bought asset: an amount that other liquidations sell."""
 
@@ -42,7 +42,7 @@ class OfferLimits(msgspec.Struct, frozen=True):
 
     Args:
         target_ppm: health to restore.
-        max_impact_ppm: largest price impact of one sale.
+        max_impact_ppm: largest price impact of one sale, beyond its curve's price gap.
         value: µUSD that may still be closed in this market, or None for no cap.
         funds: the free balance of the debt asset, or None if nothing is repaid.
         close_most: close the maximum that the venue allows, even beyond the target.
@@ -254,17 +254,24 @@ def _seizures(
         min(target_size, allowed, full_size), full_size, max_partial, allowed
     )
     earlier = limits.sold.get((task.chain, leg.market, task.market), 0)
-    curves: list[Depth] | list[None] = [
-        after_sale(curve, earlier) for curve in index.sale_curves(task, leg.market)
-    ] or [None]
+    curves: Sequence[tuple[Depth | None, int]] = [
+        (after_sale(curve, earlier), _max_loss_ppm(curve, limits))
+        for curve in index.sale_curves(task, leg.market)
+    ] or [(None, 0)]
     offers = []
-    for curve in curves:
-        for point in _repay_sizes(curve, size, debt_price, collateral_price, term, limits):
+    for curve, max_loss in curves:
+        for point in _repay_sizes(curve, size, debt_price, collateral_price, term, max_loss):
             repay = sizing.without_dust(point, full_size, max_partial, allowed)
-            offer = _sale(task, leg, term, (debt_price, collateral_price), curve, repay, limits)
+            offer = _sale(task, leg, term, (debt_price, collateral_price), curve, repay, max_loss)
             if offer is not None:
                 offers.append(offer)
     return offers
+
+
+def _max_loss_ppm(curve: Depth, limits: OfferLimits) -> int:
+    """Return the most that a sale may lose against the oracle: the price gap and its own impact."""
+    with_gap = limits.max_impact_ppm + sizing.price_gap_ppm(curve.points)
+    return max(limits.max_impact_ppm, min(with_gap, MAX_SHARED_IMPACT_PPM))
 
 
 def after_sale(curve: Depth, sold: int) -> Depth:
@@ -317,11 +324,11 @@ def _repay_sizes(
     debt_price: Price,
     collateral_price: Price,
     term: Term,
-    limits: OfferLimits,
+    max_loss_ppm: int,
 ) -> list[int]:
     if curve is None:
         return [size]
-    max_sale = sizing.largest_within(curve.points, limits.max_impact_ppm)
+    max_sale = sizing.largest_within(curve.points, max_loss_ppm)
     repays = {size}
     for seized in {max_sale, *(int(at) for at, _ in curve.points if at <= max_sale)}:
         worth = sizing.value_floor(seized, collateral_price.price, collateral_price.decimals)
@@ -337,7 +344,7 @@ def _sale(
     pair: tuple[Price, Price],
     curve: Depth | None,
     repay: int,
-    limits: OfferLimits,
+    max_loss_ppm: int,
 ) -> CloseOffer | None:
     """Return the offer of one repayment, or None where the sale would move the price too far."""
     debt_price, collateral_price = pair
@@ -356,7 +363,7 @@ def _sale(
     loss = 0
     if curve is not None:
         impact = sizing.impact_ppm(curve.points, seized)
-        if impact is None or impact > limits.max_impact_ppm:
+        if impact is None or impact > max_loss_ppm:
             return None
         loss = ceil_div(worth * impact, PPM)
         out = sizing.size_within(worth - loss, debt_price.price, debt_price.decimals)

@@ -99,6 +99,11 @@ def impact_ppm(points: Sequence[tuple[int, int]], size: int) -> int | None:
     return None
 
 
+def price_gap_ppm(points: Sequence[tuple[int, int]]) -> int:
+    """Return what a sale of any size loses against the oracle: a curve's impact at size 1."""
+    return points[0][1] if points and points[0][0] == 1 else 0
+
+
 def largest_within(points: Sequence[tuple[int, int]], limit_ppm: int) -> int:
     """Return the largest size whose impact stays within a limit."""
     best, below_size, below_impact = 0, 0, 0

@@ -367,3 +367,19 @@ def test_a_repeated_or_lost_bid_uses_no_volume(result: str, bids_again: bool) ->
     (second,), _ = policy.decide(change(view, view=9, auctions=auctions), state)
     assert isinstance(first, Act)
     assert (second == first) == bids_again
+
+
+@pytest.mark.parametrize(
+    ("gap_ppm", "ppm_per_ether", "ether"),
+    [(0, 100, 9.26), (22_000, 100, 9.26), (22_000, 10_000, 1), (0, 10_000, 2), (45_000, 100, 0)],
+    ids=["no gap", "a gap", "the profit decides", "its own impact", "beyond the keeper's limit"],
+)
+def test_the_limit_on_the_impact_leaves_out_the_gap_between_pool_and_oracle(
+    gap_ppm, ppm_per_ether, ether
+) -> None:
+    sizes = (1, 2, 4, 16) if gap_ppm else (4, 16)
+    points = [(Wide(n * 10**18), gap_ppm + n * ppm_per_ether) for n in sizes]
+    curve = Depth(CHAIN, DEX, WETH, ((Wide(1), gap_ppm), *points))
+    decision = decide(change(lending_view(), depth=(curve,)), close_most=True)
+    sold = dict(decision.steps[1].numbers)["amount"] if isinstance(decision, Act) else 0
+    assert sold / 10**18 == pytest.approx(ether, rel=0.01)

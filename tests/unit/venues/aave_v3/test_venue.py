@@ -333,6 +333,7 @@ async def test_a_depth_curve_is_reused_in_its_block_for_sizes_down_to_a_half(aav
     for size, quoted in ((8, 8), (8, 8), (6, 8), (4, 8), (3, 3), (4, 4)):
         (depth,) = await sales.depth({(WETH, USDC): size * WAD}, assets, reader)
         assert depth.points[-1][0] == quoted * WAD
+        assert depth.points[0] == (1, depth.points[1][1]), "it begins with the price gap"
 
 
 async def test_an_emode_of_a_pool_before_version_3_2_is_named_by_its_reserves(aave):
