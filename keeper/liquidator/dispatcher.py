@@ -32,7 +32,7 @@ from keeper.liquidator.execution import (
     native_price_of,
     request_key,
 )
-from keeper.liquidator.limits import check_acts, max_profit
+from keeper.liquidator.limits import MAX_ACTS, check_acts, max_profit
 from keeper.liquidator.scoreboard import Scoreboard
 from keeper.liquidator.services import NOT_SENT, RunnerServices
 from keeper.liquidator.speed import Haste, Hastener
@@ -47,8 +47,6 @@ from policies.records.format import ReceiptEntry, Sent
 
 log = structlog.get_logger(__name__)
 
-MAX_ACTS = 16
-"""Acts under way at once: the number of transactions that an account can have pending."""
 APPROVAL_FEE_CAP, APPROVAL_LIFETIME_S = Wei(10**17), 600
 OVERDUE_S = 90
 """An act that is pending for longer is reported. A liquidation's deadline is 60 s."""
@@ -329,12 +327,13 @@ class ActDispatcher:
             self._mined_at[account] = max(first.block, started.view + 1)
         status = _last_status(result)
         self._learn(started, result, status)
+        predicted = result.predicted if result.succeeded or status in NOT_SENT else 0
         self.ended[status] += 1
         self._acts_total.labels(self._name, status).inc()
         if result.receipts and result.kept:
             self.kept += result.realised
         elif result.receipts or status in NOT_SENT:
-            self.predicted += result.predicted
+            self.predicted += predicted
             self.realised += result.realised
             self._gauge.labels(self._name).set(self.realised)
         log.info(
@@ -351,7 +350,7 @@ class ActDispatcher:
         record, last = self._services.record, len(result.receipts) - 1
         for at, (step, receipt) in enumerate(zip(started.act.steps, result.receipts, strict=False)):
             place = (result.task, step.id, int(receipt.block.chain), receipt.transaction)
-            profits = (result.predicted, result.realised) if at == last else (0, 0)
+            profits = (predicted, result.realised) if at == last else (0, 0)
             gas = receipt.gas_used, receipt.gas_price
             record(Sent(*place))
             record(ReceiptEntry(*place, int(receipt.succeeded), *gas, *profits))

@@ -15,6 +15,8 @@ from policies.api import Act, Decision, MarketView, PlanStep, Price, Task
 MAX_LOSS_PPM = 50_000
 """The largest loss against the view's price that a sale may accept."""
 MAX_SWAPS = 2
+MAX_ACTS = 16
+"""Acts under way at once: the number of transactions that an account can have pending."""
 
 
 def check_acts(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Act, str]]:

@@ -35,6 +35,7 @@ from keeper.guard.orders.model import Order
 from keeper.guard.rescue import Rescue, RescueState
 from keeper.guard.setup.routes import routes_to_exchange
 from keeper.guard.store import GuardStore
+from keeper.liquidator.limits import MAX_ACTS
 from keeper.liquidator.scores import stored_gas_wei
 from keeper.node.monitoring import gas_balance
 from keeper.settings import network
@@ -94,11 +95,7 @@ class AccountBalances:
     @property
     def incoming_text(self) -> str:
         """A warning about the funds that are still in a bridge."""
-        where = "waits to be sent over" if self.unsent == self.incoming else "is still in"
-        return (
-            f"{approx_dollars(self.incoming)} {where} a bridge to {known.chain_name(self.chain)}."
-            " Keep `keeper run` running in live mode, with gas there, until it arrives."
-        )
+        return _incoming_text(self.chain, self.incoming, self.unsent)
 
     @property
     def tokens_text(self) -> str:
@@ -180,7 +177,22 @@ async def read_holdings(
     return [holding for chain in chains for holding in by_chain[chain]]
 
 
-def _read_guard(settings: Config) -> _GuardUse:
+def bridge_warnings(settings: Config, account: bytes) -> list[str]:
+    """Return a warning for each chain to which a guarded account's funds are on their way."""
+    use = _read_guard(settings, account)
+    return [_incoming_text(at, amount, use.unsent[at]) for at, amount in use.incoming.items()]
+
+
+def _incoming_text(chain: ChainId, incoming: int, unsent: int) -> str:
+    where = "waits to be sent over" if unsent == incoming else "is still in"
+    return (
+        f"{approx_dollars(incoming)} {where} a bridge to {known.chain_name(chain)}."
+        " Keep `keeper run` running in live mode, with gas there, until it arrives."
+    )
+
+
+def _read_guard(settings: Config, transfers_of: bytes = b"") -> _GuardUse:
+    """Read `guard.db`; with an account's key, only that account's transfers count."""
     use, path = _GuardUse(), settings.home / "guard.db"
     if not path.exists():
         return use
@@ -190,6 +202,7 @@ def _read_guard(settings: Config) -> _GuardUse:
             if (
                 rescue.state is RescueState.OPEN
                 and rescue.crossing
+                and transfers_of in (b"", rescue.account)
                 and not (rescue.delivered or rescue.returned)
             ):
                 use.incoming[rescue.crossing.destination] += rescue.amount
@@ -359,17 +372,20 @@ def _gas_need(
     if holding.incoming:
         return "delivering a transfer", cost(RESERVE_ACTIONS, gas(CallKind.BRIDGE_DELIVERY))
     duties = max(minimum + cost(RESERVE_ACTIONS, gas()), in_a_crash(gas()) * (chain in FACTS))
+    liquidates = (
+        holding.name == "operator"
+        and settings.modes.get("liquidation") != "off"
+        and any(row.get("liquidate", True) for row in local_venues.values())
+    )
+    if liquidates and chain in FACTS:  # in a crash, all the acts that can be pending are
+        need = GasNeed(chain, holding.native, gas(), price, fees.data)
+        duties = max(duties, MAX_ACTS * need.crash_wei)
     if holding.name == "operator" and local_venues:
         # A node demands about twice a pending transaction's fee in advance.
         duties += 2 * stored_gas_wei(settings.store_file, local_venues)
     if not settings.standalone:
         return "network duties", duties
-    liquidates = settings.modes.get("liquidation") != "off"
-    if (
-        holding.name == "operator"
-        and liquidates
-        and any(row.get("liquidate", True) for row in local_venues.values())
-    ):
+    if liquidates:
         return "liquidations", duties
     if holding.tokens:  # a node requires the gas limit at twice the base fee in advance
         return "withdrawing its tokens", cost(4 * len(holding.tokens), gas(CallKind.TOKEN_TRANSFER))

@@ -221,7 +221,8 @@ class GasBalanceMonitor:
             f" has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
         )
         kind, step = "little_gas" if lowest.affordable else "gas", f"Send gas on {where} to"
-        return bad(kind, str(chain), cause, Remedy(step, address), tolerated=role in self._unused)
+        steps = Remedy(step, address), Remedy("See the advised amount:", "keeper wallet balances")
+        return bad(kind, str(chain), cause, *steps, tolerated=role in self._unused)
 
     def _clock_condition(self) -> Condition:
         readings = {chain: observed.value for chain, observed in self._readings.items()}

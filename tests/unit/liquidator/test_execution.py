@@ -131,6 +131,7 @@ async def test_the_gas_of_a_reverted_first_step_is_a_realised_loss(tmp_path, ste
     assert [(entry.step, entry.status) for entry in receipts] == [("liquidate", 0)]
     loss = -receipts[0].gas_used * receipts[0].gas_price // 10**12  # one token is worth 1 USD
     assert dispatcher.realised == receipts[0].realised == loss < 0
+    assert dispatcher.predicted == receipts[0].predicted == 0
     assert dispatcher.kept == 0
     venue.gas.learn_separate.assert_not_called()
 

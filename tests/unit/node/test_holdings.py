@@ -38,6 +38,14 @@ async def test_a_liquidator_is_funded_for_ten_liquidations_above_its_alert(
     assert (holding.purpose, holding.recommended) == ("liquidations", millions * 10**6 * GWEI)
 
 
+def test_a_liquidator_is_advised_gas_for_all_pending_liquidations_in_a_crash(tmp_path):
+    settings = SimpleNamespace(venues={"aave": {"chain": 8453}}, standalone=True, modes={})
+    settings.store_file, estimates = tmp_path / "keeper.db", GasEstimates()
+    holding = holdings.AccountBalances("operator", bytes(20), 8453, 0, ())
+    need = holdings._gas_need(settings, holding, _GuardUse(), estimates, Fees(GWEI // 200, 0))
+    assert need == ("liquidations", 16 * estimates.largest(8453) * 5 * GWEI)
+
+
 async def test_gas_that_is_advised_on_a_calm_day_pays_for_rescues_in_a_crash(monkeypatch):
     monkeypatch.setattr(holdings, "bridges_of_home", lambda _: [])
     calm = Fees(GWEI // 200, GWEI // 1_000)
