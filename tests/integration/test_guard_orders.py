@@ -506,6 +506,18 @@ async def stop_loss(it):
     return await it.approved(stop)
 
 
+async def test_a_stop_loss_that_is_smaller_than_its_loan_needs_one_sale(anvil_binary):
+    async with loaned(anvil_binary) as it:
+        order = (await stop_loss(it)).order
+        limits = replace(order.terms.limits, daily=2 * ETHER, total=2 * ETHER, fee_fixed=0)
+        stop = await it.approved(replace(order, terms=replace(order.terms, limits=limits)))
+        await it.env.fall(1_790)
+        rescue, status = await it.rescue(stop)
+        assert "stop price" in rescue.why
+        assert status.planned.state.debt == pytest.approx((12_000 - 2 * 1_790) * USD, rel=0.01)
+        assert not status.decision.actions
+
+
 async def replace_loan(it, dollars):
     usdc, pool = it.env.usdc, it.env.aave.pool
     await usdc.tx("mint", it.owner, 10 * USD)

@@ -316,6 +316,9 @@ async def _calls(
         if quote is None:
             raise ValueError("its swap has no quote")
         debt = loan.token.amount if loan.token and order.action == OrderAction.CLOSE else UNLIMITED
+        is_stop = order.action == OrderAction.CLOSE and order.stop_price and loan.is_stop_due
+        if is_stop and len(loan.position.debts) == 1:
+            debt = 0  # it sells all at once, so that its unused slippage needs no further sale
         firm = await swaps.bind(
             quote, reader or await loan.reader(), order, amount, loan.view.price, sender=sender,
             read_cash=loan.flash_cash, urgency=urgency, closes_above=debt,

@@ -194,7 +194,9 @@ async def bind(
         raised = part
         if part > closes_above:
             promised = proceeds[at] - tolerance(proceeds[at], urgency)
-            spend, raised = limits[at], max(part * promised // needed, part)
+            whole = max(part * promised // needed, part)
+            if whole <= cash.largest and cash.lender(whole) == lender:
+                spend, raised = limits[at], whole
         calls = partial(route.swaps, spend, sandbox_of(sender), sender)
         if not (swaps := await quote.sales.call_plugin(route.name, calls)):
             cause = quote.sales.problems.get(f"route {route.name}", "it returned no calls")
