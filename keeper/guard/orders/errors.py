@@ -34,7 +34,10 @@ class OrderProblem(StrEnum):
     TOO_SMALL = "amount too small", "the amount is below the order's minimum"
     RACE = "another transfer came first", "another transfer to that chain came first"
     SHARE_PRICE = "share price too low", "the vault's share price is below the order's minimum"
-    IS_COLLATERAL = "funds are collateral", "the aToken is the collateral of a loan"
+    IS_COLLATERAL = (
+        "funds are collateral",
+        "the deposit is the collateral of its owner's loan there",
+    )
     SHORT_FUNDS = "funds fell short", "the token or the vault delivered less than was taken"
     BAD_ORDER = "invalid order", "the order's fields do not fit together"
     CALLBACK = "unexpected callback", "the flash lender did not call back as expected"

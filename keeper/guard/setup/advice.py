@@ -11,6 +11,7 @@ from keeper.common.condition import Remedy
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM, ChainId
+from keeper.guard.discovery.funds import OwnerFunds
 from keeper.guard.formatting import USD, approx_dollars, round_up
 from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder
 from keeper.guard.planner import MINOR_DIVISOR
@@ -202,10 +203,24 @@ def _for_shortage(
         f"Add {approx_dollars(round_up(missing))} of {position.debts[0].symbol} to"
         f" 0x{facts.signer.hex()} on {chain_name(position.chain)}"
     )
+    if pledged := _pledged_deposit(facts, loan):
+        text = (
+            f"Repay your loan at Aave on {chain_name(pledged.chain)}, which makes your"
+            f" {approx_dollars(pledged.asset.value_of(pledged.asset.amount))} there its collateral."
+            f" Otherwise a{text[1:]}"
+        )
     if facts.signer != facts.intent.owner or not position.collaterals or not need.can_sell:
         return f"{text}, and then run:", edit
     sale = replace(edit, sell=position.collaterals[0].symbol, terms={})
     return f"{text} and leave out --sell, or allow a sale as the last resort:", sale
+
+
+def _pledged_deposit(facts: OwnerFacts, loan: LoanFacts) -> OwnerFunds | None:
+    """Return the funds of an order that have become the collateral of another loan."""
+    terms = (one.order.terms for one in loan.signed if not is_sale(one.order))
+    used = {(one.chain, one.funds.approved_token) for one in terms}
+    pledged = (one for one in facts.found.funds if one.is_collateral)
+    return next((one for one in pledged if (one.chain, one.token) in used), None)
 
 
 def _lost_for_swaps(plan: OrderPlan, loan: LoanFacts, need: AccountNeed) -> list[str]:

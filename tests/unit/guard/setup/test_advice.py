@@ -5,6 +5,7 @@ from decimal import Decimal
 
 import pytest
 
+from keeper.guard.discovery.funds import FundsKind
 from keeper.guard.loans.stop_loss import stop_source
 from keeper.guard.order_concerns import doubt_remedy
 from keeper.guard.port import FundingSource
@@ -12,7 +13,7 @@ from keeper.guard.rescue import RescueMethod
 from keeper.guard.setup.advice import AccountNeed, advise
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_difference import signed
-from tests.unit.guard.setup.test_plan import BASE, OWNER, USD, VAULT, held, in_vault
+from tests.unit.guard.setup.test_plan import ARBITRUM, BASE, OWNER, POOL, USD, VAULT, held, in_vault
 
 RICH = held("USDC", 200_000)
 
@@ -134,3 +135,12 @@ def test_a_confirmation_is_advised_only_if_it_protects_the_loan_and_sells_nothin
     sale = FundingSource(RescueMethod.UNWIND, "", "", 19_000 * USD, 0, asset="WETH")
     stop = stop_source(sale, position, price * 500, "its loan was repaid")
     assert doubt_remedy(position, "base", stop).command.split()[2] == verb
+
+
+def test_a_deposit_that_a_small_loan_has_made_collateral_is_freed_by_a_repayment() -> None:
+    deposit = held("USDC", 250_000, ARBITRUM, kind=FundsKind.A_TOKEN, token=VAULT, pool=POOL)
+    owner = signed(deposit)
+    owner.funds = [replace(deposit, is_collateral=True)]
+    advice = advise(owner.facts, owner.loans["base"], AccountNeed("base", True))
+    assert advice.remedy.text.startswith("Repay your loan at Aave on Arbitrum One, which makes")
+    assert "$250,000" in advice.remedy.text
