@@ -202,7 +202,7 @@ def test_a_sale_is_confirmed_for_the_missing_coins_once_the_sides_match(desk, tm
     desk.binance.open("ETH", -10)
     guard("binance", "binance/spot")
     (group,) = answer("guard", "pair", "binance/spot:ETH", "binance:ETH")
-    assert "No coins are missing" in run("guard", "confirm", group["id"]).stdout
+    assert "has no record of missing coins" in run("guard", "confirm", group["id"]).stdout
     desk.binance.wallet["ETH"] = Decimal(6)
     with GuardContext(tmp_path / "home").open_database() as store:
         margin = MarginStore(store.database)

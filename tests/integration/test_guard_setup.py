@@ -1,20 +1,23 @@
 """`keeper guard add` finds loans and funds, and sets up orders for every kind of wallet."""
 
 import re
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
 
 import pytest
 import trio
 
+from keeper.bridges.port import Crossing
 from keeper.devnet.aave_vault import save
 from keeper.devnet.chains import free_port
 from keeper.devnet.hyperliquid.server import serve
 from keeper.devnet.scenarios import guarded_basis_trade
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import OrderAction, Source
+from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import helper_data, helper_of
+from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.venues import morpho_api
 from keeper.venues.close_contract import CREATE2_DEPLOYER
@@ -228,7 +231,13 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         await keeper(*add[:5], *key, "--funds", "base:WETH")
         order, swap = stored(home)
         assert order.terms.executors
-        assert calls.cancel_call(order, swap).data.hex() in await keeper("guard", "remove", owner)
+        with closing(open_store(config.load(home))) as store:
+            (account,) = store.guarded_accounts()
+            sent = Rescue(bytes(32), account.key, RescueMethod.TRANSFER, 2_229 * USD, 0, "", 0, 30)
+            store.save([sent.changed(crossing=Crossing(ARBITRUM, BASE, b"USDC"))])
+        printed = await keeper("guard", "remove", owner)
+        assert calls.cancel_call(order, swap).data.hex() in printed
+        assert "$2,229 is still in a bridge" in printed
         assert "cancel 2 earlier orders" in await keeper("guard", "remove", owner, *key)
 
         # A home without orders also cancels unwind orders, and goes on after a chain without gas.

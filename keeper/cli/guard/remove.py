@@ -35,6 +35,7 @@ from keeper.guard.setup.revocation import chain_of, sent_on, undone_cancellation
 from keeper.guard.setup.text import date_text
 from keeper.guard.setup.wallet import WalletPage
 from keeper.guard.store import UNCANCELLED, GuardStore
+from keeper.node.holdings import bridge_warnings
 
 
 @asynchronous
@@ -107,6 +108,8 @@ async def remove(
         groups.drop_groups(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
     place = f" at {account.venue}, where a loan raises no alert" * is_excluded
     console().print(f"{to_checksum_address(owner)} is no longer under guard{place}", markup=False)
+    for warning in bridge_warnings(guard.settings, account.key):
+        console(err=True).print(warning, markup=False)
     if not asks_borrower and (orders or unwind):
         transactions = [
             (

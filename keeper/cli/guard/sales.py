@@ -29,7 +29,11 @@ async def confirm_sale(guard: GuardContext, name: str) -> None:
         remedy = "match the sides, check `keeper guard pairs`, and repeat the command"
         raise ConfigError(str(error), where=group.name, remedy=remedy) from error
     if not size:
-        console().print(f"No coins are missing from {group.name}.", markup=False)
+        text = (
+            f"The guard has no record of missing coins for {group.name}. It can miss coins that"
+            " left while you changed the other side, so compare the sizes with what you hold."
+        )
+        console().print(text, markup=False)
         return
     with guard.open_database() as store:
         MarginStore(store.database).confirm_sale(status.group, size)

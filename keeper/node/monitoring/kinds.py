@@ -129,7 +129,7 @@ _GUARD = {
         raise_after_s=NEVER_S,
     ),
     "delta": AlertKind(
-        ACT, MAY_FAIL, "guard", "A pair has an open delta.", "The pair needs no order",
+        ACT, MAY_FAIL, "guard", "A pair has an open delta.", "The guard sees no open delta",
         "The legs of a hedge no longer match, and the guard has not restored them.",
         "Return what you have moved, then match the sides, and check `keeper guard pairs`.",
         raise_after_s=10.0, alternates_with="uneven",
@@ -158,9 +158,10 @@ _GUARD = {
         "Repeat the command that renewed, removed or revoked the order.",
     ),
     "unfound_transfer": AlertKind(
-        SOON, NOTE, "unfound_transfer", "A transfer was not found.", "A day has passed",
+        SOON, NOTE, "unfound_transfer", "A transfer was not found.",
+        "The transfer was found, or a day has passed",
         "The guard has not found the transaction of another keeper's bridge transfer.",
-        "Check the owner's wallet. Start that keeper, or complete the transfer at its bridge.",
+        "The guard goes on searching. You can start that keeper, or complete it at its bridge.",
     ),
     "guard_gas": _note(
         "guard",

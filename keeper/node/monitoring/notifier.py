@@ -68,7 +68,7 @@ def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
     if isinstance(change, AlertRaised):
         return f"{name}: {alert.definition.title.removesuffix('.')}", _details(alert)
     if not change.remaining:
-        return f"{name}: {change.text}", "There is nothing to do."
+        return f"{name}: {change.text}", "No other alert is open."
     worst = change.remaining[0]
     body = f"Another alert still applies: {worst.definition.title} {_details(worst)}"
     return f"{name}: {change.text}", body

@@ -24,6 +24,7 @@ HEARTBEAT_S = 62.0
 """Two heartbeats that are further apart have shown that something was wrong between them."""
 PROBE_EVERY = 3
 """The keeper's pages are read every so many seconds, and only while there is a danger."""
+_ALL_IS_WELL = "nothing to do", "No other alert is open"
 
 
 @dataclass
@@ -214,7 +215,7 @@ class Checker:
             "/readyz": ready and ready["ready"] and not in_transit,
             "the dashboard": page and page["verdict"]["state"] == "fine",
             "the last notification": not in_transit
-            and (message["type"] == "success" or "nothing to do" in message["message"]),
+            and (message["type"] == "success" or any(map(message["message"].count, _ALL_IS_WELL))),
         }
         return [name for name, is_green in green.items() if is_green]
 

@@ -127,7 +127,7 @@ def test_the_end_of_one_alert_does_not_say_that_all_is_well() -> None:
     title, body = text_of("K", end)
     assert title == "K: There is enough gas again"
     assert body.startswith("Another alert still applies: A chain cannot be read.")
-    assert text_of("K", AlertResolved(GAS))[1] == "There is nothing to do."
+    assert text_of("K", AlertResolved(GAS))[1] == "No other alert is open."
 
 
 def test_no_alert_says_that_there_is_nothing_to_do() -> None:
