@@ -76,7 +76,8 @@ class BridgeFaults:
 
     async def _stall(self) -> None:
         async def has_followed() -> bool:
-            return not {"protected", "rescuing"} & set((await self._checker.states()).values())
+            is_ready = (await self._world.network.get("/readyz"))["ready"]
+            return not (is_ready or await self._is_protected() or await self._is_fine())
 
         self._market.circle.delay_s = 86_400
         await self._set_price(self._price_at(FAST_DIP_HEALTH))

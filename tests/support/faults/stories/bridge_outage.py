@@ -23,15 +23,22 @@ class BridgeOutage(BridgeOrderRescue):
 
     incident_at_s, daily_calls = FIRST_CHECK_S + OUTAGE_S + 10.0, None
     instant_events = BridgeOrderRescue.instant_events | {f"bridge-{one}" for one in Outage}
+    _was_slow = False
 
     def events(self) -> Mapping[str, Event]:
         """Add the outages."""
         return {**super().events(), **{f"bridge-{o}": partial(self._outage, o) for o in Outage}}
 
+    def is_restored(self, health: float) -> bool:
+        """A rescue at the dip has reached its target if the later fall leaves the loan safe."""
+        was_restored = health * DIP_PRICE / self.price >= self.target - 0.03
+        return super().is_restored(health) or (self._was_slow and was_restored)
+
     async def _outage(self, outage: Outage, world: World, fault: Fault) -> None:
         await trio.sleep(max(FIRST_CHECK_S - world.elapsed(), 0))
         if self.price > DIP_PRICE:
             self.set_price(DIP_PRICE)
+        self._was_slow |= not outage.stops_transfers
         self.circle.set_outage(outage)
         await trio.sleep(OUTAGE_S)
         self.circle.set_outage(None)
