@@ -2,8 +2,7 @@
 
     scripts/bench steady_prices [--part PART]
 
-Whole keepers run in the fault harness on virtual time. The parts are `outages`, `interest`,
-`delivery`, `gas` and `idle`; all run by default.
+Whole keepers run in the fault harness on virtual time. `--help` lists the parts.
 """
 
 # ruff: noqa: E402, ASYNC110  (the bench polls the keeper and the chains)
@@ -80,25 +79,35 @@ async def _notice_s(story: LocalRescue, world: World, outage: Outage | str, at_s
     return world.elapsed() - at_s
 
 
-async def outages() -> list[bool]:
+async def _outages(name: str, story: LocalRescue, kinds: Sequence[Outage | str]) -> list[bool]:
     """Measure how long the guard relies on a bridge that has slowed or failed."""
-    goals: list[bool] = []
-    stories: dict[str, tuple[LocalRescue, Sequence[Outage | str]]] = {
-        "cctp_order": (BridgeOrderRescue(), [*Outage, SILENT]),
-        "cctp_own_funds": (BridgedRescue(), [Outage.EXHAUSTED, Outage.PAUSED, SILENT]),
-        "across_order": (AcrossOrder(), [SILENT]),
-    }
-    for name, (story, kinds) in stories.items():
-        async with built(story) as runner:
-            for kind in kinds:
-                worst_s = 0.0
-                for at_s in STARTS_S:
-                    if worst_s <= NOTICE_S:
-                        work = partial(_notice_s, story, runner.world, kind, at_s)
-                        worst_s = max(worst_s, _measured(runner, work))
-                label = f"steady_notice_{name}_{kind.replace('-', '_')}"
-                goals.append(at_most(label, worst_s, "s", NOTICE_S))
+    goals = []
+    async with built(story) as runner:
+        for kind in kinds:
+            worst_s = 0.0
+            for at_s in STARTS_S:
+                if worst_s <= NOTICE_S:
+                    work = partial(_notice_s, story, runner.world, kind, at_s)
+                    worst_s = max(worst_s, _measured(runner, work))
+            label = f"steady_notice_{name}_{kind.replace('-', '_')}"
+            goals.append(at_most(label, worst_s, "s", NOTICE_S))
     return goals
+
+
+async def cctp_order() -> list[bool]:
+    """Let Circle's bridge fail under a bridge order."""
+    return await _outages("cctp_order", BridgeOrderRescue(), [*Outage, SILENT])
+
+
+async def cctp_own_funds() -> list[bool]:
+    """Let it fail while the funds are the keeper's."""
+    kinds = Outage.EXHAUSTED, Outage.PAUSED, SILENT
+    return await _outages("cctp_own_funds", BridgedRescue(), kinds)
+
+
+async def across_order() -> list[bool]:
+    """Let Across's service stop answering."""
+    return await _outages("across_order", AcrossOrder(), [SILENT])
 
 
 async def _open_loans(story: AaveLiquidation, ether: int, debts: Sequence[int]) -> list[str]:
@@ -224,7 +233,10 @@ async def idle() -> list[bool]:
     return goals
 
 
-PARTS = {part.__name__: part for part in (outages, interest, delivery, gas, idle)}
+PARTS = {
+    part.__name__: part
+    for part in (cctp_order, cctp_own_funds, across_order, interest, delivery, gas, idle)
+}
 
 
 def main() -> bool:
