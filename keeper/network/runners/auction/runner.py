@@ -39,6 +39,7 @@ from keeper.network.runners.auction.predictions import ProfitPredictions
 from keeper.network.runners.auction.store import BidStorage
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.filling.runner import Filler
+from keeper.network.runners.skips import RepeatedSkips
 from keeper.network.runners.standby.bids import DutyBidder
 from keeper.policy_runtime.control import control_of
 from keeper.policy_runtime.instance import PolicyInstance
@@ -129,6 +130,7 @@ class AuctionRunner:
         self._shown_tasks = self._tasks
         """The tasks as the policy last saw them. Views become final while it decides."""
         self._predictions = ProfitPredictions()
+        self._skips = RepeatedSkips("bid for a liquidation")
         self._near_liquidation: frozenset[bytes] = frozenset()
         self._collecting_round = 0
         self._newest: Snapshot | None = None
@@ -152,7 +154,8 @@ class AuctionRunner:
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the failing work on which bids and deliveries depend."""
-        for worker in (self.costs, self._gas_funds.reads, self._checks.reads, self.filler):
+        reads = self.costs, self._gas_funds.reads, self._checks.reads
+        for worker in (*reads, self._skips, self.filler):
             if worker is not None:
                 yield from worker.pending()
 
@@ -326,8 +329,12 @@ class AuctionRunner:
             await self.costs.refresh()
             view = self._market_view(self._newest)
         self._shown_tasks = self._tasks
+        open_tasks = self._tasks.keys() - self._near_liquidation
         decisions = (await self.policy.decide(view)).decisions
         self._predictions.add(decisions, self._shown_tasks)
+        if self._publishes_bids:
+            chains = {subject: self._shown_tasks[subject].target.chain for subject in open_tasks}
+            self._skips.record(decisions, chains)
         return decisions
 
     def _other_bidders(self) -> list[Filler | DutyBidder]:
