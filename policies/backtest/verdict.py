@@ -102,6 +102,10 @@ def dollars(uusd: float) -> str:
     return f"{'-' if uusd < 0 else ''}${usd:,.{0 if usd >= 100 or not uusd else 2}f}"
 
 
+def _listed(names: Sequence[str], conjunction: str) -> str:
+    return f" {conjunction} ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
+
+
 @dataclass(frozen=True)
 class PolicyVerdict:
     """The outcomes of several policies in the same worlds, and what follows from them.
@@ -189,7 +193,7 @@ class PolicyVerdict:
 
     def _judgement(self, total: str) -> str:
         first, nearest = self.ranking[0].policy, self.leads[0]
-        beaten = " and ".join(lead.behind for lead in self.leads if lead.is_clear)
+        beaten = _listed([lead.behind for lead in self.leads if lead.is_clear], "and")
         if self.winner is not None:
             assert nearest.interval is not None
             low, high = map(dollars, nearest.interval)
@@ -199,7 +203,7 @@ class PolicyVerdict:
                 f"{other} ({CONFIDENCE_PERCENT} % interval: {low} to {high})"
             )
         undecided = [lead for lead in self.leads if not lead.is_clear]
-        others = " or ".join(lead.behind for lead in undecided)
+        others = _listed([lead.behind for lead in undecided], "or")
         if any(any(lead.by_world) for lead in undecided):
             text = f"{total} cannot tell whether {first} is better than {others}"
         else:
