@@ -63,7 +63,7 @@ def test_the_tutorial_shows_the_policy_that_the_scenario_runs():
 @pytest.mark.long
 @pytest.mark.parametrize("client", ["anvil", "geth"])
 async def test_the_readers_policies_win_auctions(tmp_path, client):
-    up, _, _, join, shipments, fund, small, auctions, account, large, _, down = COMMANDS
+    up, join, fund, small, auctions, account, large, shipments, _, down = COMMANDS[5:]
     reader = Reader(tmp_path, FINALITY_S if client == "geth" else 0)
     if client == "geth":
         require_geth()
@@ -80,10 +80,8 @@ async def test_the_readers_policies_win_auctions(tmp_path, client):
         assert row["keeper"] == me
         assert 0 < row["rebate_uusd"] < 5 * 10**6
         assert "USDC" in await reader.types(account)
-        with trio.fail_after(scaled_timeout(reader.wait_s)):
-            while "arrived" not in await reader.types(shipments):  # noqa: ASYNC110
-                await trio.sleep(2)
         row = await reader.orders(large)
+        assert "arrived" in await reader.types(shipments)
         assert (row["winner"], row["keeper"], row["rebate_uusd"]) == (me, me, 0)
         assert re.search(
             rf"{row['order'][2:14]}\W+delivered\W+{me[:10]}", await reader.types(auctions)
@@ -93,8 +91,15 @@ async def test_the_readers_policies_win_auctions(tmp_path, client):
 
 
 async def test_the_tutorials_checks_pass(tmp_path):
-    for line in COMMANDS[1:3]:
+    for line in COMMANDS[:2]:
         assert "FAILED" not in await Reader(tmp_path).types(line)
+
+
+@pytest.mark.long
+async def test_the_tutorials_policy_wins_unless_fees_are_low(tmp_path):
+    expected = "restock earns most", "restock is better than routing", "Doing nothing is best"
+    for line, sentence in zip(COMMANDS[2:5], expected, strict=True):
+        assert sentence in await Reader(tmp_path).types(line)
 
 
 @pytest.mark.long
