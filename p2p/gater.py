@@ -313,9 +313,11 @@ class Gate:
         self.enqueue(peer, protocol, frame, at)
         return True
 
-    def enqueue(self, peer: bytes, protocol: str, frame: bytes, at: Instant) -> None:
+    def enqueue(
+        self, peer: bytes, protocol: str, frame: bytes, at: Instant, *, is_forwarded: bool = False
+    ) -> None:
         """Put a frame that passed into the inbox."""
-        self.inbox.put(Inbound(peer, protocol, frame, at))
+        self.inbox.put(Inbound(peer, protocol, frame, at, is_forwarded))
         self._frames_of(self._label(peer), protocol).inc()
         if traffic := self._traffic.get(peer):
             traffic.admitted[protocol] += 1
@@ -342,6 +344,11 @@ class Gate:
         """Count the messages that followed one over the rate limit and were dropped unread."""
         if dropped:
             self.report(peer, Ignore(Reason.RATE_LIMITED), dropped)
+
+    def count_drop(self, peer: bytes, reason: Reason) -> None:
+        """Count a dropped message that costs its sender no points."""
+        self._drops.labels(self._label(peer), reason.value).inc()
+        self.scores.record_drop(peer, reason)
 
     def is_muted(self, peer: bytes) -> bool:
         """Return whether we refuse to forward a peer's messages and to answer its requests."""

@@ -20,7 +20,7 @@ from typing import Any, Protocol
 from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from p2p.scoring import PeerStanding, Verdict
+from p2p.scoring import ACCEPT, Ignore, PeerStanding, Verdict
 
 
 class StreamProtocol(StrEnum):
@@ -129,6 +129,11 @@ class Inbound:
     protocol: str
     frame: bytes
     received_at: Instant
+    is_forwarded: bool = False
+
+    def charged(self, verdict: Verdict) -> Verdict:
+        """Return what a verdict costs `peer`, which does not choose when others forward a frame."""
+        return ACCEPT if self.is_forwarded and isinstance(verdict, Ignore) else verdict
 
 
 @dataclass(frozen=True, slots=True)

@@ -221,11 +221,10 @@ class ConsensusService:
                 case Topic.OBSERVATIONS:  # members on older releases gossip their observations
                     return self._on_observation(item, decode(item.frame, peer_id_text(item.peer)))
                 case _:
-                    self._network.report(
-                        item.peer, self._dispatch(item.protocol, item.peer, item.frame)
-                    )
+                    verdict = self._dispatch(item.protocol, item.peer, item.frame)
+                    self._network.report(item.peer, item.charged(verdict))
         except RemoteFault as fault:
-            self._network.report(item.peer, verdict_of(fault.reason))
+            self._network.report(item.peer, item.charged(verdict_of(fault.reason)))
         return ()
 
     def _dispatch(self, key: str | Channel, peer: bytes, frame: bytes) -> Verdict:

@@ -126,7 +126,7 @@ class Follower:
             task_status.started()
             while True:
                 item = await self._network.inbox.receive()
-                self._network.report(item.peer, self.on_frame(item))
+                self._network.report(item.peer, item.charged(self.on_frame(item)))
 
     def on_frame(self, item: Inbound) -> Verdict:
         """Validate one frame. A valid certificate for a later view starts a fetch."""

@@ -5,9 +5,10 @@
                                                                                  └─► router
     publish ─► outbox ─► paced, signed ─► router ─► a queue for each peer ─► its stream
 
-The origin signs each message (StrictSign) and is accountable for its content. The forwarder is
-accountable for messages that it should have dropped. A keeper sends its messages to every keeper
-itself, so they are forwarded only to followers and to keepers without a connection to the origin.
+The origin signs each message (StrictSign) and is accountable for its content. The sender is
+accountable for the rate and the time, because anyone can repeat an origin's old messages. A keeper
+sends its messages to every keeper itself, so they are forwarded only to followers and to keepers
+without a connection to the origin. The other keepers get an offer of each bid.
 
 py-libp2p's own gossipsub is not used. It drops a peer's messages without notice once 32 are
 waiting, and sends none at all to a connected peer after one failure of a stream.
@@ -91,6 +92,8 @@ class _Neighbour:
         self.queue: deque[bytes] = deque()
         self.queued_bytes = 0
         self.queued = trio.lowlevel.ParkingLot()
+        self.forwarded: dict[bytes, _OriginLimit] = {}
+        """The limits on what it forwards, by origin. No other peer can use them up."""
 
     def pop(self) -> bytes:
         rpc = self.queue.popleft()
@@ -130,7 +133,9 @@ class Gossip:
         self._router = Router()
         self._neighbours: dict[bytes, _Neighbour] = {}
         self._neighbour_added = trio.lowlevel.ParkingLot()
-        self._by_origin: dict[bytes, _OriginLimit] = {}
+        self._direct: dict[bytes, _OriginLimit] = {}
+        self._passed_on: dict[bytes, _OriginLimit] = {}
+        """The limits on forwarded messages that we forward again, however many peers bring them."""
         self._sequence = itertools.count(time.time_ns())
         self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
         self._published = trio.lowlevel.ParkingLot()
@@ -364,7 +369,10 @@ class Gossip:
             return
         if origin == gate.me or seen.has(origin + number):
             return
-        data = message.data
+        data, is_forwarded = message.data, peer != origin
+        if is_forwarded and seen.is_old(origin + number):
+            self._charge_sender(peer, origin, Reason.STALE)
+            return
         if len(data) > gate.limits.gossip_bytes:
             gate.report(peer, Reject(Reason.OVERSIZE))
             return
@@ -375,12 +383,16 @@ class Gossip:
         if not is_signed_by(origin, signed_bytes(message), message.signature):
             gate.report(peer, Reject(Reason.BAD_SIGNATURE))
             return
-        seen.add(origin + number)
-        if not self._origin_limit(origin).take(gate.clock(), len(data)):
-            gate.report(origin, Ignore(Reason.RATE_LIMITED))
+        limits = self._neighbours[peer].forwarded if is_forwarded else self._direct
+        if not _limit_of(limits, origin).take(gate.clock(), len(data)):
+            self._charge_sender(peer, origin, Reason.RATE_LIMITED)
             return
-        gate.enqueue(origin, topics[0], data, Instant(trio.current_time()))
-        if gate.is_muted(origin) or (peer != origin and gate.is_muted(peer)):
+        seen.add(origin + number)
+        now = Instant(trio.current_time())
+        gate.enqueue(origin, topics[0], data, now, is_forwarded=is_forwarded)
+        if gate.is_muted(origin) or gate.is_muted(peer):
+            return
+        if is_forwarded and not _limit_of(self._passed_on, origin).take(gate.clock(), len(data)):
             return
         # The signature does not cover these, and other implementations would blame us for them.
         message.ClearField("key")
@@ -391,12 +403,20 @@ class Gossip:
 
         self._send(self._router.route(message, peer, needs))
 
-    def _origin_limit(self, origin: bytes) -> _OriginLimit:
-        if origin not in self._by_origin:
-            if len(self._by_origin) >= MAX_ORIGINS:
-                del self._by_origin[next(iter(self._by_origin))]
-            self._by_origin[origin] = _OriginLimit()
-        return self._by_origin[origin]
+    def _charge_sender(self, peer: bytes, origin: bytes, reason: Reason) -> None:
+        """Count a dropped message. A keeper that forwards it gets no points, since it must."""
+        if peer == origin or self._gate.role(peer) is Role.FOLLOWER:
+            self._gate.report(peer, Ignore(reason))
+        else:
+            self._gate.count_drop(peer, reason)
+
+
+def _limit_of(limits: dict[bytes, _OriginLimit], origin: bytes) -> _OriginLimit:
+    if origin not in limits:
+        if len(limits) >= MAX_ORIGINS:
+            del limits[next(iter(limits))]
+        limits[origin] = _OriginLimit()
+    return limits[origin]
 
 
 async def _cancel_at_end(stream: INetStream, scope: trio.CancelScope) -> None:

@@ -3,6 +3,7 @@
     own message ────► every subscriber of its topic
     another's ──────► subscribers that need it: at once if they are in the mesh, otherwise by
                       IHAVE (an offer) at the next heartbeat, and in answer to their IWANT
+    another's bid ──► also an offer to the rest, whose own path from the origin may be silent
 
 Every subscriber is in a topic's mesh unless it has pruned us, because the number of connections is
 small and bounded. A peer that subscribes, or gets a new stream, is sent the newest messages of the
@@ -17,6 +18,7 @@ from dataclasses import dataclass, field
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.utils import encode_varint_prefixed
 
+from p2p.port import Topic
 from p2p.transport.gossip_control import BACK_OFF_MAX_S, MAX_IDS, TOPICS
 
 HEARTBEAT_S = 1.0
@@ -33,33 +35,57 @@ MAX_ASKED = 100
 MAX_REPLAYED = 200
 """Recent messages sent to a peer at once: fewer than it accepts in a burst from a follower."""
 SEEN_PER_ORIGIN = 2048
+"""Only the origin can fill its list. A forwarded message below the forgotten ones is refused."""
+FLOOR_HEARTBEATS = 600
+"""That refusal ends when an origin has been silent this long, because its clock, from which its
+numbers start, may have been set back."""
 MAX_ORIGINS = 512
+"""Each needs a bond. The one that has been silent longest is forgotten first."""
 SEQNO_BYTES = 8
 
 Send = tuple[bytes, bytes]
 """A peer, and an RPC for it with its length prefix."""
 
 
+@dataclass(slots=True)
+class _SeenNumbers:
+    numbers: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
+    floor: bytes = b""
+    """The highest number that was forgotten."""
+    heartbeat: int = 0
+
+
 class SeenIds:
     """Seen message ids, bounded per origin so that one origin's flood cannot evict the others."""
 
     def __init__(self) -> None:
-        self._by_origin: OrderedDict[bytes, OrderedDict[bytes, None]] = OrderedDict()
+        self._by_origin: OrderedDict[bytes, _SeenNumbers] = OrderedDict()
+        self.heartbeat = 0
 
     def has(self, message_id: bytes) -> bool:
         """Return whether an id (origin ‖ sequence number) was seen."""
-        return message_id[-SEQNO_BYTES:] in self._by_origin.get(message_id[:-SEQNO_BYTES], ())
+        seen = self._by_origin.get(message_id[:-SEQNO_BYTES])
+        return seen is not None and message_id[-SEQNO_BYTES:] in seen.numbers
+
+    def is_old(self, message_id: bytes) -> bool:
+        """Return whether an id may have been seen and forgotten."""
+        seen = self._by_origin.get(message_id[:-SEQNO_BYTES])
+        if seen is not None and self.heartbeat - seen.heartbeat > FLOOR_HEARTBEATS:
+            seen.floor = b""
+        return seen is not None and message_id[-SEQNO_BYTES:] <= seen.floor
 
     def add(self, message_id: bytes) -> bool:
         """Note an id; returns whether it was new."""
         origin, number = message_id[:-SEQNO_BYTES], message_id[-SEQNO_BYTES:]
-        numbers = self._by_origin.setdefault(origin, OrderedDict())
+        seen = self._by_origin.setdefault(origin, _SeenNumbers())
         self._by_origin.move_to_end(origin)
-        if number in numbers:
+        if number in seen.numbers:
             return False
-        numbers[number] = None
-        if len(numbers) > SEEN_PER_ORIGIN:
-            numbers.popitem(last=False)
+        seen.numbers[number] = None
+        if number > seen.floor:
+            seen.heartbeat = self.heartbeat
+        if len(seen.numbers) > SEEN_PER_ORIGIN:
+            seen.floor = max(seen.floor, seen.numbers.popitem(last=False)[0])
         if len(self._by_origin) > MAX_ORIGINS:
             self._by_origin.popitem(last=False)
         return True
@@ -77,7 +103,10 @@ class _Recent:
 @dataclass(slots=True)
 class _Peer:
     topics: set[str]
-    has_announced: bool = False
+    announced: set[str] | None = None
+    """The topics to which it has ever subscribed; None before its first subscriptions."""
+    grafted: set[str] | None = None
+    """The topics that we have grafted on the current stream; None before the first stream."""
     pruned_until: dict[str, int] = field(default_factory=dict)
     """The topics whose mesh the peer has left, with the heartbeat at which we graft it again."""
     replayed: set[str] = field(default_factory=set)
@@ -110,23 +139,21 @@ class Router:
         del self._peers[peer]
 
     def hello(self, peer: bytes) -> list[Send]:
-        """Return our subscriptions and grafts, for a peer that may not know them."""
-        state = self._peers[peer]
-        rpc = _grafts(state.topics - state.pruned_until.keys())
-        for topic in sorted(TOPICS):
-            rpc.subscriptions.add(subscribe=True, topicid=topic)
-        return [(peer, _encode(rpc))]
+        """Return our subscriptions, for a peer that may not know them."""
+        return [(peer, _encode(_subscribed(rpc_pb2.RPC())))]
 
     def on_stream(self, peer: bytes) -> list[Send]:
         """Return the first RPCs of our new stream to a peer."""
-        self._peers[peer].replayed.clear()
-        return self.hello(peer) + self._replay(peer)
+        state = self._peers[peer]
+        state.replayed.clear()
+        state.grafted = state.topics - state.pruned_until.keys()
+        return [(peer, _encode(_subscribed(_grafts(state.grafted)))), *self._replay(peer)]
 
     def on_subscriptions(self, peer: bytes, changes: Iterable[rpc_pb2.RPC.SubOpts]) -> list[Send]:
         """Note a peer's subscriptions, graft it, and send it the recent messages of new topics."""
         state = self._peers[peer]
-        if not state.has_announced:
-            state.has_announced = True
+        if state.announced is None:
+            state.announced = set()
             state.topics.clear()
         joined = set()
         for change in changes:
@@ -135,9 +162,13 @@ class Router:
                 joined.add(change.topicid)
             else:
                 state.topics.discard(change.topicid)
+        joined = (joined & state.topics) - state.pruned_until.keys()
         # A peer that repeats a subscription has a new stream, and has dropped us from its mesh.
-        due = (joined & state.topics) - state.pruned_until.keys()
-        return [(peer, _encode(_grafts(due))), *self._replay(peer)] if due else []
+        # Any other second graft is penalized by a peer whose mesh is full.
+        due = set() if state.grafted is None else joined - (state.grafted - state.announced)
+        state.announced |= state.topics
+        grafts = [(peer, _encode(_grafts(due)))] if due else []
+        return grafts + self._replay(peer) if joined else []
 
     def _replay(self, peer: bytes) -> list[Send]:
         state = self._peers[peer]
@@ -207,9 +238,12 @@ class Router:
                 continue
             if decline and topic not in state.pruned_until:
                 sends.append((peer, decline))
-            if not needs(peer) or message_id in state.declined:
+            if message_id in state.declined:
                 continue
-            if forwarder is not None and topic in state.pruned_until:
+            if not needs(peer):
+                if forwarder is not None and topic == Topic.BIDS:
+                    state.offers.append((topic, message_id))
+            elif forwarder is not None and topic in state.pruned_until:
                 state.offers.append((topic, message_id))
             else:
                 sends.append((peer, rpc))
@@ -218,6 +252,7 @@ class Router:
     def heartbeat(self) -> list[Send]:
         """Forget old messages, graft the peers whose backoff has ended, and send the offers."""
         self._heartbeat += 1
+        self.seen.heartbeat = self._heartbeat
         oldest = self._heartbeat - RECENT_HEARTBEATS
         while self._recent and next(iter(self._recent.values())).heartbeat < oldest:
             self._recent.popitem(last=False)
@@ -242,6 +277,12 @@ def _grafts(topics: Iterable[str]) -> rpc_pb2.RPC:
     rpc = rpc_pb2.RPC()
     for topic in sorted(topics):
         rpc.control.graft.add(topicID=topic)
+    return rpc
+
+
+def _subscribed(rpc: rpc_pb2.RPC) -> rpc_pb2.RPC:
+    for topic in sorted(TOPICS):
+        rpc.subscriptions.add(subscribe=True, topicid=topic)
     return rpc
 
 

@@ -1,6 +1,6 @@
 """The router decides who is sent each message, and follows other implementations' control."""
 
-from itertools import count
+from itertools import count, permutations
 
 import pytest
 from libp2p.pubsub.pb import rpc_pb2
@@ -28,6 +28,7 @@ def router() -> Router:
     router = Router()
     for peer in ORIGIN, PEER:
         router.add_peer(peer)
+        router.on_stream(peer)
         router.on_subscriptions(peer, [SUBSCRIBE])
     return router
 
@@ -70,12 +71,21 @@ def test_a_message_goes_to_the_subscribers_that_need_it(router: Router) -> None:
     assert not forward(router, message())
 
 
-@pytest.mark.xfail(reason="the router repeats the graft, which a full go-libp2p mesh penalizes")
-def test_a_new_peer_is_grafted_once() -> None:
+@pytest.mark.parametrize("assumed", [[], [Topic.BIDS]])
+@pytest.mark.parametrize("order", list(permutations(range(3))))
+def test_a_new_peer_is_grafted_once(assumed: list[str], order: tuple[int, ...]) -> None:
     router = Router()
-    router.add_peer(PEER, [Topic.BIDS])
-    sends = router.on_stream(PEER) + router.hello(PEER) + router.on_subscriptions(PEER, [SUBSCRIBE])
-    assert grafts(sends) == [Topic.BIDS]
+    router.add_peer(PEER, assumed)
+    events = router.on_stream, router.hello, lambda peer: router.on_subscriptions(peer, [SUBSCRIBE])
+    assert grafts([send for at in order for send in events[at](PEER)]) == [Topic.BIDS]
+
+
+def test_a_keeper_whose_path_from_the_origin_is_silent_can_ask_for_a_bid(router: Router) -> None:
+    bid = message()
+    assert not forward(router, bid, is_needed=False)
+    (offer,) = rpcs(router.heartbeat())
+    assert offer.control.ihave[0].messageIDs == [id_of(bid)]
+    assert published(control(router, "iwant", messageIDs=[id_of(bid)])) == [bid]
 
 
 def test_a_new_stream_carries_subscriptions_grafts_and_recent_messages(router: Router) -> None:
@@ -105,6 +115,7 @@ def test_a_subscriber_gets_the_recent_messages_once(router: Router) -> None:
     recent = message()
     assert not forward(router, recent)
     router.add_peer(PEER)
+    router.on_stream(PEER)
     assert published(router.on_subscriptions(PEER, [SUBSCRIBE])) == [recent]
     router.on_subscriptions(PEER, [UNSUBSCRIBE])
     again = router.on_subscriptions(PEER, [SUBSCRIBE])
@@ -122,7 +133,7 @@ def test_the_first_subscriptions_replace_the_assumed_ones() -> None:
 def test_unknown_topics_are_not_joined(router: Router) -> None:
     invented = rpc_pb2.RPC.SubOpts(subscribe=True, topicid="invented")
     assert not router.on_subscriptions(PEER, [invented])
-    assert grafts(router.hello(PEER)) == [Topic.BIDS]
+    assert grafts(router.on_stream(PEER)) == [Topic.BIDS]
 
 
 def test_a_peer_that_pruned_us_gets_every_offered_message_once(router: Router) -> None:
@@ -145,7 +156,7 @@ def test_a_peer_that_pruned_us_still_gets_our_own_messages(router: Router) -> No
 @pytest.mark.parametrize(("backoff", "seconds"), [(10, 10), (0, BACK_OFF_MAX_S)])
 def test_no_graft_comes_before_the_backoff_ends(router: Router, backoff: int, seconds: int) -> None:
     control(router, "prune", topicID=Topic.BIDS, backoff=backoff)
-    assert not grafts(router.hello(PEER) + router.on_subscriptions(PEER, [SUBSCRIBE]))
+    assert not grafts(router.on_stream(PEER) + router.on_subscriptions(PEER, [SUBSCRIBE]))
     assert not any(router.heartbeat() for _ in range(seconds + 1))  # the first may follow at once
     assert grafts(router.heartbeat()) == [Topic.BIDS]
     assert published(forward(router, message()))
