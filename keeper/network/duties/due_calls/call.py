@@ -157,6 +157,7 @@ class DueCall:
         turn_s: added to each turn, if the other members cannot see at once that it was sent.
         urgent: it is simulated in every block, however long it has reverted.
         value_uusd: that of the triggers which it fires or fills. The highest goes first.
+        stake_uusd: that of all orders which it fills, and decides among the rest; 0 if unknown.
         cap: replaces the fee cap of its function's profile.
         is_duty: it is overdue work if it waits.
     """
@@ -173,6 +174,7 @@ class DueCall:
     turn_s: float = field(default=0, compare=False)
     urgent: bool = field(default=False, compare=False)
     value_uusd: int = field(default=0, compare=False)
+    stake_uusd: int = field(default=0, compare=False)
     cap: GasCap | None = field(default=None, compare=False)
     is_duty: bool = field(default=True, compare=False)
 

@@ -33,7 +33,8 @@ def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> 
     """Yield a call for each account with pending orders. Its value is that of its triggers."""
     address = spec.contract("Perps") or b""
     for account, (finished, placed) in venue.queues.items():
-        fired = (order for order in venue.queue(account) if order and order.side is not None)
+        queue = venue.queue(account)
+        values = [(order.side, value(order.market, order.size)) for order in queue if order]
         yield DueCall(
             spec.id,
             address,
@@ -43,7 +44,8 @@ def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> 
             first=first_for(account) + finished + 1,
             times=min(placed - finished, MAX_FILLS),
             urgent=True,
-            value_uusd=sum(value(order.market, order.size) for order in fired),
+            value_uusd=sum(uusd for side, uusd in values if side is not None),
+            stake_uusd=sum(uusd for _, uusd in values) if all(queue) else 0,
         )
 
 

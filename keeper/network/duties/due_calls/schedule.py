@@ -14,11 +14,14 @@ from heapq import nsmallest
 
 from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFunction
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
-"""Calls simulated in one poll: this member's own and the least recently simulated first."""
+"""Calls simulated in one poll. Anyone with $100 in each of many accounts can list more. Half are
+the most valuable new ones. The rest are this member's own and the least recently simulated, with
+dust last."""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
 QUIET_FILL_AGES_S = range(28, 46)
@@ -74,10 +77,11 @@ class CallSchedule:
 
         def rank(entry: _ScheduledCall) -> tuple[bool, float]:
             turn_s = self._turn(entry.call) * self._turns.turn_length
-            return entry.is_left or bool(entry.held_by), entry.simulate_at + turn_s
+            is_dust = 0 < entry.call.stake_uusd < DUST_UUSD
+            return entry.is_left or bool(entry.held_by) or is_dust, entry.simulate_at + turn_s
 
-        def rank_of_new(entry: _ScheduledCall) -> tuple[bool, int, tuple[bool, float]]:
-            return entry.is_due, -entry.call.value_uusd, rank(entry)
+        def rank_of_new(entry: _ScheduledCall) -> tuple[bool, int, int, tuple[bool, float]]:
+            return entry.is_due, -entry.call.value_uusd, -entry.call.stake_uusd, rank(entry)
 
         waiting = [
             entry
@@ -148,7 +152,7 @@ class CallSchedule:
             entry.held_by = hold(entry.call) if entry.is_due else ""
             if entry.is_due and not entry.held_by:
                 due.append(entry.call)
-        due.sort(key=lambda call: -call.value_uusd)
+        due.sort(key=lambda call: (-call.value_uusd, -call.stake_uusd))
         self._turns.set_ready(due, now)
         started = []
         for call in due:
