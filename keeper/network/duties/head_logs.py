@@ -4,7 +4,7 @@ One query at each new head serves both. After a reorg, reading starts again at t
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Protocol, runtime_checkable
 
 from keeper.chain.index.accounts import IndexedBlock
@@ -12,7 +12,10 @@ from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Log
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import count
+from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Schedule
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import REALISED_TOPIC
@@ -20,7 +23,7 @@ from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC, vaults
 from keeper.flows.fill_fee import fill_fee
 from keeper.network.duties.venue_head import VENUE_TOPICS, VenueHead
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.reports.events import REPORTED_TOPICS, RecentEvents
+from keeper.snapshot.reports.events import MAX_LOGS, REPORTED_TOPICS, RecentEvents, Stake
 
 IDLE_CHECK_S, ACTIVE_S = 40.0, 600.0
 """The logs are read at every new head. The checks for a lagging endpoint and a reorg cost two more
@@ -46,7 +49,16 @@ class PeekingChain(Protocol):
 class HeadLogs:
     """One chain's venue and, if it `is_reported`, its events up to the last block read."""
 
-    def __init__(self, spec: ChainSpec, watcher: Watcher, now: float, *, is_reported: bool) -> None:
+    def __init__(
+        self,
+        spec: ChainSpec,
+        watcher: Watcher,
+        now: float,
+        *,
+        is_reported: bool,
+        stake: Stake = lambda _: 0,
+    ) -> None:
+        self._stake = stake
         self._spec, self._watcher, self._is_reported = spec, watcher, is_reported
         more = (*REPORTED_TOPICS, WITHDRAW_REQUESTED_TOPIC) if is_reported else ()
         self._topics = tuple(dict.fromkeys((*VENUE_TOPICS, *more)))
@@ -67,6 +79,18 @@ class HeadLogs:
     def events(self, now: float) -> RecentEvents | None:
         """Return the events, or None if they are not current."""
         return self._events if now - self._searched_at <= MAX_AGE_S else None
+
+    def pending(self) -> Iterator[PendingWork]:
+        """Yield the report of the accounts whose logs had no room."""
+        if self._events and (dropped := self._events.dropped):
+            cause = (
+                f"the chain has over {MAX_LOGS:,} logs above its final block, so the answers of"
+                f" {count(len(dropped), 'funded account')} count only once they are final"
+            )
+            step = Remedy("Tell the governor. This ends when those blocks are final.")
+            yield PendingWork(
+                "report of answers", self._spec.id, None, 0, cause, min(dropped), step
+            )
 
     async def read(self, now: float) -> None:
         """Read the logs up to the head, if it is new.
@@ -115,12 +139,23 @@ class HeadLogs:
             until = final.number
             # The cut can be older than this member's final block, so the logs between them stay.
             if events is None or events.head < until:
-                events = RecentEvents(self._spec, until)
+                events = RecentEvents(self._spec, until, self._stake)
             events = events.up_to(until)
         logs: list[Log] = []
         while until < head.number:
             until, more = await self._watcher.chain.span(contracts, until + 1, head, self._topics)
             logs += more
+            if events is not self._events:  # a fault discards this copy, so nothing need wait
+                self._apply(logs, venue, events, until, now)
+                logs = []
+        self._apply(logs, venue, events, head.number, now)
+        self.venue = venue
+        self._events, self._read = events, head
+        self._checks.finish()
+
+    def _apply(
+        self, logs: Sequence[Log], venue: VenueHead, events: RecentEvents, until: int, now: float
+    ) -> None:
         new = []
         for log in logs:
             if log.topics[0] in VENUE_TOPICS:
@@ -132,10 +167,7 @@ class HeadLogs:
                 new.append(IndexedLog(log.address, log.topics, log.data, log.block.number))
         if any(log.topics[0] != REALISED_TOPIC for log in new):
             self._active_at = now
-        events.extend(new, head.number)
-        self.venue = venue
-        self._events, self._read = events, head
-        self._checks.finish()
+        events.extend(new, until)
 
     async def _is_still_idle(self, contracts: Sequence[bytes], head: BlockRef, now: float) -> bool:
         """Return whether idle contracts have no log in the new blocks, and no check is due."""

@@ -1,7 +1,7 @@
 """Hold the unfinalized logs that one member has read on one chain, and turn them into facts."""
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from keeper.chain.index.table import IndexedLog
 from keeper.contracts.records.events import address, signed, unsigned
@@ -13,15 +13,25 @@ from keeper.snapshot.reports.facts import Fact, FactKey, FactKind, Facts, SeenRe
 REPORTED_TOPICS = CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC, DEPOSITED_TOPIC
 """The first indexed argument of each is the account."""
 MAX_LOGS = 200_000
-"""About 100 MB: 40 trades a second for 20 minutes. Beyond it, the oldest blocks are dropped."""
+"""About 100 MB: 40 trades a second for 20 minutes. Anyone can exceed it for $20 of gas. Logs that
+others supersede are then dropped, and after them the accounts with the least at stake per log."""
+
+Stake = Callable[[bytes], int]
+"""Returns the µUSD that an account has at stake in the agreed state."""
 
 
 class RecentEvents:
     """The logs of a chain's venue and vaults in the blocks after `since`, up to `head`."""
 
-    def __init__(self, spec: ChainSpec, since: int) -> None:
+    def __init__(self, spec: ChainSpec, since: int, stake: Stake = lambda _: 0) -> None:
         self.chain, self.since, self.head = spec.id, since, since
-        self._spec, self._tokens = spec, {token.address for token in spec.tokens}
+        self._spec, self._stake = spec, stake
+        self._decimals = {token.address: token.decimals for token in spec.tokens}
+        self.dropped: dict[bytes, int] = {}
+        """The accounts with a stake or a trade whose logs were dropped, and the last such block."""
+        self._clear()
+
+    def _clear(self) -> None:
         self.logs = deque[IndexedLog]()
         self.by_account: dict[bytes, deque[IndexedLog]] = {}
         self._requests: dict[bytes, IndexedLog] = {}
@@ -33,22 +43,65 @@ class RecentEvents:
         for log in logs:
             if log.topics[0] not in REPORTED_TOPICS or log.block <= self.since:
                 continue
-            topic, account = log.topics[:2]
-            self.logs.append(log)
-            self.by_account.setdefault(account, deque()).append(log)
-            self._facts.pop(account, None)
-            if topic == CREDIT_REQUESTED_TOPIC:
-                self._requests.pop(account, None)
-                self._requests[account] = log
-            elif topic == DEPOSITED_TOPIC:
-                self._deposits.append(log)
+            if log.topics[0] != DEPOSITED_TOPIC or address(log.topics[2]) in self._decimals:
+                self._add(log)
+            if len(self.logs) > MAX_LOGS:
+                self._make_room()
         self.head = head
-        if len(self.logs) > MAX_LOGS:
-            self.prune(self.logs[-MAX_LOGS].block)
+
+    def _add(self, log: IndexedLog) -> None:
+        topic, account = log.topics[:2]
+        self.logs.append(log)
+        self.by_account.setdefault(account, deque()).append(log)
+        self._facts.pop(account, None)
+        if topic == CREDIT_REQUESTED_TOPIC:
+            self._requests.pop(account, None)
+            self._requests[account] = log
+        elif topic == DEPOSITED_TOPIC:
+            self._deposits.append(log)
+
+    def _make_room(self) -> None:
+        """Free a tenth of the places, and half of them at the cost of accounts without a stake."""
+        needed = {account: self._unsuperseded(logs) for account, logs in self.by_account.items()}
+        ranks = {account: self._rank(account, logs) for account, logs in needed.items()}
+        size = sum(map(len, needed.values()))
+        for account in sorted(ranks, key=ranks.__getitem__):
+            has_stake = ranks[account][0]
+            if size <= MAX_LOGS * (9 if has_stake else 5) // 10:
+                break
+            logs = needed.pop(account)
+            size -= len(logs)
+            if has_stake or any(log.topics[0] == POSITION_TOPIC for log in logs):
+                self.dropped[account] = self.by_account[account][-1].block
+        kept, before = {id(log) for logs in needed.values() for log in logs}, self.logs
+        self._clear()
+        for log in before:
+            if id(log) in kept:
+                self._add(log)
+
+    @staticmethod
+    def _unsuperseded(logs: deque[IndexedLog]) -> list[IndexedLog]:
+        """Return the last request, and each block's last log of each other kind."""
+        last = {}
+        for log in logs:
+            block = 0 if log.topics[0] == CREDIT_REQUESTED_TOPIC else log.block
+            last[log.address, log.topics, block] = log
+        return list(last.values())
+
+    def _rank(self, account: bytes, logs: list[IndexedLog]) -> tuple[bool, int, int]:
+        """Rank by the agreed stake, and a newcomer by the tokens that it has deposited."""
+        stake = self._stake(account)
+        deposits = (
+            unsigned(log.data, 0) * 10**18 // 10 ** self._decimals[address(log.topics[2])]
+            for log in logs
+            if log.topics[0] == DEPOSITED_TOPIC
+        )
+        return stake > 0, stake // len(logs), max(deposits, default=0) // len(logs)
 
     def prune(self, block: int) -> None:
         """Drop the logs up to a block."""
         self.since = max(self.since, block)
+        self.dropped = {account: last for account, last in self.dropped.items() if last > block}
         while self.logs and self.logs[0].block <= block:
             log = self.logs.popleft()
             topic, account = log.topics[:2]
@@ -63,7 +116,8 @@ class RecentEvents:
 
     def up_to(self, block: int) -> "RecentEvents":
         """Return a copy without the blocks after one, which are then read again."""
-        copy = RecentEvents(self._spec, self.since)
+        copy = RecentEvents(self._spec, self.since, self._stake)
+        copy.dropped = {account: min(last, block) for account, last in self.dropped.items()}
         copy.extend((log for log in self.logs if log.block <= block), block)
         return copy
 
@@ -75,8 +129,8 @@ class RecentEvents:
         ]
 
     def facts_of(self, account: bytes) -> Facts:
-        """Return an account's deposits and trades."""
-        if account not in self.by_account:
+        """Return an account's deposits and trades, or nothing if some were dropped."""
+        if account not in self.by_account or account in self.dropped:
             return {}
         if account not in self._facts:
             logs = self.by_account[account]
@@ -95,7 +149,6 @@ class RecentEvents:
         return {
             (kind, self.chain, account, vault, address(token)): Fact(unsigned(log.data, 0))
             for (vault, _, account, token), log in last.items()
-            if address(token) in self._tokens
         }
 
 

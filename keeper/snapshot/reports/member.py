@@ -19,7 +19,7 @@ from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.reports.agreement import endangered, reported_chains
 from keeper.snapshot.reports.answers import deposits_in
-from keeper.snapshot.reports.events import RecentEvents
+from keeper.snapshot.reports.events import RecentEvents, Stake
 from keeper.snapshot.reports.facts import (
     MAX_CONFIRMED,
     NO_FACT,
@@ -100,6 +100,13 @@ def member_report(
     return REPORT_CODEC.encode(MemberReport(confirms, requests, facts, view))
 
 
+def stakes_in(snapshot: Snapshot) -> Stake:
+    """Return each account's equity or maintenance margin. One with an agreed fact has a stake."""
+    book, agreed = snapshot.book, agreed_in(snapshot.state.rules).facts
+    known = {key[2] for key in agreed}
+    return lambda account: max(book.equity(account) or 0, book.mmr(account) or 0, account in known)
+
+
 def _confirmed(setting: EpochSetting, snapshot: Snapshot, chains: _Chains) -> Facts:
     """Return the confirmed deposits of listed tokens on the chains with an allowance."""
     facts: dict[FactKey, Fact] = {}
@@ -147,10 +154,13 @@ def _chosen_requests(requests: list[SeenRequest], count: int, tick: int) -> tupl
 def _corrections(
     agreed: Facts, chains: _Chains, confirmed: Facts
 ) -> Iterator[tuple[FactKey, Fact]]:
-    """Yield what this member sees instead of each agreed fact that it does not see."""
+    """Yield what this member sees instead of each agreed fact that it does not see.
+
+    An agreed deposit stands if its account's logs were dropped, because only a reorg can undo it.
+    """
     for key, fact in agreed.items():
         kind, chain, account, _, _ = key
-        if chain in chains:
+        if chain in chains and (kind is FactKind.TRADES or account not in chains[chain].dropped):
             own = confirmed if kind is FactKind.CONFIRMED else chains[chain].facts_of(account)
             if (seen := own.get(key, NO_FACT)) != fact:
                 yield key, seen

@@ -31,6 +31,8 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.rules import rules_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.reports.agreement import reported_chains
+from keeper.snapshot.reports.events import Stake
+from keeper.snapshot.reports.member import stakes_in
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode
 
@@ -98,6 +100,7 @@ class DueCallSender:
         self._submitter = Submitter(executor, budget, metrics)
         self._payee = setting.network.account(setting.members[me])
         self._snapshot: Snapshot | None = None
+        self._stakes: Stake | None = None
         self._chains: dict[ChainId, _ChainCalls] = {}
         self.head_logs: dict[ChainId, HeadLogs] = {}
         """Each chain's unfinalized logs, which the member also reports."""
@@ -117,16 +120,24 @@ class DueCallSender:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Store the agreed state, and note the flows that it decides."""
-        self._snapshot = snapshot
+        self._snapshot, self._stakes = snapshot, None
         blocks = ((chain, watcher.index.newest) for chain, watcher in self._watchers.items())
         tables = {chain: block.table for chain, block in blocks if block is not None}
         self._flows.on_final(self._setting, snapshot, tables)
+
+    def _stake(self, account: bytes) -> int:
+        if self._snapshot is None:
+            return 0
+        if self._stakes is None:
+            self._stakes = stakes_in(self._snapshot)
+        return self._stakes(account)
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the due calls, and the reads that fail."""
         for chain in self._chains.values():
             for name, cause in chain.unread.items():
                 yield pending_read(name, chain.spec.id, cause)
+            yield from chain.orders.pending()
             for schedule in chain.schedules.values():
                 yield from schedule.pending()
 
@@ -168,7 +179,9 @@ class DueCallSender:
                     continue
                 watcher = self._watchers[spec.id]
                 now = trio.current_time()
-                orders = HeadLogs(spec, watcher, now, is_reported=spec.id in reported)
+                orders = HeadLogs(
+                    spec, watcher, now, is_reported=spec.id in reported, stake=self._stake
+                )
                 self.head_logs[spec.id] = orders
                 venue = VenueCalls(self._setting, spec, orders, self._payee, now)
                 schedules = {

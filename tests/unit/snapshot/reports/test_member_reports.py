@@ -140,10 +140,45 @@ def test_only_the_logs_after_the_cut_and_up_to_the_head_count(cut, head, total, 
         assert recent.requests() == [(B, padded(number), USD, 2) for number in askers]
 
 
-@pytest.mark.parametrize(("places", "since"), [(5, 0), (4, 0), (3, 2)])
-def test_too_many_logs_cost_the_oldest_blocks(monkeypatch, places, since):
-    monkeypatch.setattr(events, "MAX_LOGS", places)
-    assert read(*(trade(block=block) for block in range(1, 5))).since == BLOCK + since
+JUNK = {
+    "repeated requests": lambda n, block: request(9, nonce=n, block=block),
+    "requests of many accounts": lambda n, block: request(100 + n, block=block),
+    "unlisted tokens": lambda n, block: deposit(10**30, block=block, token=n.to_bytes(20)),
+    "dust for many accounts": lambda n, block: deposit(1, 100 + n, block),
+    "results of many accounts": lambda n, block: log(
+        B, "Perps", (REALISED_TOPIC, 100 + n), 1, block=BLOCK + block
+    ),
+    "results of the owner": lambda n, block: log(
+        B, "Perps", (REALISED_TOPIC, 1), 1, block=BLOCK + block
+    ),
+}
+
+
+@pytest.mark.parametrize("junk", JUNK)
+@pytest.mark.parametrize("answered_in", [1, 3, 5])
+def test_junk_logs_do_not_hide_an_answer(monkeypatch, junk, answered_in):
+    monkeypatch.setattr(events, "MAX_LOGS", 20)
+    logs = [JUNK[junk](number, 2 + number // 100 * 2) for number in range(200)]
+    logs += [deposit(500 * USD, block=answered_in), request(block=answered_in)]
+    recent = read(*sorted(logs, key=lambda entry: entry[1].block))
+    assert recent.facts_of(padded(1)) == {key(DEPOSITS): Fact(500 * USD)}
+    assert (B, padded(1), USD, 2) in recent.requests()
+    assert report(recent).confirms == (B,)
+    assert len(recent.logs) <= 20
+    assert not recent.dropped
+
+
+def test_the_account_with_the_least_at_stake_is_dropped_whole_and_named(monkeypatch):
+    monkeypatch.setattr(events, "MAX_LOGS", 10)
+    equity = {padded(number): number * 1_000 * USD for number in range(1, 12)}
+    recent = RecentEvents(CURRENT.chain(B), BLOCK, lambda account: equity.get(account, 0))
+    recent.extend((trade(number)[1] for number in range(1, 12)), BLOCK + 1)
+    recent.extend([trade(1, market=BTC, block=2)[1]], BLOCK + 2)
+    assert set(recent.dropped) == {padded(1), padded(2)}
+    assert [bool(recent.facts_of(padded(number))) for number in (1, 2, 3)] == [False, False, True]
+    recent.prune(BLOCK + 1)
+    assert not recent.dropped
+    assert recent.facts_of(padded(1))
 
 
 @pytest.mark.parametrize(
