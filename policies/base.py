@@ -168,7 +168,8 @@ class RoutingPolicy(_BasePolicy):
     """Moves this keeper's funds between chains. A subclass implements `targets`."""
 
     manifest: ClassVar[Manifest] = _manifest_like(
-        Routing.manifest, ("floor", "weight_ppm", "holding_ppm_per_day", "reserve_ppm")
+        Routing.manifest,
+        ("floor", "weight_ppm", "holding_ppm_per_day", "reserve_ppm", "order_value"),
     )
     refill_ppm = setting(950_000, "Refill a balance below this share of its target.", ge=0, le=PPM)
 

@@ -9,6 +9,8 @@ direction of a bridge) that arrives before the balance runs out, or otherwise th
 The funds that this keeper's duties may take in a crash count as already committed. They never leave
 the loan's chain, and a balance that lacks them is refilled before all others, by the fastest lane.
 
+With `order_value`, waiting orders that pay for a transfer come next, before the forecasts.
+
 The policy bids for nothing. Funds in flight count as present, so a transfer is ordered only once.
 The keeper's own transfers do not count as demand. If a view (the policy's input) does not report
 them, they are estimated from the funds in flight.
@@ -29,6 +31,7 @@ from policies.lib.duties import held_needs
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
 from policies.lib.skip_causes import CLOSED_LANES, NO_BALANCE, SHORT, refill_task
 from policies.lib.view_index import EVERYWHERE, active_stops
+from policies.lib.waiting_orders import funds_for_orders
 
 Key = tuple[int, bytes]
 """(chain, asset) of a balance."""
@@ -83,6 +86,14 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             " protection policy's value.",
         ),
     ] = PPM
+    order_value: Annotated[
+        int,
+        msgspec.Meta(
+            ge=0,
+            description="Move funds for waiting orders of up to this many µUSD; 0: off. Use the"
+            " filling policy's most_value.",
+        ),
+    ] = 0
 
 
 class ObservedBalance(msgspec.Struct, frozen=True, array_like=True):
@@ -135,6 +146,12 @@ class Routing:
             for key in holdings
         }
         lasts_ms = {key: _lasts_ms(stocks[key], demand[key]) for key in (*last_used_ms, *uncovered)}
+        if self.config.order_value:
+            needs = funds_for_orders(
+                view, stocks, _lanes(view, self.config), self.config.order_value
+            )
+            targets = _with_orders(targets, needs, stocks, self.config.floor)
+            lasts_ms |= dict.fromkeys(needs, 0)
         decisions = _transfers(view, stocks, uncovered, targets, lasts_ms, self.config)
         return decisions, _pack(view, demand, last_used_ms, holdings, decisions)
 
@@ -203,6 +220,20 @@ def refill(
     ]
     lasts_ms = dict.fromkeys(uncovered, 0)
     return [*_transfers(view, stocks, uncovered, by_key, lasts_ms, config), *unknown]
+
+
+def _with_orders(
+    targets: Mapping[Key, Levels], needs: Mapping[Key, int], stocks: Mapping[Key, Stock], floor: int
+) -> dict[Key, Levels]:
+    """Return levels that cover the orders. While one lacks funds, forecasts hold none back."""
+    short = {
+        asset for (chain, asset), need in needs.items() if stocks[chain, asset].position < need
+    }
+    raised = {}
+    for key, usual in targets.items():
+        base, need = Levels(floor, floor) if key[1] in short else usual, needs.get(key, 0)
+        raised[key] = Levels(max(base.low, need), max(base.high, need))
+    return raised
 
 
 def _stocks(view: MarketView, config: RoutingConfig) -> tuple[dict[Key, Stock], set[Key]]:

@@ -30,7 +30,7 @@ from tests.support.shared_data import ROOT
 
 RECORD = ROOT.parent / "shared/cases/routing/orders.csv.xz"
 TUTORIAL = ROOT / "docs/tutorials/write-a-routing-policy.md"
-RESERVES = 0.0, 0.2, 0.4
+RESERVES = 0.1, 0.2, 0.3, 0.4
 """The values among which the first half chooses the tutorial's `reserve`."""
 STRETCH_MS = 6 * 3_600_000
 KEEPERS_GAS = Settings(chain="ethereum", gas_wei=GWEI)
@@ -45,7 +45,7 @@ def tutorial(policy: str, middle: datetime) -> None:
     best = max(range(len(RESERVES)), key=lambda at: tuned[at].net)
     figure("the best reserve on the first half", RESERVES[best], "share")
     for_orders = f"{BUILT_IN},order_value={FUNDS}"
-    scores = backtest_routing(policy, for_orders, orders=record, start=middle).scores
+    scores = backtest_routing(candidates[best], for_orders, orders=record, start=middle).scores
     for score in scores:
         figure(f"profit on the later half: {score.policy}", score.net / USD, "USD")
     at_least(

@@ -184,5 +184,5 @@ async def test_the_routing_tutorial_acts_on_the_sample_views(tmp_path: Path) -> 
     page = Path(__file__).parents[2] / "docs/tutorials/write-a-routing-policy.md"
     (tmp_path / "it.py").write_text(page.read_text().split("```python\n")[1].split("```")[0])
     spec = PolicySpec("it", f"{tmp_path / 'it.py'}:Restock", budget_ms=5_000)
-    report = await check_policy(spec, crash_views(4))
+    report = await check_policy(spec, crash_views(40))
     assert (report.ok, report.findings[-1].detail) == (True, "every act could be carried out")

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 import policies
 from keeper.common.units import PPM, symbol
-from policies.api import Act, Breaker, Holding, MarketView, Skip, Wide
+from policies.api import Act, Breaker, Holding, MarketView, Order, Price, Skip, Wide
 from policies.backtest.simulators.inventory import LANES, OTHER_CHAIN, USD
 from policies.data.initial_state import CHAIN
 from policies.data.sources import Opening
@@ -106,3 +106,45 @@ def test_funds_for_a_duty_never_leave_also_while_others_arrive():
     assert moved_for_duties(55_000, 0, HELD, floor=floor) == []
     arriving = moved_for_duties(55_000, 0, HELD, in_flight=90_000, floor=floor)
     assert arriving == [(CHAIN, FAST.bridge, 5_000)]
+
+
+def moved_for_order(dollars, fee, life_s=3_600, **settings):
+    """Return the USD that move for an order, with 100,000 on each of two chains."""
+    usdc = symbol("USDC")
+    funds = tuple(Holding(chain, usdc, Wide(100_000 * USD)) for chain in (CHAIN, OTHER_CHAIN))
+    given, asked = Wide((dollars + fee) * USD), Wide(dollars * USD)
+    order = Order(b"1", OTHER_CHAIN, CHAIN, b"", usdc, given, usdc, asked, life_s * 1000)
+    lane = replace(FAST, wait_ms=960_000)
+    view = MarketView(
+        0,
+        0,
+        0,
+        prices=(Price(usdc, 10**8, 6, 0),),
+        inventory=funds,
+        bridges=(lane,),
+        orders=(order,),
+    )
+    config = RoutingConfig(**{"order_value": 500_000 * USD} | settings)
+    decisions, _ = Routing(config).decide(view, b"")
+    return [round(act.size / USD, -3) for act in decisions if isinstance(act, Act)]
+
+
+def test_funds_move_for_a_waiting_order_only_on_request():
+    assert moved_for_order(105_000, 210) == [5_000]
+    assert moved_for_order(105_000, 210, order_value=0) == []
+    assert moved_for_order(190_000, 380, floor=30_000 * USD) == [70_000]
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        {"dollars": 100_000, "fee": 200},
+        {"dollars": 150_000, "fee": 40},
+        {"dollars": 210_000, "fee": 420},
+        {"dollars": 105_000, "fee": 210, "life_s": 1_000},
+        {"dollars": 105_000, "fee": 210, "order_value": 104_000 * USD},
+    ],
+    ids=["covered", "fee below the cost", "above all funds", "too urgent", "above the setting"],
+)
+def test_no_funds_move_for_an_order_that_a_transfer_cannot_serve_with_a_profit(order):
+    assert moved_for_order(**order) == []
