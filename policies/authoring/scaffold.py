@@ -281,8 +281,8 @@ keeper policy check {name}.py:{title}
 # List its settings.
 keeper policy schema {name}.py:{title}
 
-# Compare it with a built-in policy on a day of synthetic prices.
-keeper policy backtest --scenario sample --policy {name}.py:{title} {rival}
+# Compare it with a built-in policy on invented data.
+keeper policy backtest {source}--policy {name}.py:{title} {rival}
 
 # Install it, so that commands and keeper.toml accept the name `{name}`. This needs the keeper's
 # virtual environment to be active. With pipx, run `pipx inject --editable flowkeeper .` instead.
@@ -314,6 +314,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
         "test_settings": '{"accounts": [one.account.hex() for one in views[-1].accounts]}'
         if kind is Kind.DELEVERAGE
         else "{}",
+        "source": "" if kind is Kind.ROUTING else "--scenario sample ",
         "rival": _RIVALS.get(kind, f"--vs {kind.value}"),
         "method": "decide",
     }

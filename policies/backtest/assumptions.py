@@ -39,7 +39,8 @@ _CAVEATS = {
     ),
     Kind.ROUTING: (
         "These liquidations need own funds, as on a lending market. A network's need none, so this"
-        " backtest cannot judge what a routing policy earns there.",
+        " backtest cannot judge what a routing policy earns there. Without prices, it runs on"
+        " orders, and can.",
     ),
 }
 
