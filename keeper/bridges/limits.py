@@ -265,7 +265,11 @@ def with_probes(state: RoutingState, *, is_stuck: bool) -> RoutingState:
     too slow for `deadline_s`. One transfer can then start, and it measures its lane again.
     """
     deadline_ms = state.limits.deadline_s * 1000
-    served = {shipment.crossing for shipment in state.shipments if shipment.open}
+    served = {
+        shipment.crossing
+        for shipment in state.shipments
+        if shipment.open and not shipment.arrived_ms
+    }
     if not is_stuck:
         lanes = (one for one in state.quotes.values() if one.usable and not state.is_stopped(one))
         served |= {one.crossing for one in lanes if one.lane.p95_ms <= deadline_ms}

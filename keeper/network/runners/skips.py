@@ -19,8 +19,8 @@ from keeper.common.units import ChainId
 from policies import api
 from policies.lib.skip_causes import has_nothing_to_do, is_hindered, with_setting
 
-HINDERED_S = 300.0
-"""A forecast settles and a lost bid frees its funds within this time."""
+HINDERED_S = 240.0
+"""A lost bid frees its funds within this time. Twice this, with a restart, is below ten minutes."""
 DECLINED_S, DECLINED_TASKS = 3_600.0, 10
 PAUSE_S = 60.0
 """A task that is still open is skipped again within this time."""

@@ -124,6 +124,13 @@ class Checker:
             one.minted_at is None and ETHEREUM_STEPS.final_at(one.burned_at) + REACTION_S < now
             for one in unfinished
         )
+        # After a transfer that took longer than `deadline_s`, a single one tests the bridge.
+        bridge_s = [
+            one.minted_at - ETHEREUM_STEPS.final_at(one.burned_at)
+            for one in transfers
+            if one.minted_at
+        ]
+        is_probing = len(bridge_s) < len(transfers) and (bridge_s or [0])[-1] > limits.deadline_s
         # The pause after failed transfers doubles, so it can last as long as the failures did.
         lacks_gas = any(
             fault.at_s <= world.elapsed_s <= fault.end_s + fault.lasts_s
@@ -138,6 +145,7 @@ class Checker:
             "spare": world.balance(other) < kept + SMALL,
             "bridge transfer": is_stuck or (world.circle.is_down and bool(unfinished)),
             "gas": lacks_gas,
+            "deadline": is_probing,
         }
         return {word for word, holds in obstacles.items() if holds}
 
@@ -198,6 +206,7 @@ class Checker:
                 self._unfunded_at = now
             is_wanted = (
                 number not in self._plan.rival_s
+                and order.amount >= 5 * SMALL
                 and order.fee * 10_000 >= 20 * order.amount
                 and ETHEREUM_STEPS.final_at(world.began + order.at_s + STEP_S) < now
             )

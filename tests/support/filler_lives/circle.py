@@ -5,6 +5,7 @@ from urllib.parse import parse_qs
 from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
+from keeper.web.server import Response
 from tests.support.faults import clock
 from tests.support.faults.transport import HttpReply, HttpRequest
 from tests.support.trader_lives.chains import LazyChain, hex_of
@@ -34,6 +35,7 @@ class Circle:
             if burn not in self._attester.attested:
                 self._attest(self._chains[int(request.path.rpartition("/")[2])], burn)
         response = self._routes[request.path](request.query)
+        assert isinstance(response, Response)
         return HttpReply(response.body, response.status)
 
     def _attest(self, chain: LazyChain, burn: str) -> None:

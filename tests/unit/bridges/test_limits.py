@@ -282,6 +282,7 @@ def test_a_lane_that_its_measurements_exclude_gets_one_transfer_if_it_is_the_las
     slow = {(VENUE, OUT): quoted(p95_ms=10**7)}
     assert _capacities(routing_state(quotes=slow)) == [1_000]
     assert _capacities(routing_state(quotes=slow, shipments=(shipment(),)), is_stuck=True) == [0]
+    assert _capacities(routing_state(quotes=slow, shipments=(shipment(arrived_ms=1),))) == [1_000]
     both = routing_state(quotes=slow | {(b"other", OUT): quoted()})
     assert _capacities(both) == [0, 1_000]
     assert _capacities(both, is_stuck=True) == [1_000, 1_000], "the policy rejects the other lane"

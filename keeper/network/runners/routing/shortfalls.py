@@ -27,7 +27,11 @@ def shortfalls(
     places = {refill_task(*place): place for place in state.available}
     causes = {task: f"the node refuses the transfer: {why}" for task, why in refusals.items()}
     skips = (one for one in decisions if isinstance(one, api.Skip) and is_shortfall(one.why))
+    sending = (one.crossing for one in state.quotes.values())
+    refilled = {(at.destination, at.asset) for at in sending if at.origin in state.busy_chains}
     for skip in skips:
+        if places.get(skip.task) in refilled:  # transfers leave one after the other
+            continue
         lack, _, cause = skip.why[: 2 * MAX_REASON].partition(f", and {SHORT}; ")
         if (place := places.get(skip.task)) is not None:
             cause = cause.replace(CLOSED_LANES, _limits_into(place, state))
