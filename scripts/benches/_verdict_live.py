@@ -33,7 +33,6 @@ FIRST_FALL_STEPS = 17
 LAST_AWARDS_S = 20
 """How long a run continues after its last price."""
 PAIR = ("pacing", "closer")
-COMPARED_WORLDS = 30
 WORLDS, FIRST_SEED = 3, 10_001
 """The live worlds, whose seeds the comparison does not use."""
 MINUTES, MIN_FALL_PPM = 2, 50_000
@@ -87,7 +86,7 @@ def same_order(runs: Path) -> None:
             profit = members_profit(result, keeper)
             figure(f"whole keepers, world {seed}: {policy}", profit / USD, "USD")
             totals[policy] += profit
-    (lead,) = compare(*PAIR, worlds=COMPARED_WORLDS).leads
+    (lead,) = compare(*PAIR).leads
     name = f"lead of {lead.ahead} over {lead.behind}"
     least = lead.interval[0] if lead.interval else 0
     figure(f"compare: the least {name}", least / USD, "USD", "> 0", lead.is_clear)
