@@ -2,7 +2,7 @@
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -453,3 +453,19 @@ async def test_routing_sees_no_order_that_is_filled_or_bid_for(monkeypatch, fill
         parts = SimpleNamespace(network=env.network, watchers={A: node, B: node})
         shown = await WaitingOrders(parts, env.setting).read(env.snapshot, {})
         assert [row.order for row in shown] == [order] * waits
+
+
+@pytest.mark.parametrize(("is_open", "causes"), [(True, 1), (False, 0)])
+async def test_a_liquidation_that_the_bond_rules_out_is_pending(tmp_path, is_open, causes):
+    """A position that is only near liquidation is no work yet."""
+    node, subject = Node(), b"\x01" * 32
+    runner, *_ = auction_of(node, tmp_path, Mode.LIVE)
+    runner.on_final(node.env.snapshot)
+    runner._collecting_round = 9
+    runner._tasks = {subject: SimpleNamespace(target=SimpleNamespace(chain=B))}
+    runner._near_liquidation = frozenset(() if is_open else runner._tasks)
+    runner._market_view = Mock(return_value=SimpleNamespace(gas=(A, B)))
+    skip = api.Skip(subject, "needs a bond lock of 9 µUSD, 1 is free")
+    runner.policy.decide = AsyncMock(return_value=SimpleNamespace(decisions=(skip,)))
+    await runner._decide()
+    assert sum("add to the bond" in work.cause for work in runner.pending()) == causes
