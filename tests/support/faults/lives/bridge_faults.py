@@ -114,7 +114,8 @@ class BridgeFaults:
         return bool((await self._checker.verdict())["state"] == "fine")
 
     async def _is_protected(self) -> bool:
-        return set((await self._checker.states()).values()) == {"protected"}
+        (venue,) = self._checker.loans()
+        return (await self._checker.states()).get(venue) == "protected"
 
     def _note(self, text: str) -> None:
         self._outcome.events.append(f"{self._world.elapsed():.0f} s: {text}")

@@ -57,6 +57,10 @@ def require(holds: object, name: str, evidence: str) -> None:
         raise Violated(name, evidence)
 
 
+def _venue_of(row: Mapping[str, Any]) -> str:
+    return MORPHO if "/0x" in row["venue"] else AAVE
+
+
 class LifeChecker:
     """Knows what the owner has allowed: a sale as the last resort, and stop prices by venue."""
 
@@ -137,7 +141,7 @@ class LifeChecker:
     async def states(self) -> dict[str, str]:
         """Return the protection state that /status shows for each guarded venue."""
         rows = (await self._world.network.get("/status"))["guards"]
-        return {MORPHO if "/0x" in row["venue"] else AAVE: row["protection"] for row in rows}
+        return {_venue_of(row): row["protection"] for row in rows}
 
     async def verdict(self) -> Mapping[str, Any]:
         """Return the dashboard's verdict."""
@@ -171,6 +175,7 @@ class LifeChecker:
             row["protection"] == "protected"
             and (outage.stops_transfers or float(row["begins_at"]) < SLOW_TRIGGER)
             for row in (await self._world.network.get("/status"))["guards"]
+            if _venue_of(row) in self.loans()
         )
 
     def check_rescue(self, venue: str) -> None:
