@@ -43,6 +43,7 @@ def parse() -> argparse.Namespace:
     add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
     add("--retry", action="store_true", help="run the failed lives of that file again")
     add("--published", action="store_true", help="each seed publishes a stop loss at another time")
+    add("--working-bridge", action="store_true", help="leave out the faults of the bridge")
     add("--verbose", action="store_true", help="show every request, log line and notification")
     return parser.parse_args()
 
@@ -60,7 +61,9 @@ async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome
 
         async def live(seed: int) -> LifeOutcome:
             kind = PublishedStop if options.published else Life
-            return await kind(seed, market, runner.world, command).run()
+            life = kind(seed, market, runner.world, command)
+            life.has_bridge_faults = not options.working_bridge
+            return await life.run()
 
         for seed in seeds:
             outcome, life = runner.run_beside_node(partial(live, seed))
@@ -73,6 +76,7 @@ async def run(seeds: list[int], options: argparse.Namespace) -> list[LifeOutcome
             if life.violations:
                 replay = f"python -m scripts.benches.lives --seeds {seed} --verbose"
                 replay += " --published" * options.published
+                replay += " --working-bridge" * options.working_bridge
                 sys.stderr.write("\n  ".join([replay, *life.events, f"{life.violations}\n"]))
     return outcomes
 

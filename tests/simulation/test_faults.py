@@ -47,7 +47,7 @@ def test_the_guard_follows_lives_of_a_borrower():
     """
     figures = {
         row["name"]: row["value"]
-        for row in harness("--seeds=7003,7109,7303,7453,7495", bench="lives")
+        for row in harness("--seeds=7003,7109,7303,7453,7495", "--working-bridge", bench="lives")
     }
     assert all(
         figures[f"lives_{name}"]

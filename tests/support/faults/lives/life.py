@@ -74,6 +74,8 @@ MAX_ADVICE = 6
 class Life:
     """`command` is the `keeper` command."""
 
+    has_bridge_faults = True
+
     def __init__(self, seed: int, market: BorrowersMarket, world: World, command: Any) -> None:
         self._market, self._world, self._command = market, world, command
         self._random, self.outcome = random.Random(seed), LifeOutcome(seed)
@@ -97,7 +99,7 @@ class Life:
     async def _live(self) -> None:
         await self._set_up()
         for _ in range(EVENTS):
-            if await self._bridge.strike():
+            if self.has_bridge_faults and await self._bridge.strike():
                 self._is_as_signed = False
             await (await self._next_event())()
             self._is_as_signed = False
