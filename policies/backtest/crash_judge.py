@@ -81,7 +81,8 @@ def _backtest_of(comparison: PolicyComparison, runs: Sequence[Run], request: Com
     if faults:
         at = min(faults)
     else:
-        at = comparison.worlds.index(min(comparison.leads, key=lambda one: one.worst).worst_world)
+        gains = (row for lead in comparison.leads for row in enumerate(lead.by_world))
+        at, _ = min(gains, key=lambda row: (row[1] == 0, row[1]))  # a tie shows nothing
     run = runs[at * len(request.specs)]
     words = commands.backtest([run.record], request.specs, run.settings)
     return f"This command shows world {run.settings.seed} in detail: {words}"

@@ -171,6 +171,8 @@ class Score:
     """Every decision with its reason, if the backtest was asked to keep them."""
     values: dict[str, tuple[list[int], list[float]]] = field(default_factory=dict)
     """The times and values that the policy passed to `api.plot`, by name."""
+    earnings: list[tuple[int, int]] = field(default_factory=list)
+    """On orders: the time and the profit of each fill and transfer."""
     prints: str = ""
     """The last output that the policy printed."""
     of_duties: bool = False
@@ -192,7 +194,7 @@ class Score:
             del row[name]
         del row["_peak"], row["values"], row["of_duties"], row["of_orders"], row["caveats"]
         del row["is_judged"], row["slow_views"], row["slowest_ms"], row["budget_ms"]
-        del row["free_bonds"], row["bids"]
+        del row["free_bonds"], row["bids"], row["earnings"]
         return row
 
     def add_values(self, at_ms: int, values: dict[str, float]) -> None:

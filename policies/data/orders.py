@@ -16,6 +16,7 @@ import msgspec
 from keeper.common.formatting import CHAINS, count
 from keeper.common.units import PPM
 from policies.data import table_reader
+from policies.data.market_names import USD_ASSETS
 from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
 from policies.data.series import ReadOptions
 from policies.data.table import TextTable
@@ -42,8 +43,11 @@ _COLUMNS = {
     ),
     "amount": ("amount", "dollars", "usd", "value", "size", "betrag"),
     "fee": ("fee", "fees", "gebühr"),
+    "token": ("token", "asset", "symbol", "currency", "coin"),
     "deadline": ("deadline", "filldeadline", "expires", "expiry", "frist"),
 }  # fmt: skip
+_UNIT = re.compile(r"(?<=.)(?:in)?(?:usd[ct]?|utc|bps?|ppm|percent|pct)$")
+_SHARE = re.compile(r"%|(?:bps?|ppm|percent|pct)\W*$", re.IGNORECASE)
 _UNKNOWN_CHAINS = 1_000_001
 """The first id of the chains that a file names and this release does not know."""
 
@@ -123,13 +127,17 @@ def _normalized(name: str) -> str:
 
 
 def _positions(header: Sequence[str]) -> dict[str, int]:
-    """Return the position of each known column. A name may end with its unit."""
-    names = [re.sub(r"(?<=.)(?:in)?(?:usdc?|utc)$", "", _normalized(cell)) for cell in header]
-    return {
-        column: names.index(found[0])
-        for column, spellings in _COLUMNS.items()
-        if (found := [name for name in spellings if name in names])
-    }
+    """Return the position of each known column. One whose name ends with USD comes first."""
+    names = [_UNIT.sub("", _normalized(cell)) for cell in header]
+    positions = {}
+    for column, spellings in _COLUMNS.items():
+        if found := [at for name in spellings for at, cell in enumerate(names) if cell == name]:
+            positions[column] = min(found, key=lambda at: not _names_dollars(header[at]))
+    return positions
+
+
+def _names_dollars(name: str) -> bool:
+    return "$" in name or _normalized(name).endswith(("usd", "usdc", "usdt", "dollars"))
 
 
 def _is_header(cells: Sequence[str], _line: int) -> bool:
@@ -142,6 +150,12 @@ class _OrderTable:
     def __init__(self, table: TextTable, how: ReadOptions, fee_ppm: int | None) -> None:
         self._how, self._notes = how, list[str]()
         positions = _positions(table.header)
+        money = [table.header[positions[name]] for name in ("amount", "fee") if name in positions]
+        money = money if fee_ppm is None else money[:1]
+        if share := next(filter(_SHARE.search, money), None):
+            raise ValueError(f"the column {share!r} is not in dollars; convert it, or use --fee")
+        if all(map(_names_dollars, money)):
+            positions.pop("token", None)
         self._rows: list[tuple[int, dict[str, str]]] = []
         for line, cells in table.rows():
             if len(self._rows) == MAX_ORDERS:
@@ -215,6 +229,8 @@ class _OrderTable:
             (destination,) = set(self._chains.values()) - {origin}
         if destination == origin:
             raise ValueError("the origin is also the destination")
+        if (token := row.get("token")) and _normalized(token).upper() not in USD_ASSETS:
+            raise ValueError(f"the amount is in {token[:20]}; name columns amount_usd and fee_usd")
         if not (amount := cell("amount", self._dollars)):
             raise ValueError("the amount is 0")
         fee = cell("fee", self._dollars) if self._fee_ppm is None else amount * self._fee_ppm // PPM

@@ -32,7 +32,7 @@ RECORD = ROOT.parent / "shared/cases/routing/orders.csv.xz"
 TUTORIAL = ROOT / "docs/tutorials/write-a-routing-policy.md"
 RESERVES = 0.1, 0.2, 0.3, 0.4
 """The values among which the first half chooses the tutorial's `reserve`."""
-STRETCH_MS = 6 * 3_600_000
+STRETCH_MS = 3 * 3_600_000
 KEEPERS_GAS = Settings(chain="ethereum", gas_wei=GWEI)
 """The gas price of the whole keepers' chains."""
 
@@ -83,10 +83,10 @@ def keepers(policy: str, stretch: Sequence[PastOrder], results: Path) -> None:
     scores = backtest_routing(
         policy, orders=RoutingOptions(RECORD), settings=KEEPERS_GAS, start=start, end=end
     ).scores
-    figure(f"orders in the six hours from {start:%Y-%m-%d %H:%M}", len(stretch), "orders")
+    figure(f"orders in the three hours from {start:%Y-%m-%d %H:%M}", len(stretch), "orders")
     routing = {scores[0].policy: policy, BUILT_IN: "routing", NO_ROUTING: None}
     live: dict[str, int] = json.loads(results.read_text()) if results.exists() else {}
-    with ProcessPoolExecutor(2, get_context("fork")) as pool:
+    with ProcessPoolExecutor(len(routing), get_context("fork")) as pool:
         missing = (name for name in routing if name not in live)
         running = {name: pool.submit(keepers_profit, routing[name], stretch) for name in missing}
         for name, run in running.items():

@@ -61,11 +61,6 @@ def test_a_routing_policy_without_prices_runs_on_invented_orders():
     assert "invented orders" in keeper("backtest --policy mine.py:Moves --to 2024-01-02")
 
 
-def test_routing_policies_are_compared_week_by_week():
-    result = json.loads(keeper("compare observer mine.py:Moves --orders orders.csv --json"))
-    assert (result["winner"], len(result["worlds"])) == ("moves", 6)
-
-
 @pytest.mark.parametrize(
     ("line", "message"),
     [
@@ -79,3 +74,26 @@ def test_routing_policies_are_compared_week_by_week():
 )
 def test_what_cannot_apply_is_refused(line, message):
     assert message in " ".join(keeper(line, status=1).split())
+
+
+def test_a_comparison_carries_the_balances_over_from_week_to_week(tmp_path):
+    rows = (f"{1_713_000_000 + day * 86_400},base,ethereum,{5_000 + day}\n" for day in range(112))
+    (tmp_path / "orders.csv").write_text("time,from,to,amount\n" + "".join(rows))
+    result = json.loads(keeper("compare observer mine.py:Moves --orders orders.csv --json"))
+    mine, _, idle = json.loads(
+        keeper("backtest --orders orders.csv --policy mine.py:Moves --json")
+    )["policies"]
+    assert result["winner"] == "moves"
+    assert [sum(one["by_world"]) for one in result["policies"]] == [idle["net"], mine["net"]]
+    later = json.loads(keeper("compare observer mine.py:Moves --orders orders.csv --seed 7 --json"))
+    assert [world["about"] for world in later["worlds"]] == [
+        world["about"] for world in result["worlds"][6:]
+    ]
+
+
+def test_settings_from_a_file_apply_to_the_built_in_policy(tmp_path):
+    (tmp_path / "it.json").write_text('{"order_value": 100000000000}')
+    line = "backtest --orders orders.csv --policy routing@max_security=3 --config it.json --json"
+    mine, built_in, _ = json.loads(keeper(line))["policies"]
+    assert mine["policy"] != built_in["policy"]
+    assert mine["filled"] > built_in["filled"]

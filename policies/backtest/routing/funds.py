@@ -101,6 +101,10 @@ class SimulatedFunds:
             for origin, destination in permutations(self._flow.chains, 2)
         )  # fmt: skip
 
+    def awaited_transfer(self, chain: int) -> bool:
+        """Return whether a transfer to a chain is in flight, or has arrived only in this round."""
+        return self.in_flight[chain] > 0 or self._own[chain] > 0
+
     def for_filling(self) -> tuple[Holding, ...]:
         """Return the balances as a filling policy sees them."""
         return tuple(Holding(chain, USDC, Wide(held)) for chain, held in self.balances.items())

@@ -45,10 +45,11 @@ class RoutingResults:
     def remarks(self) -> tuple[str, ...]:
         """The sentences that follow the table. The last names the policy that earned most."""
         caveats = dict.fromkeys(text for score in self.scores for text in score.caveats)
-        best = max(reversed(self.scores), key=lambda score: score.net)
+        routed = (score for score in self.scores if TRANSFERS in score.places)
+        best = max((self.scores[-1], *routed), key=lambda score: score.net)
         result = f"{best.policy} earns most on these orders."
         if best.policy == NO_ROUTING:
-            result = "Doing nothing is best on these orders: no policy earns more than no routing."
+            result = "Doing nothing is best on these orders: no policy earns more by its transfers."
         advice = "`keeper policy compare` tells whether that is more than luck."
         return (*self.assumptions, *caveats, f"{result} {advice}")
 

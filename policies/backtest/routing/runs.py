@@ -1,6 +1,6 @@
 """Run routing policies on one flow of orders beside two baselines, or on many for a verdict."""
 
-from collections import defaultdict
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import replace as replace_fields
 from functools import partial
@@ -14,6 +14,7 @@ from keeper.common.formatting import count, utc_time
 from keeper.common.routing_limits import RoutingLimits
 from policies.api import USD, Kind
 from policies.backtest import notebook
+from policies.backtest.assumptions import too_slow
 from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.judge import CompareRequest, run_all
@@ -33,10 +34,12 @@ from policies.sandbox.process import PolicyFault, PolicySpec
 from policies.sandbox.session import run_blocking
 
 FUNDS = 100_000 * USD
-DAYS, WORLD_DAYS = 30, 7
-"""The length of an invented flow in a backtest, and of each world in a comparison."""
+DAYS = 30
+"""The length of an invented flow in a backtest."""
+WEEK_MS = 7 * DAY_MS
 ROUNDS_PER_ORDER = 10
 """An estimate, for the progress and the charts' resolution."""
+_WEEKS = "Each world is a week of one run, so a policy keeps its balances."
 _INVENTED = "The orders are invented, with the number, sizes and directions of a bridge in 2022."
 
 
@@ -82,13 +85,19 @@ def backtest_routing(
     else:
         past, notes = order_data.read(Path(options.file), how, options.fee_ppm)
     flow = _flow_of(_within(past, start, end), past, options)
-    runs = [Run(spec, settings) for spec in specs if spec.name != BUILT_IN]
-    runs.append(Run(spec_of(BUILT_IN), settings))
+    built_in = spec_of(BUILT_IN)
+    tested = (
+        replace_fields(spec, name=f"{BUILT_IN} with --config") if spec.name == BUILT_IN else spec
+        for spec in specs
+        if spec != built_in
+    )
+    runs = [Run(spec, settings) for spec in (*tested, built_in)]
     idle = replace_fields(spec_of("observer"), name=NO_ROUTING)
     runs.append(Run(idle, replace(settings, kind=Kind.OBSERVER)))
     scores = _scores_of(runs, flow, local, progress)
     source = "invented orders" if options.file is None else Path(options.file).name
-    return RoutingResults(source, flow, settings, scores, (*notes, *assumptions_of(flow, settings)))
+    remarks = (*notes, *assumptions_of(flow, settings), *too_slow(scores))
+    return RoutingResults(source, flow, settings, scores, remarks)
 
 
 def _scores_of(
@@ -119,7 +128,10 @@ def _scores_of(
 
 
 def judge(request: CompareRequest) -> PolicyComparison:
-    """Return the comparison of routing policies. Each world is a week of orders."""
+    """Return the comparison of routing policies by their profit in each week of one run.
+
+    Separate runs would each start with even balances, which is the work that routing pays for.
+    """
     options, settings = request.orders, request.settings
     of_crashes = request.prices, request.against, request.unlimited_bond, request.keep
     if any((*of_crashes, settings.bond, settings.rival_bond, settings.rivals)) or (
@@ -131,44 +143,63 @@ def judge(request: CompareRequest) -> PolicyComparison:
         )
     settings = _with_filler(settings, options)
     weeks, notes = _weeks(request)
-    everything = [order for week in weeks.values() for order in week]
-    flows = [_flow_of(week, everything, options) for week in weeks.values()]
-    kinds = [Kind(description["kind"]) for description in request.descriptions]
-    runs = []
+    played = [order for week in weeks.values() for order in week]
+    flow = _flow_of(played, played, options)
+    kinds = (Kind(description["kind"]) for description in request.descriptions)
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
-        for seed, flow in zip(weeks, flows, strict=True):
-            flow.save(path := Path(folder, f"orders-{seed}"))
-            for spec, kind in zip(request.specs, kinds, strict=True):
-                runs.append(Run(spec, replace(settings, seed=seed, kind=kind), str(path)))
+        flow.save(path := Path(folder, "orders"))
+        runs = [
+            Run(spec, replace(settings, seed=request.seeds[0], kind=kind), str(path))
+            for spec, kind in zip(request.specs, kinds, strict=True)
+        ]
         results = run_all(runs, request)
-    outcomes, each = [], len(request.specs)
-    for at, spec in enumerate(request.specs):
-        own = results[at::each]
-        profits = (one.net if isinstance(one, Score) else str(one) for one in own)
-        outcomes.append(Outcomes(spec.name, tuple(profits)))
-        if all(isinstance(one, Score) and one.caveats for one in own):
-            notes += (f"In the first world, {text}" for text in getattr(own[0], "caveats", ()))
+    outcomes = tuple(
+        Outcomes(spec.name, _by_week(result, list(weeks.values())))
+        for spec, result in zip(request.specs, results, strict=True)
+    )
+    scores = [result for result in results if isinstance(result, Score)]
+    notes += dict.fromkeys(text for score in scores for text in score.caveats)
     worlds = tuple(World(seed, _about(week, options)) for seed, week in weeks.items())
-    remarks = (*notes, *assumptions_of(flows[0], settings))
-    return PolicyComparison(worlds, tuple(outcomes), "net profit", remarks)
+    remarks = (*notes, *assumptions_of(flow, settings), *too_slow(scores))
+    return PolicyComparison(worlds, outcomes, "net profit", remarks)
 
 
 def _weeks(request: CompareRequest) -> tuple[dict[int, list[PastOrder]], list[str]]:
-    """Return each world's orders by its seed, and notes on them."""
-    options = request.orders
+    """Return each world's orders by its seed, and notes. A file's first week has the seed 1."""
+    options, weeks = request.orders, dict[int, list[PastOrder]]()
     if options.file is None:
-        weeks = {seed: _invented(seed, WORLD_DAYS, options) for seed in request.seeds}
-        return weeks, [f"Each world is a week. {_INVENTED}"]
+        for at, seed in enumerate(request.seeds):
+            weeks[seed] = [
+                replace(
+                    one, at_ms=one.at_ms + at * WEEK_MS, deadline_ms=one.deadline_ms + at * WEEK_MS
+                )
+                for one in _invented(seed, WEEK_MS // DAY_MS, options)
+            ]
+        return weeks, [f"{_WEEKS} {_INVENTED}"]
     past, notes = order_data.read(Path(options.file), request.how, options.fee_ppm)
-    by_week = defaultdict[int, list[PastOrder]](list)
     for order in past:
-        by_week[(order.at_ms - past[0].at_ms) // (WORLD_DAYS * DAY_MS)].append(order)
-    weeks = dict(zip(request.seeds, by_week.values(), strict=False))
+        weeks.setdefault(1 + (order.at_ms - past[0].at_ms) // WEEK_MS, []).append(order)
+    if not (chosen := {seed: week for seed, week in weeks.items() if seed in request.seeds}):
+        raise ValueError(
+            f"the file has the weeks 1 to {max(weeks)}; --seed names the first to play"
+        )
     notes.append(
-        f"The worlds are the first {len(weeks)} of the file's {count(len(by_week), 'week')}. The"
-        " intervals hold only for a time whose orders resemble these."
+        f"{_WEEKS} These are the weeks {min(chosen)} to {max(chosen)} of the file's {max(weeks)}."
+        " The intervals treat them as independent, and hold only for orders that resemble these."
     )
-    return weeks, notes
+    return chosen, notes
+
+
+def _by_week(
+    result: Score | PolicyFault, weeks: Sequence[Sequence[PastOrder]]
+) -> tuple[int | str, ...]:
+    """Return the profit from each week's first order until the next week's."""
+    if isinstance(result, PolicyFault):
+        return (str(result),) * len(weeks)
+    starts, profits = [week[0].at_ms for week in weeks[1:]], [0] * len(weeks)
+    for at_ms, profit in result.earnings:
+        profits[bisect_right(starts, at_ms)] += profit
+    return tuple(profits)
 
 
 def _about(week: Sequence[PastOrder], options: RoutingOptions) -> str:

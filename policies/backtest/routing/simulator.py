@@ -198,7 +198,7 @@ class OrderSimulator:
             self._declined = max(self._declined, (int(amount), waiting.why))
             return DECLINED
         if amount <= funds.balances[chain] + funds.in_flight[chain]:
-            return LATE
+            return LATE if funds.awaited_transfer(chain) else UNPAID
         if amount > funds.total - funds.unpaid:
             return UNPAID
         return LIMITED + waiting.limit if waiting.limit else ELSEWHERE
@@ -219,6 +219,8 @@ class OrderSimulator:
         score = self.score
         score.gas += gas
         score.earn(profit)
+        if profit:
+            score.earnings.append((self._base.now_ms, profit))
         row = self._base.now_ms, outcome, kind, "USDC", "", task.hex(), score.policy, amount
         score.closes.append(AwardResult(*row, gas=gas, profit=profit))
         group = score.places.setdefault(outcome, MarketScore())

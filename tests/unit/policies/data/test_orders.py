@@ -90,3 +90,21 @@ def test_invented_orders_have_the_shape_of_the_real_record():
     assert median(one.amount for one in flow) == pytest.approx(2_415 * 10**6, rel=0.15)
     repeated = fmean(one.origin == later.origin for one, later in pairwise(flow))
     assert repeated == pytest.approx(0.66, abs=0.02)
+
+
+def test_a_column_in_dollars_is_preferred_to_one_in_tokens(tmp_path):
+    header = "time,from,to,token,amount,amount_usd,fee,fee_usd\n"
+    assert read(tmp_path, header + "1713000600,1,8453,WETH,0.5,1500.5,0.001,3")[0] == [ORDER]
+
+
+@pytest.mark.parametrize(
+    ("columns", "cells", "message"),
+    [
+        ("token,amount", "WETH,2.5", "row 2: the amount is in WETH"),
+        ("amount,fee (%)", "6000,0.2", "the column 'fee \\(%\\)' is not in dollars"),
+        ("amount,fee_bps", "6000,20", "the column 'fee_bps' is not in dollars"),
+    ],
+)
+def test_figures_in_another_unit_are_refused(tmp_path, columns, cells, message):
+    with pytest.raises(ValueError, match=message):
+        read(tmp_path, f"time,from,to,{columns}\n1713000600,1,10,{cells}\n")
