@@ -254,8 +254,11 @@ def _seizures(
         min(target_size, allowed, full_size), full_size, max_partial, allowed
     )
     earlier = limits.sold.get((task.chain, leg.market, task.market), 0)
+    # With own funds, the sale is a later transaction, so a part of the bonus stays as a margin.
+    with_margin = max(limits.max_impact_ppm, term.bonus_ppm - limits.max_impact_ppm)
+    ceiling = with_margin if own_funds_needed(task, size) else PPM
     curves: Sequence[tuple[Depth | None, int]] = [
-        (after_sale(curve, earlier), _max_loss_ppm(curve, limits))
+        (after_sale(curve, earlier), min(_max_loss_ppm(curve, limits), ceiling))
         for curve in index.sale_curves(task, leg.market)
     ] or [(None, 0)]
     offers = []

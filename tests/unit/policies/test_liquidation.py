@@ -380,6 +380,15 @@ def test_the_limit_on_the_impact_leaves_out_the_gap_between_pool_and_oracle(
     sizes = (1, 2, 4, 16) if gap_ppm else (4, 16)
     points = [(Wide(n * 10**18), gap_ppm + n * ppm_per_ether) for n in sizes]
     curve = Depth(CHAIN, DEX, WETH, ((Wide(1), gap_ppm), *points))
-    decision = decide(change(lending_view(), depth=(curve,)), close_most=True)
+    task = msgspec.structs.replace(lending_view().tasks[0], loan=Wide(10**12))
+    decision = decide(change(lending_view(), depth=(curve,), tasks=(task,)), close_most=True)
     sold = dict(decision.steps[1].numbers)["amount"] if isinstance(decision, Act) else 0
     assert sold / 10**18 == pytest.approx(ether, rel=0.01)
+
+
+@pytest.mark.parametrize(("flash_loan", "acts"), [(10**12, True), (0, False)])
+def test_a_sale_in_a_later_transaction_keeps_a_part_of_the_bonus_as_a_margin(flash_loan, acts):
+    view = lending_view()
+    curve = Depth(CHAIN, DEX, WETH, ((Wide(1), 39_000), (Wide(16 * 10**18), 39_100)))
+    task = msgspec.structs.replace(view.tasks[0], loan=Wide(flash_loan))
+    assert isinstance(decide(change(view, depth=(curve,), tasks=(task,))), Act) == acts
