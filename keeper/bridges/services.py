@@ -21,6 +21,8 @@ REQUESTS_PER_S, BURST = 20, 10
 """A token bucket for each host. Circle blocks a client for five minutes after more than 35 requests
 in a second, and the rest is a margin for requests that the network delays."""
 _bucket_full_at = trio.lowlevel.RunVar[dict[tuple[str, int], float]]("bridge services")
+UNKNOWN_ALLOWANCE = "the fast transfer allowance is unknown"
+"""Begins the warning of a quote that is slow only because a request has failed."""
 _MAX_ERROR_CHARS = 160
 """Characters of a service's own error message that are shown to the user."""
 # Circle's `delayReason` codes. A fast transfer is attested before the origin block is final.

@@ -20,7 +20,7 @@ from typing import Any
 
 from keeper.bridges.cctp.message import FAST_THRESHOLD, FINALIZED_THRESHOLD
 from keeper.bridges.port import LaneTerms
-from keeper.bridges.services import Fetch, ServiceQuote
+from keeper.bridges.services import UNKNOWN_ALLOWANCE, Fetch, ServiceQuote
 
 BURN_LIMIT = 10_000_000 * 10**6
 """Circle's limit for one burn."""
@@ -47,7 +47,7 @@ class FastAllowance:
     def shortage(self, amount: int) -> str:
         """Return why an amount cannot be sent fast, or an empty string."""
         if self.error:
-            return f"the fast transfer allowance is unknown ({self.error})"
+            return f"{UNKNOWN_ALLOWANCE} ({self.error})"
         if self.units < max(amount, 1):
             return f"only {self.units // 10**6:,} USDC of the fast transfer allowance is left"
         return ""

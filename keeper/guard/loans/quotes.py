@@ -16,7 +16,7 @@ from functools import partial
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.quotes import GasFunds, RouteQuote, check_routes, renewed_quote
-from keeper.bridges.services import Fetch
+from keeper.bridges.services import UNKNOWN_ALLOWANCE, Fetch
 from keeper.chain.concurrent import gather
 from keeper.common.clock import NEVER, Instant
 from keeper.common.schedule import Schedule
@@ -32,6 +32,9 @@ ROUTE_IDLE_S, ROUTE_URGENT_S = 1_800, 60
 RENEW_S = 30
 """The age at which a quote is renewed. With the reading of its chain before that and a check after
 it, the status follows a bridge's failure within 90 s."""
+UNKNOWN_S = 40
+"""The wait before the check of a route that is slow only because its service did not answer. A
+brief outage would otherwise raise a trigger, and move funds."""
 PREPARE_S, MAX_PREPARE_S = 14.0, 28.0
 """How long a rescue waits for its route's check or its swap's quote: usually, and on slow services.
 The accounts of its chain are not read meanwhile."""
@@ -46,7 +49,7 @@ class BridgeRoute:
     guarded account owes. `inputs` are the balances and read errors at the time of the check.
     `ordered` are the token units that a bridge order could send over it. `had_gas` is whether the
     account had any gas on its origin at the check. `quoted_at` is the instant of the last check or
-    renewal, and `is_worse` means that this renewal awaits a check.
+    renewal, and `is_worse` means that this renewal awaits a check after `confirm_s`.
     """
 
     bridge: Bridge
@@ -61,6 +64,7 @@ class BridgeRoute:
     had_gas: bool = True
     quoted_at: Instant = NEVER
     is_worse: bool = False
+    confirm_s: float = 0
 
     def record(self, quote: RouteQuote) -> None:
         """Keep the result of a check. A warning, such as a slow transfer, counts as a failure."""
@@ -132,6 +136,8 @@ class RouteQuotes:
         renewed = await renewed_quote(held, outputs, route.ordered, self._fetch)
         if route.quote is quote:  # otherwise a check has ended meanwhile
             route.is_worse = bool(renewed.reason) or _is_slower(renewed, quote)
+            is_unknown = not renewed.reason and renewed.warning.startswith(UNKNOWN_ALLOWANCE)
+            route.confirm_s = UNKNOWN_S if is_unknown else RECHECK.first_s
             route.quote = quote if route.is_worse else renewed
             route.quoted_at = self._balances.clock.now()
 
@@ -140,7 +146,7 @@ class RouteQuotes:
         return self._balances.funds[route.crossing.origin].tokens.get(token, 0)
 
     def _is_due(self, route: BridgeRoute) -> bool:
-        if route.is_worse and self._balances.clock.age_s(route.quoted_at) >= RECHECK.first_s:
+        if route.is_worse and self._balances.clock.age_s(route.quoted_at) >= route.confirm_s:
             return True
         return route.checks.idle_s >= self._interval_s(route)
 

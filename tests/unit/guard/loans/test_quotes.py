@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.bridges.cctp.fees import FastAllowance
 from keeper.bridges.port import BridgeRead
 from keeper.bridges.quotes import RouteQuote
 from keeper.bridges.services import ServiceQuote
@@ -76,3 +77,14 @@ async def test_a_slow_route_becomes_fast_again_without_a_check(monkeypatch):
     bridge = ServedBridge()
     bridge.slow = range(5, 80)
     assert await follow(monkeypatch, bridge) == ([0, 40], list(range(40, 100)))
+
+
+@pytest.mark.parametrize(("seconds", "first"), [(range(5, 130), [70]), (range(25, 65), [])])
+async def test_an_allowance_that_is_briefly_unknown_raises_no_trigger(monkeypatch, seconds, first):
+    class Failing(ServedBridge):
+        async def service_quote(self, crossing, amount, terms, fetch):
+            allowance = FastAllowance(10**12, error="HTTP 503" * (self.now in seconds))
+            return allowance.quote(1, terms, fast_s=20, standard_s=1_140)
+
+    _, worse = await follow(monkeypatch, Failing())
+    assert worse[:1] == first
