@@ -190,6 +190,8 @@ def _decide(
     if order.deadline_ms - view.now_ms < config.spare_ms:
         return Skip(order.order, f"the deadline is only {order.deadline_ms - view.now_ms} ms away")
     if value > config.most_value:
+        if quote.fee < 0:  # anyone can ask for any amount, so this must not read as a limit
+            return Skip(order.order, f"it would lose {-quote.profit} µUSD")
         return Skip(order.order, f"{value} µUSD is above the limit of {config.most_value}")
     price = price_of(bid(quote), quote.profit)
     if isinstance(price, str):

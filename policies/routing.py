@@ -91,7 +91,7 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         msgspec.Meta(
             ge=0,
             description="Move funds for waiting orders of up to this many µUSD; 0: off. Use the"
-            " filling policy's most_value.",
+            " filling policy's most_value. Another party may still fill the order first.",
         ),
     ] = 0
 
@@ -232,7 +232,10 @@ def _with_orders(
     raised = {}
     for key, usual in targets.items():
         base, need = Levels(floor, floor) if key[1] in short else usual, needs.get(key, 0)
-        raised[key] = Levels(max(base.low, need), max(base.high, need))
+        high, position = max(base.high, need), stocks[key].position
+        if need and position < need:  # a transfer of a small remainder would cost too much
+            high = max(high, position + need // NEAR_LEVEL)
+        raised[key] = Levels(max(base.low, need), high)
     return raised
 
 

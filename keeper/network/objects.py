@@ -260,6 +260,7 @@ class RoutingStatus(ApiObject):
     lanes: int  # the bridge directions that it can use
     refused: int  # the tasks that it refused in the latest round
     shipments: list[Json[ShipmentRow]]  # the open ones and the most recently ended
+    skipped: list[str]  # the policy's reasons for the tasks that it skipped in the latest round
 
 
 class HedgedAsset(ApiObject, rename={"asset": "coin", "explanation": "says"}):

@@ -18,7 +18,7 @@ def funds_for_orders(
     """Return what each balance needs for the orders that its keeper can serve, best fee first.
 
     An order counts if the keeper's funds cover it, and any missing part can arrive in time for less
-    than the order's fee. Otherwise anyone could make the keeper pay for transfers.
+    than the order's fee. That fee is not certain, because the owner or a rival can fill the order.
     """
     prices = {row.market: row for row in view.prices if row.price > 0}
     free = Counter[bytes]()

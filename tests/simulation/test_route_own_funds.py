@@ -669,3 +669,5 @@ async def test_a_target_that_is_nearly_met_is_not_pending(tmp_path):
     async with node_process(env, tmp_path, clock) as node:
         await node.round(clock)
         assert (node.policy.acts, list(node.router.pending())) == (0, [])
+        (reason,) = node.router.status()["skipped"]
+        assert "it is near its level" in reason

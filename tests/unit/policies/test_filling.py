@@ -103,6 +103,7 @@ def test_the_cheapest_lane_with_enough_capacity_returns_the_funds() -> None:
         ({}, {}, {"least_profit": 600_000}, "less than 600000"),
         ({}, {}, {"least_profit_ppm": 10_000}, "less than 990000"),
         ({}, {}, {"most_value": 98 * USD}, "above the limit of 98000000"),
+        ({"asked_amount": Wide(1_000_000 * USD)}, {}, {}, "it would lose"),
         ({"deadline_ms": NOW + 9_999}, {}, {}, "the deadline is only 9999 ms away"),
         ({"given": symbol("EUR")}, {}, {}, "no price"),
         ({}, {"gas": ()}, {}, "no price"),

@@ -130,7 +130,8 @@ def moved_for_order(dollars, fee, life_s=3_600, **settings):
 
 
 def test_funds_move_for_a_waiting_order_only_on_request():
-    assert moved_for_order(105_000, 210) == [5_000]
+    assert moved_for_order(115_000, 230) == [15_000]
+    assert moved_for_order(100_004, 210) == [5_000], "a remainder of $4 would cost too much"
     assert moved_for_order(105_000, 210, order_value=0) == []
     assert moved_for_order(190_000, 380, floor=30_000 * USD) == [70_000]
 

@@ -13,6 +13,7 @@ only), dry (simulate) or live.
 
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 
 import msgspec
 import structlog
@@ -59,6 +60,7 @@ from keeper.network.runners.routing import inventory
 from keeper.network.runners.routing.shortfalls import shortfalls, without_lanes
 from keeper.network.runners.routing.tracker import PollResult, ShipmentTracker
 from keeper.network.runners.routing.waiting_orders import WaitingOrders
+from keeper.network.runners.skips import MAX_REASON
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import RoutingLimits
@@ -155,6 +157,7 @@ class RoutingRunner(PolicyLoop):
         self.taken_orders: Callable[[], Container[bytes]] = tuple
         """Returns the orders for which this keeper's filler has reserved funds, or paid them."""
         self._shortfalls: list[PendingWork] = []
+        self._skipped: list[str] = []
         self._is_stuck = False
         """Whether the policy skipped a task in the latest round, or the node refused an act."""
         self._last_poll: PollResult | None = None
@@ -216,6 +219,8 @@ class RoutingRunner(PolicyLoop):
                 if act.task not in self._refused_tasks:
                     log.warning("routing_act_refused", task=act.task.hex()[:128], error=approval)
         self._refused_tasks, self._unsent = set(refused), unsent
+        skips = (one for one in outcome.decisions if not isinstance(one, api.Act))
+        self._skipped = [skip.why[:MAX_REASON] for skip in islice(skips, MAX_ACTS)]
         self._is_stuck = bool(refused) or len(acts) < len(outcome.decisions)
         self._shortfalls = shortfalls(outcome.decisions, refused, state, self._hub)
 
@@ -375,6 +380,7 @@ class RoutingRunner(PolicyLoop):
             lanes=len(self._lanes),
             refused=len(self._refused_tasks),
             shipments=self.tracker.status(int(self._clock() * 1000)),
+            skipped=self._skipped,
         ).json()
 
     # sending
