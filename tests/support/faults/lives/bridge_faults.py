@@ -34,7 +34,7 @@ class BridgeFaults:
         """Let the bridge fail and recover if a protected loan depends on it; return if it has."""
         faults = self._outcome.bridge_faults
         if len(faults) == MAX_FAULTS or not (
-            self._checker.needs_bridge() and await self._is_fine()
+            await self._checker.needs_bridge() and await self._is_fine()
         ):
             return False
         await trio.sleep(self._random.uniform(0, 60))

@@ -163,10 +163,14 @@ class LifeChecker:
         usable += self._market.approved_deposit()
         require(usable >= 0.99 * needed, "truth", f"{green} is protected by only ${usable:,.0f}")
 
-    def needs_bridge(self) -> bool:
-        """Return whether there is one loan, and all funds for it are on the other chain."""
+    async def needs_bridge(self) -> bool:
+        """Return whether there is one loan, with an order for funds only on the other chain."""
         local = self.funds() - self._market.funds(REMOTE) + self._market.approved_deposit()
-        return len(self.loans()) == 1 and local < 100 < self._market.funds(REMOTE, approved=True)
+        if len(self.loans()) != 1 or not local < 100 < self._market.funds(REMOTE, approved=True):
+            return False
+        rows = (await self._world.network.get("/status"))["guards"]
+        orders = (one for row in rows if _venue_of(row) in self.loans() for one in row["orders"])
+        return any(order["kind"] == "bridge" for order in orders)
 
     async def relies_on_fast_transfer(self) -> bool:
         """Return whether /status calls a loan protected whose funds an outage makes too late."""
