@@ -33,8 +33,8 @@ RENEW_S = 30
 """The age at which a quote is renewed. With the reading of its chain before that and a check after
 it, the status follows a bridge's failure within 90 s."""
 UNKNOWN_S = 40
-"""The wait before the check of a route that is slow only because its service did not answer. A
-brief outage would otherwise raise a trigger, and move funds."""
+"""A fast route stays fast this long while its allowance is unknown. A brief outage would otherwise
+raise a trigger, and move funds."""
 PREPARE_S, MAX_PREPARE_S = 14.0, 28.0
 """How long a rescue waits for its route's check or its swap's quote: usually, and on slow services.
 The accounts of its chain are not read meanwhile."""
@@ -49,7 +49,8 @@ class BridgeRoute:
     guarded account owes. `inputs` are the balances and read errors at the time of the check.
     `ordered` are the token units that a bridge order could send over it. `had_gas` is whether the
     account had any gas on its origin at the check. `quoted_at` is the instant of the last check or
-    renewal, and `is_worse` means that this renewal awaits a check after `confirm_s`.
+    renewal, and `is_worse` means that this result awaits a check. The allowance has been unknown
+    since `unknown_since`, if that is not None.
     """
 
     bridge: Bridge
@@ -64,7 +65,7 @@ class BridgeRoute:
     had_gas: bool = True
     quoted_at: Instant = NEVER
     is_worse: bool = False
-    confirm_s: float = 0
+    unknown_since: Instant | None = None
 
     def record(self, quote: RouteQuote) -> None:
         """Keep the result of a check. A warning, such as a slow transfer, counts as a failure."""
@@ -72,6 +73,13 @@ class BridgeRoute:
             self.checks.succeed()  # another kind of problem begins its own backoff
         self.quote, self.is_worse = quote, False
         self.checks.finish(quote.reason or quote.warning)
+
+    def note_allowance(self, quote: RouteQuote, now: Instant) -> None:
+        """Note whether a check or a renewal has left the allowance unknown."""
+        if quote.reason or not quote.warning.startswith(UNKNOWN_ALLOWANCE):
+            self.unknown_since = None
+        elif self.unknown_since is None:
+            self.unknown_since = now
 
     def distrust(self, reason: str) -> None:
         """Make a checked route unusable until its next check, which is due at once."""
@@ -136,8 +144,7 @@ class RouteQuotes:
         renewed = await renewed_quote(held, outputs, route.ordered, self._fetch)
         if route.quote is quote:  # otherwise a check has ended meanwhile
             route.is_worse = bool(renewed.reason) or _is_slower(renewed, quote)
-            is_unknown = not renewed.reason and renewed.warning.startswith(UNKNOWN_ALLOWANCE)
-            route.confirm_s = UNKNOWN_S if is_unknown else RECHECK.first_s
+            route.note_allowance(renewed, self._balances.clock.now())
             route.quote = quote if route.is_worse else renewed
             route.quoted_at = self._balances.clock.now()
 
@@ -146,9 +153,23 @@ class RouteQuotes:
         return self._balances.funds[route.crossing.origin].tokens.get(token, 0)
 
     def _is_due(self, route: BridgeRoute) -> bool:
-        if route.is_worse and self._balances.clock.age_s(route.quoted_at) >= route.confirm_s:
+        is_settled = self._balances.clock.age_s(route.quoted_at) >= RECHECK.first_s
+        if route.is_worse and is_settled and not self._is_briefly_unknown(route):
             return True
         return route.checks.idle_s >= self._interval_s(route)
+
+    def _is_briefly_unknown(self, route: BridgeRoute) -> bool:
+        since = route.unknown_since
+        return since is not None and self._balances.clock.age_s(since) < UNKNOWN_S
+
+    def _record(self, route: BridgeRoute, quote: RouteQuote) -> None:
+        before, route.quoted_at = route.quote, self._balances.clock.now()
+        route.note_allowance(quote, route.quoted_at)
+        if before and not (before.reason or before.warning) and self._is_briefly_unknown(route):
+            route.record(replace(quote, seconds=before.seconds, warning=""))
+            route.is_worse = True
+        else:
+            route.record(quote)
 
     def _interval_s(self, route: BridgeRoute) -> float:
         if (quote := route.quote) is None:
@@ -197,8 +218,7 @@ class RouteQuotes:
             estimates=balances.gas,
         )
         for (route, _), quote in zip(amounts, quotes, strict=True):
-            route.record(quote)
-            route.quoted_at = balances.clock.now()
+            self._record(route, quote)
             route.inputs, route.had_gas = self._inputs(route), route.crossing.origin in funded
 
 

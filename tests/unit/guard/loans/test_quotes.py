@@ -42,7 +42,11 @@ async def follow(monkeypatch, bridge, funds=1, paused=()):
         checks.append(bridge.now)
         terms = bridge.quoted(route.crossing, [bytes([bridge.now in paused])])
         offer = await bridge.service_quote(route.crossing, 0, terms, None)
-        return [RouteQuote(bridge, route.crossing, KEEPER, offer.terms, offer.seconds)]
+        return [
+            RouteQuote(
+                bridge, route.crossing, KEEPER, offer.terms, offer.seconds, warning=offer.warning
+            )
+        ]
 
     monkeypatch.setattr("keeper.guard.loans.quotes.check_routes", check_routes)
     env.routes.keep_checked(route)
@@ -79,8 +83,13 @@ async def test_a_slow_route_becomes_fast_again_without_a_check(monkeypatch):
     assert await follow(monkeypatch, bridge) == ([0, 40], list(range(40, 100)))
 
 
-@pytest.mark.parametrize(("seconds", "first"), [(range(5, 130), [70]), (range(25, 65), [])])
-async def test_an_allowance_that_is_briefly_unknown_raises_no_trigger(monkeypatch, seconds, first):
+@pytest.mark.parametrize("checked_every_s", [10, 30, 1_800])
+@pytest.mark.parametrize(("seconds", "first"), [(range(25, 130), [70]), (range(25, 65), [])])
+async def test_an_allowance_that_is_briefly_unknown_raises_no_trigger(
+    monkeypatch, seconds, first, checked_every_s
+):
+    monkeypatch.setattr("keeper.guard.loans.quotes.ROUTE_IDLE_S", checked_every_s)
+
     class Failing(ServedBridge):
         async def service_quote(self, crossing, amount, terms, fetch):
             allowance = FastAllowance(10**12, error="HTTP 503" * (self.now in seconds))
