@@ -35,7 +35,7 @@ LIFE_MS, MAX_LIFE_MS = 3_600_000, 30 * DAY_MS
 FEE_PPM = 2_000
 """The fee of an order that names none."""
 
-_COLUMNS = {
+_COLUMNS: Mapping[str, Sequence[str]] = {
     "time": ("time", "timestamp", "date", "datetime", "opened", "created", "createdat", "zeit"),
     "origin": ("origin", "originchain", "originchainid", "from", "fromchain", "source", "von"),
     "destination": (
@@ -131,6 +131,8 @@ def _positions(header: Sequence[str]) -> dict[str, int]:
     names = [_UNIT.sub("", _normalized(cell)) for cell in header]
     positions = {}
     for column, spellings in _COLUMNS.items():
+        if column == "token":  # also `input_token` and `tokenSymbol`
+            spellings = [name for name in names if any(word in name for word in spellings)]
         if found := [at for name in spellings for at, cell in enumerate(names) if cell == name]:
             positions[column] = min(found, key=lambda at: not _names_dollars(header[at]))
     return positions

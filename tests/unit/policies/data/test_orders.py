@@ -101,6 +101,7 @@ def test_a_column_in_dollars_is_preferred_to_one_in_tokens(tmp_path):
     ("columns", "cells", "message"),
     [
         ("token,amount", "WETH,2.5", "row 2: the amount is in WETH"),
+        ("input_token,amount", "WETH,2.5", "row 2: the amount is in WETH"),
         ("amount,fee (%)", "6000,0.2", "the column 'fee \\(%\\)' is not in dollars"),
         ("amount,fee_bps", "6000,20", "the column 'fee_bps' is not in dollars"),
     ],
