@@ -288,7 +288,7 @@
      },
      "annotations": {
       "summary": "A transfer was not found.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Check the owner's wallet. Start that keeper, or complete the transfer at its bridge. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. The guard goes on searching. You can start that keeper, or complete it at its bridge. The keeper's dashboard shows the cause."
      }
     },
     {

@@ -39,9 +39,11 @@ pytestmark = [pytest.mark.anvil]
 __all__ = ["anvil_binary"]
 USD, OPERATOR = 10**6, b"\x07" * 32
 ME = role_address(OPERATOR, SenderRole.SETTLEMENT)
+USDC, ORDERED = api.symbol("USDC"), api.Wide(110_000 * 10**6)
 VIEW = api.MarketView(
     1, 1_000, 1, prices=(api.Price(symbol("USDC"), 10**8, 6, 0),),
     gas=tuple(api.Gas(chain, 10**9, 3_000 * 10**8) for chain in (HUB, VENUE)),
+    orders=(api.Order(b"1", HUB, VENUE, b"", USDC, ORDERED, USDC, ORDERED, deadline_ms=0),),
 )  # fmt: skip
 
 
@@ -52,7 +54,7 @@ class Restock:
         page = (ROOT / "docs/tutorials/write-a-routing-policy.md").read_text(encoding="utf-8")
         names = {}
         exec(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0], names)
-        self.policy = names["Restock"](names["Restock"].manifest.config(chain=VENUE))
+        self.policy = names["Restock"]()
 
     async def run(self):
         await trio.sleep_forever()
