@@ -28,7 +28,7 @@ BOND_ETHER = 1
 def judge(request: CompareRequest) -> PolicyComparison:
     """Return the comparison of the policies' net profit with rewards; see `compare`."""
     if request.orders != RoutingOptions():
-        raise ValueError("--orders, --filling, --fee and --limits are for routing policies")
+        raise ValueError("--orders, --filling, --fee-ppm and --limits are for routing policies")
     notebook.check_accounts_apply(request.accounts, request.kind)
     settings = _settings_of(request)
     given, notes = read_crashes(request.prices, request.how, request.data)

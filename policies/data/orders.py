@@ -155,7 +155,9 @@ class _OrderTable:
         money = [table.header[positions[name]] for name in ("amount", "fee") if name in positions]
         money = money if fee_ppm is None else money[:1]
         if share := next(filter(_SHARE.search, money), None):
-            raise ValueError(f"the column {share!r} is not in dollars; convert it, or use --fee")
+            raise ValueError(
+                f"the column {share!r} is not in dollars; convert it, or use --fee-ppm"
+            )
         if all(map(_names_dollars, money)):
             positions.pop("token", None)
         self._rows: list[tuple[int, dict[str, str]]] = []

@@ -53,7 +53,9 @@ def test_a_policy_runs_beside_the_built_in_one_and_no_routing(tmp_path):
 
 
 def test_doing_nothing_is_named_where_transfers_cost_more_than_fees():
-    line = "backtest --orders orders.csv --fee 0.001% --policy mine.py:Moves --filling mine.py:Any"
+    line = (
+        "backtest --orders orders.csv --fee-ppm 0.001% --policy mine.py:Moves --filling mine.py:Any"
+    )
     assert "Doing nothing is best" in keeper(line)
 
 

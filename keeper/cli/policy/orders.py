@@ -29,7 +29,7 @@ FeeOption = Annotated[
     int | None,
     percent_option(
         "For routing: each order's fee; default: the file's, or 0.2%.",
-        "--fee",
+        "--fee-ppm",
         maximum=1_000_000,
         needs_sign=True,
     ),

@@ -105,7 +105,7 @@ def test_a_policy_is_checked_with_the_settings_it_will_run_with(tmp_path: Path) 
     (tmp_path / "keeper.toml").write_text(text + "[policy.liquidation]\nshare_ppm = 1\n")
     arguments = ["policy", "promote", "closer", "--home", str(tmp_path), "--to", "dry"]
     done = CliRunner().invoke(app, arguments)
-    assert "contract: schema" in str(done.exception)
+    assert "does not load with the settings in [policy.liquidation]" in str(done.exception)
     assert "unknown field `share_ppm`" in str(done.exception)
 
 
