@@ -61,7 +61,7 @@ class RoutingLimits(Section, frozen=True):
 
 
 class LimitUse(NamedTuple):
-    """What earlier transfers take of the limits."""
+    """The use of the limits by earlier transfers."""
 
     open_transfers: int
     tried: int

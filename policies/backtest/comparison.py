@@ -30,9 +30,9 @@ class PolicyComparison(PolicyVerdict):
     """A verdict with what its reader needs to know about the worlds."""
 
     measure: str = "profit"
-    """What an outcome counts."""
+    """The name of the compared figure."""
     remarks: tuple[str, ...] = ()
-    """What the worlds vary, what they keep fixed, and what they assume."""
+    """Sentences on the worlds' variables, constants and assumptions."""
 
     @property
     def title(self) -> str:

@@ -104,7 +104,7 @@ def read_crashes(
 
 @dataclass(frozen=True, slots=True)
 class CrashWorlds:
-    """What the user has fixed. Each world draws the rest."""
+    """The user's fixed choices. Each world draws the rest."""
 
     settings: Settings
     given: Sequence[CrashPrices] = ()

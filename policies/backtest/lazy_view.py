@@ -14,7 +14,7 @@ from policies import api
 
 
 class _Accounts(Sequence[api.Account]):
-    """What the view's field holds. msgspec reads the field directly to encode a view."""
+    """The value of a view's `accounts` field, which msgspec reads directly to encode it."""
 
     def __init__(self, make: Callable[[], Iterable[api.Account]]) -> None:
         self._make = make

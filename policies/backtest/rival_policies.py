@@ -31,7 +31,7 @@ class RivalPolicy(msgspec.Struct, frozen=True):
     target: str
     config: dict[str, Any] = {}
     role: str = "rival"
-    """What a message calls the policy."""
+    """The policy's role in an error message."""
 
     @property
     def is_built_in(self) -> bool:

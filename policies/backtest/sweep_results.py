@@ -44,9 +44,9 @@ class Sweep:
     caveats: tuple[str, ...] = ()
     """Why the auctions may be easier than live ones."""
     goal: str = "net"
-    """What ranks the settings: `net`, or `total` with a bond, rival policies or a node's record."""
+    """The ranking's key: `net`, or `total` with a bond, rival policies or a node's record."""
     limits: tuple[str, ...] = ()
-    """What the backtests cannot judge, such as the use of a scarce bond."""
+    """Sentences on the backtests' omissions, such as a scarce bond."""
     noise: NoiseTest = sweep_noise.NOT_TESTED
     """Whether the best settings stay ahead of the next best with other accounts."""
     policy: PolicySpec | None = None
@@ -57,7 +57,7 @@ class Sweep:
 
     @property
     def rivals(self) -> str:
-        """Who else bid in the auctions; empty if there were none."""
+        """The other bidders in the auctions; empty if there were none."""
         if self.settings is None:
             return "against the other keepers' bids"
         bids = self.kind in (Kind.LIQUIDATION, Kind.FILLING, Kind.PROTECTION)

@@ -60,7 +60,7 @@ class BidSteps(msgspec.Struct, frozen=True):
 
     @property
     def with_ample_bond(self) -> int:
-        """What the bid would have counted as if the free bond had covered it."""
+        """The bid's amount in the auction, had the free bond covered it."""
         sent = self.sent
         return sent_bid(sent.asked, sent.seen_bonus, is_fixed=sent.is_fixed).scaled_to(self.bonus)
 

@@ -20,14 +20,12 @@ class RoutingOptions:
         filling: the name of the filling policy, optionally with `@setting=value`.
         fee_ppm: each order's fee as a share of its amount; None: the file's, or 0.2 %.
         limits: a keeper.toml whose `[routing]` and CCTP section apply; None: the defaults.
-        skips_rounds: see `OrderFlow`.
     """
 
     file: Path | str | None = None
     filling: str = "filling"
     fee_ppm: int | None = None
     limits: Path | str | None = None
-    skips_rounds: bool = True
 
 
 class SimulatedBridge(msgspec.Struct, frozen=True):

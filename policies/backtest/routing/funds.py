@@ -16,7 +16,7 @@ from policies.backtest.routing.flow import OrderFlow
 from policies.data.initial_state import USDC
 
 BRIDGE = b"\x0a" * 20
-"""The placeholder address of the bridge."""
+"""The simulated bridge's address."""
 SECURITY = 3
 """CCTP's class: one company signs."""
 HANDLING_MS = 30_000
@@ -28,7 +28,7 @@ class _Incoming(NamedTuple):
     chain: int
     amount: int
     expected: int
-    """What a policy sees in flight; 0 for an order's payment."""
+    """The amount that a policy sees in flight; 0 for an order's payment."""
 
 
 class _Transfer(NamedTuple):

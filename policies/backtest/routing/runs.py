@@ -228,7 +228,7 @@ def _flow_of(
     limits, bridge = RoutingLimits(), SimulatedBridge()
     if options.limits is not None:
         limits, bridge = read_limits(Path(options.limits))
-    return OrderFlow(tuple(orders), tuple(chains), limits, bridge, options.skips_rounds)
+    return OrderFlow(tuple(orders), tuple(chains), limits, bridge)
 
 
 def _with_filler(settings: Settings, options: RoutingOptions) -> Settings:
