@@ -11,10 +11,10 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.contracts.records import perps
 from keeper.contracts.records.escrow import ZERO_ADDRESS, ZERO_WORD, Flow, FlowTerms
+from keeper.network.duties.due_calls.markets import market_calls
 from keeper.network.duties.due_calls.orders import fills
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
-from keeper.network.duties.due_calls.upkeep import market_calls
 from keeper.network.duties.venue_head import VenueHead
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.settlement.flow import ABORT, COMMIT

@@ -33,7 +33,8 @@ from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import AccountMargin
 from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
 from keeper.network.duties.due_calls.call import KINDS, DueCall
-from keeper.network.duties.due_calls.upkeep import market_calls, upkeep_calls
+from keeper.network.duties.due_calls.markets import market_calls
+from keeper.network.duties.due_calls.upkeep import upkeep_calls
 from keeper.network.runners.auction.deleveraging_checks import is_complete
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters

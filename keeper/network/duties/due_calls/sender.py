@@ -19,7 +19,7 @@ from keeper.common.reasons import Reason
 from keeper.common.schedule import Schedule
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.events import unsigned
-from keeper.network.duties.due_calls import payouts, upkeep
+from keeper.network.duties.due_calls import markets, payouts, upkeep
 from keeper.network.duties.due_calls.call import KINDS, NO_PRICE_YET, UNPAID_FILLS, DueCall, GasCap
 from keeper.network.duties.due_calls.schedule import CallSchedule
 from keeper.network.duties.due_calls.submission import Submitter, repeated_results
@@ -245,8 +245,8 @@ class DueCallSender:
             return
         blocks = {at: watcher.index.newest for at, watcher in self._watchers.items()}
         yield from upkeep.upkeep_calls(self._setting, snapshot, spec, blocks)
-        if chain.market_checks.start_if_due(upkeep.MARKETS_S):
-            chain.markets = list(upkeep.market_calls(self._setting, snapshot, spec, final.table))
+        if chain.market_checks.start_if_due(markets.MARKETS_S):
+            chain.markets = list(markets.market_calls(self._setting, snapshot, spec, final.table))
         yield from chain.markets
 
     async def _simulate(self, chain: _ChainCalls, name: str, now: float) -> None:

@@ -4,8 +4,6 @@ Committee.activate   the next committee's timelock has ended on every chain
 Vault.finish         a decided payment has waited in the vault's queue
 Vault.move           a vault is being replaced
 Perps.distribute     the pot of auction prices is worth splitting
-Perps.settle         a market without trades has accrued funding that margins omit
-Perps.wind_down      a market's feed is retired
 Bonds.sweep          slashed bonds wait for the insurance fund
 
 Calls that concern less than their gas is worth are left out. An attacker could otherwise make
@@ -13,17 +11,15 @@ members pay for a thousand accounts of one cent.
 """
 
 from collections.abc import Iterator, Mapping
-from itertools import islice
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import Table
 from keeper.common.round_robin import TURN_S
-from keeper.common.units import ChainId, ceil_div
+from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps, vault
 from keeper.contracts.records.committee import installed, pending
 from keeper.contracts.records.positions import pot_account
-from keeper.margin.columns import LEG_NOTIONAL
 from keeper.network.duties.due_calls.call import (
     Check,
     DueCall,
@@ -42,11 +38,6 @@ MOVE_DELAY_S = 7 * TURN_S
 balance moves, and the payment is decided again."""
 TRANSACTIONS_PER_SPLIT = 5
 """A split costs its own call, and then one vault transfer for each of its four receivers."""
-MAX_WOUND_DOWN = 256
-"""The positions of a stale market that members try to close in an hour, largest accounts first."""
-MARKETS_S = 60
-"""The interval of `market_calls`, which reads all positions."""
-_FUNDING_ONE = 10**12
 
 
 def upkeep_calls(
@@ -86,41 +77,6 @@ def upkeep_calls(
         least_wei = worth_gas_uusd(parameters, spec.id) * parameters.competition.bond_per_unit
         slashed = Check(range(least_wei), encode_call("Bonds", "insurance"))
         yield DueCall(spec.id, bonds, "sweep", first=setting.epoch, check=slashed)
-
-
-def market_calls(
-    setting: EpochSetting, snapshot: Snapshot, spec: ChainSpec, table: Table
-) -> Iterator[DueCall]:
-    """Yield a chain's calls for the markets with open positions."""
-    venue, book, parameters = spec.contract("Perps"), snapshot.book, snapshot.parameters(setting)
-    if venue is None:
-        return
-    everyone, indices = book.without(()), perps.funding(spec, table)
-    positions = book.open_positions(everyone, lambda key: key.chain == spec.id)
-    for key, notional in book.sum_by_key(LEG_NOTIONAL, positions).items():
-        market = key[3]
-        price = snapshot.state.prices.get(market)
-        if price is None or price.stale:
-            owners = book.owners(book.open_positions(everyone, key.__eq__))
-            for account in islice(book.largest(owners), MAX_WOUND_DOWN):
-                arguments = account, market
-                yield DueCall(spec.id, venue, "wind_down", arguments, first=first_for(account))
-        elif notional:
-            # At this change of the index, the positions' funding is worth the gas.
-            unit = 10 ** (parameters.margin.market_of[market].decimals + 2)
-            least, index = worth_gas_uusd(parameters, spec.id), indices.get(market, 0)
-            step = ceil_div(least * _FUNDING_ONE * price.price_e8, notional * unit)
-            current = encode_call("Perps", "funding_index", market)
-            yield DueCall(
-                spec.id,
-                venue,
-                "settle",
-                (bytes(32), market),
-                occasion=index,
-                first=index,
-                check=Check(range(index - step + 1, index + step), current),
-                turn_s=parameters.margin.chain_of[spec.id].finality_s + MARKETS_S,
-            )
 
 
 def min_pot(parameters: Parameters) -> int:
