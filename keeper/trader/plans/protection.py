@@ -19,7 +19,7 @@ from keeper.trader.intents.steps import (
     planned_step,
 )
 from keeper.trader.plans.builder import PlanBuilder
-from keeper.trader.protection.gas import gas_warning
+from keeper.trader.protection.readiness import gas_warning
 from keeper.trader.venue.price_exits import PriceExits
 
 

@@ -30,14 +30,15 @@ from keeper.trader.account.order_queue import OrderQueue, fill_if_unpaid, fill_o
 from keeper.trader.account.sealed import Missing, unknown_text
 from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Statement, read_statement
-from keeper.trader.connection.errors import RefusedError, StillPendingError
+from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.intent import Condition
 from keeper.trader.intents.steps import MonitorProgress, MonitorStep
+from keeper.trader.protection.closes import PENDING, close_all, has_unmined_order
 from keeper.trader.protection.fired_stops import FiredStops
-from keeper.trader.protection.gas import gas_warning
 from keeper.trader.protection.liquidation_watch import AccountLiquidations
 from keeper.trader.protection.position_watch import PositionWatch
+from keeper.trader.protection.readiness import gas_warning
 from keeper.trader.protection.watch_gaps import GapWatch
 from keeper.trader.vault import balances as vault
 from keeper.trader.venue import perps
@@ -50,7 +51,6 @@ MAX_WARNINGS = 8
 """Warnings with different causes between two all-clears."""
 STALE_S = 120
 """The time without a current block after which a chain's prices are not trusted."""
-_PENDING = "earlier orders are still pending"
 Notification = Callable[[str, str], None]
 """Receives a title and a body. It must not block."""
 Report = Callable[[Condition, str], None]
@@ -269,7 +269,7 @@ def _exit(
         return "", inputs
     if exits.positions(inputs.state) and not (progress.reached or exits.confirmed(inputs)):
         return "", inputs
-    is_unmined, problems = _has_unmined_order(connection, inputs), []
+    is_unmined, problems = has_unmined_order(connection, inputs), []
     inputs = _read_again(connection)  # one answer of an endpoint must not close a position
     progress.reached = limit = progress.reached or exits.confirmed(inputs)
     if limit and (positions := exits.positions(inputs.state)):
@@ -286,7 +286,7 @@ def _exit(
         if is_unmined or ahead:
             fired = (one for held in positions for one in held.triggers if one.is_fired)
             problems = [queue.cause for queue in ahead if queue.cause]
-            problems = problems or [f"{one} is closing it" for one in fired] or [_PENDING]
+            problems = problems or [f"{one} is closing it" for one in fired] or [PENDING]
             for queue in () if is_unmined else ahead:  # keepers skip an order that pays too little
                 with suppress(RefusedError):
                     fill_oldest(connection, connection.chain(queue.chain))
@@ -296,7 +296,7 @@ def _exit(
         else:
             warning = risk.text and f"; warning: {risk.text}"
             report("acting", f"the price has reached {limit}; closing the position{warning}")
-            problems = _close(connection, orders)
+            problems = close_all(connection, orders)
             progress.is_filled = not problems
             inputs = _read_again(connection)
     if exits.positions(inputs.state):
@@ -338,7 +338,7 @@ def _round(
         return "", inputs
     problems = _deposit(connection, step, inputs.lowest(), report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
-    is_unmined = terms.reduce and _has_unmined_order(connection, inputs)
+    is_unmined = terms.reduce and has_unmined_order(connection, inputs)
     inputs = read_statement(connection, with_requests=False)
     confirmed = inputs.confirmed() if terms.reduce else None
     if confirmed and _is_below(at_best_feeds(confirmed), floor):
@@ -371,7 +371,7 @@ def _reduce_unless_busy(
     counts = [venue.pending_orders for venue in inputs.state.venues if venue.pending_orders]
     # An order that was filled since the account was read counts as pending too.
     if is_unmined or counts != [len(queue.stalled) for queue in queues]:
-        problems.append(_PENDING)
+        problems.append(PENDING)
     else:
         problems += _reduce(connection, step, inputs, queues, report)
     for chain in () if is_unmined else busy:
@@ -431,16 +431,6 @@ def _deposit(
     return problems
 
 
-def _has_unmined_order(connection: Connection, inputs: Statement) -> bool:
-    """Return whether an order that was sent earlier may still be mined, and reduce a position."""
-    targets = {to for to, _ in connection.pending.calls()} if connection.pending else None
-    return any(
-        connection.has_unmined(chain)
-        for chain in {position.chain for position in inputs.state.positions}
-        if targets is None or connection.address(connection.chain(chain), "Perps") in targets
-    )
-
-
 def _reduce(
     connection: Connection,
     step: MonitorStep,
@@ -476,7 +466,7 @@ def _reduce(
         return [risk.text]
     health = max(reading.state.health_ppm or 0 for reading in low)
     report("acting", f"the health is {health_text(health)}; reducing positions")
-    errors = _close(connection, orders)
+    errors = close_all(connection, orders)
     step.progress.reductions += len(orders) - len(errors)
     return problems + errors
 
@@ -499,19 +489,3 @@ def _plan(
     if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
         return {}, "no reduction is safe without more collateral" if is_final() else waits
     return dict(reduction.closes), waits
-
-
-def _close(connection: Connection, orders: Sequence[tuple[Market, int]]) -> list[str]:
-    """Close some sizes, and return one error for each order that was not filled."""
-    problems, trades = [], []
-    for market, size in orders:  # placed before any wait, so that hedges shrink together
-        try:
-            trades.append(perps.place_order(connection, market, size, close=True))
-        except FlowkeeperError as error:
-            problems.append(str(error))
-    for trade in trades:
-        try:
-            perps.wait_for_fill(connection, trade, until_stalled=True)  # deposits must continue
-        except (RefusedError, StillPendingError) as error:
-            problems.append(str(error))
-    return problems
