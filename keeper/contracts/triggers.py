@@ -18,6 +18,8 @@ from keeper.contracts.records.events import unsigned
 
 DUST_UUSD = 10 * PPM
 """Members fire no trigger that closes less, and fill no smaller order that is unpaid."""
+GAS_LIMIT_PERCENT = 125
+"""A member's gas limit as a share of a call's gas. The cap on its cost must cover the limit."""
 _GAS_CAP_PPM = 5_000
 _MAX_GAS_CAP_UUSD = 150 * PPM
 _PRICE_BITS = 64

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from keeper.chain.evm import codec
 from keeper.common.amounts import dollars
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, symbol
-from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
+from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT, gas_cap_uusd
 from keeper.trader.account.triggers import PositionTrigger
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue.trigger_outlook import TriggerOutlook
@@ -45,7 +45,7 @@ def limit_of(
     native_e8 = next((prices[name] for name in _NATIVE_MARKETS if prices.get(name)), 0)
     if not native_e8:
         return TriggerLimit()
-    gas = FILL_GAS[outlook.statement.heads[trigger.chain].amsterdam]
+    gas = FILL_GAS[outlook.statement.heads[trigger.chain].amsterdam] * GAS_LIMIT_PERCENT // 100
     most = gas_cap_uusd(closed_uusd) * WEI_PRICE_PER_MICRO_USD // (gas * native_e8)
     present = connection.request(trigger.chain, "eth_gasPrice", decode=codec.quantity)
     if present <= most:

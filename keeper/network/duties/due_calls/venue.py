@@ -9,6 +9,7 @@ from keeper.chain.port import Fees
 from keeper.common.chain_facts import GWEI
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div
+from keeper.contracts.triggers import GAS_LIMIT_PERCENT
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
 from keeper.network.duties.due_calls.orders import assumed_fees, fill_cap, fills
@@ -21,8 +22,6 @@ MAX_UNPAID = 64
 """The unpaid queues that are listed at once, the largest first. One poll simulates that many."""
 FIRST_VIEW_S = 30.0
 """A member that has just started waits this long for agreed prices before it fires without them."""
-_LIMIT_PERCENT = 125
-"""A transaction's gas limit as a share of its gas. The cap must cover the limit."""
 
 
 class VenueCalls:
@@ -142,6 +141,6 @@ def _account(call: DueCall) -> bytes:
 def over_cap(cap: GasCap, fees: Fees, wei_per_usd: int) -> str:
     """Return why a call costs more than its cap at these fees, or no text."""
     price = fees.base + fees.tip
-    if cap.gas * _LIMIT_PERCENT // 100 * price + fees.data <= cap.uusd * wei_per_usd // PPM:
+    if cap.gas * GAS_LIMIT_PERCENT // 100 * price + fees.data <= cap.uusd * wei_per_usd // PPM:
         return ""
     return f"the fee of {price / GWEI:.4g} gwei is more than this transaction may cost"
