@@ -68,7 +68,8 @@ class _TriggerPlanner(PlanBuilder):
         chosen = _chosen(held, name, chain)
         targets = [(position, prices) for position in chosen]
         if both_sides:
-            targets += [(at, prices.mirrored) for at in held if at.size * chosen[0].size < 0]
+            others = (at for at in held if at.size * chosen[0].size < 0)
+            targets += [(at, self._mirrored(prices, chosen, at)) for at in others]
         changes = [
             (perps.read_market(connection, connection.chain(at.chain), at.market), at.size, wanted)
             for at, wanted in targets
@@ -86,6 +87,19 @@ class _TriggerPlanner(PlanBuilder):
                 self.notes.append(f"the pending orders on chain {position.chain} are filled first")
         actions = " and ".join(_action(kind, price) for kind, price in prices)
         return self._finish("triggers", f"{actions} for {chosen[0].market}")
+
+    def _mirrored(
+        self, prices: TriggerPrices, chosen: Sequence[PerpPosition], other: PerpPosition
+    ) -> TriggerPrices:
+        """Return the change for a hedge's other side. Its triggers at prices of their own stay."""
+        wanted = dict(prices.mirrored)
+        paired = {(one.is_above, one.price_e8) for held in chosen for one in held.triggers}
+        for one in other.triggers:
+            is_changed = wanted.get(one.kind, one.price_e8) != one.price_e8
+            if is_changed and (one.is_above, one.price_e8) not in paired:
+                del wanted[one.kind]
+                self.notes.append(f"{one} stays, because it has a price of its own")
+        return TriggerPrices(wanted.get("stop"), wanted.get("take"))
 
     def _add_steps(self, position: PerpPosition, prices: TriggerPrices) -> None:
         present = {one.kind: (one.price_e8, one.share_ppm) for one in position.triggers}
