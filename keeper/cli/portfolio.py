@@ -13,7 +13,7 @@ import typer
 from keeper.cli.common.amounts import known_chain, parse_percent
 from keeper.cli.common.keeper_api import ask_if_running, dashboard_url
 from keeper.cli.common.loop import run_async
-from keeper.cli.common.options import PERCENT
+from keeper.cli.common.options import PERCENT, Api
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError
@@ -102,6 +102,7 @@ def portfolio(
             " default that of --home.",
         ),
     ] = None,
+    api: Api = None,
     watch: Annotated[bool, typer.Option("--watch", help="Repeat every 15 seconds.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
@@ -131,7 +132,7 @@ def portfolio(
     if network is not None or (settings is not None and not settings.standalone):
         from keeper.cli.guard.standby_portfolio import reader  # imports the traders' client
 
-        read_standby = reader(address, network, settings, options)
+        read_standby = reader(address, network, settings, options, api or ())
 
     async def show() -> Portfolio:
         while True:

@@ -14,7 +14,7 @@ the parser in `amounts.py` itself.
 
 from collections.abc import Callable
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 
 import typer
 
@@ -25,6 +25,12 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 
 CHAIN, DURATION, HEALTH, PERCENT, AMOUNT = "CHAIN", "DURATION", "HEALTH", "PERCENT", "AMOUNT"
+Api = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="URL of a keeper to ask instead of those in network.json. Repeat it for a second one."
+    ),
+]
 
 
 def chain_option(help_text: str, *names: str) -> Any:

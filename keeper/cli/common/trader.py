@@ -16,6 +16,7 @@ from keeper.cli.common.keeper_api import dashboard_url
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import pending_transactions_of, print_progress, read_secret
 from keeper.cli.common.options import DURATION
+from keeper.cli.common.options import Api as Api
 from keeper.cli.common.output import Home, Index
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
@@ -46,10 +47,6 @@ Key = Annotated[
 Rpc = Annotated[
     list[str] | None,
     typer.Option(help="CHAIN=URL, if network.json lists no endpoints."),
-]
-Api = Annotated[
-    list[str] | None,
-    typer.Option(help="URL of a keeper that reports rates and duties, if network.json lists none."),
 ]
 Owner = Annotated[
     str, typer.Option("--owner", metavar="ADDRESS", help="The owner, in place of a key.")
@@ -101,7 +98,7 @@ def open_client(
     browser: str = "",
     *,
     address: str = "",
-    api: list[str] | None = None,
+    api: list[str] | None,
     index: int = 0,
     timeout: str = "1h",
     check: bool = True,
@@ -165,9 +162,10 @@ def open_client(
 def with_client(**defaults: object) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Replace a command's first parameter, a `Client`, by the options that open one.
 
-    `defaults` adds any of `index`, `timeout`, `check`, `api`, `address` and `bridges`.
+    `defaults` adds any of `index`, `timeout`, `check`, `address` and `bridges`.
     """
-    defaults = {"network": None, "key": None, "browser": "", "rpc": None, "home": Path()} | defaults
+    shared = {"network": None, "key": None, "browser": "", "rpc": None, "api": None, "home": Path()}
+    defaults = shared | defaults
     types = {
         "network": Network, "key": KeyFile, "browser": Browser, "rpc": Rpc, "home": Home,
         "index": Index, "timeout": Timeout, "check": Check, "api": Api, "address": Owner,
@@ -200,10 +198,10 @@ def network_of(network: Path | None, home: Path) -> Path | None:
 
 
 def connect(
-    network: Path | None, home: Path, rpc: list[str] | None, key: Path | None
+    network: Path | None, home: Path, rpc: list[str] | None, key: Path | None, api: list[str] | None
 ) -> Connection:
     """Return the connection of a command without `--timeout`. Without a key, it can only read."""
     address = "" if key else READER
     return open_client(
-        network_of(network, home), home, rpc, key, address=address, timeout="0"
+        network_of(network, home), home, rpc, key, address=address, api=api, timeout="0"
     ).connection

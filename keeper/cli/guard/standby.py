@@ -106,7 +106,7 @@ def _with_quote(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @app.command()
-@with_client(api=None, address="")
+@with_client(address="")
 @_with_quote
 def quote(
     client: Client,
@@ -133,7 +133,7 @@ def quote(
 
 
 @app.command()
-@with_client(api=None, timeout="1h")
+@with_client(timeout="1h")
 @_with_quote
 def lock(
     client: Client,
@@ -158,7 +158,7 @@ def lock(
 
 
 @app.command()
-@with_client(api=None, address="")
+@with_client(address="")
 def show(client: Client, order: Order = "", as_json: JsonFlag = False) -> None:
     """Show who is on duty for the owner's orders, whether it has the funds, and the cost.
 

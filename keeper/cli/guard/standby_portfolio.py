@@ -38,17 +38,22 @@ class StandbyListing:
 
 
 def reader(
-    address: str, network: Path | None, settings: Config | None, options: PortfolioOptions
+    address: str,
+    network: Path | None,
+    settings: Config | None,
+    options: PortfolioOptions,
+    urls: Sequence[str],
 ) -> Callable[[], StandbyListing] | None:
     """Return the blocking function that reads the section; None if the network has no such orders.
 
-    `network` takes precedence over the network of the home's `settings`.
+    `network` takes precedence over the network of the home's `settings`, and the keepers' `urls`
+    over the one in the `options`.
     """
     api = options.urls.get("flowkeeper") or options.urls.get("network")
     if network is None and settings is not None:
         network, api = settings.network_file, api or options.sections["flowkeeper"]["url"]
     rpc = {int(chain): urls for chain, urls in options.rpc.items()}
-    client = Client(network or Path(), address=address, rpc=rpc, api=[api] if api else ())
+    client = Client(network or Path(), address=address, rpc=rpc, api=urls or ([api] if api else ()))
 
     def read() -> StandbyListing:
         try:

@@ -15,7 +15,7 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import new_session
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
-from keeper.cli.common.trader import NetworkFile, Rpc, connect
+from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
 from keeper.cli.network.unsigned import (
     CallFormat,
     GovernorKey,
@@ -44,10 +44,14 @@ FeedSymbol = Annotated[str, typer.Argument(help="The feed's market or token, suc
 
 @app.command()
 def show(
-    network: NetworkFile = None, rpc: Rpc = None, home: Home = Path(), as_json: JsonFlag = False
+    network: NetworkFile = None,
+    rpc: Rpc = None,
+    api: Api = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
 ) -> None:
     """Show each chain's governor and nominee, its pause, and its cursed actions."""
-    connection = connect(network, home, rpc, None)
+    connection = connect(network, home, rpc, None, api)
     chains = [chain.id for chain in connection.spec.chains]
     results, errors = run_async(_on_chains, connection, chains, lambda _, role: role.status())
     if as_json:
@@ -74,6 +78,7 @@ def pause(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -82,7 +87,9 @@ def pause(
     Keepers extend a pause of the hub to all chains once it is final.
     """
     require_key_or_print(key, call_format)
-    _perform(Governor.pause, "pause", connect(network, home, rpc, key), chain, call_format, as_json)
+    _perform(
+        Governor.pause, "pause", connect(network, home, rpc, key, api), chain, call_format, as_json
+    )
 
 
 @app.command()
@@ -92,12 +99,13 @@ def resume(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """End a pause. Liquidations resume after a grace period, so that traders can add margin."""
     require_key_or_print(key, call_format)
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     _perform(Governor.resume, "resume", connection, chain, call_format, as_json)
     left_out = [spec.id for spec in connection.spec.chains if spec.ledger and chain is None]
     statuses, errors = run_async(_on_chains, connection, left_out, lambda _, role: role.status())
@@ -119,6 +127,7 @@ def lift(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -129,7 +138,7 @@ def lift(
     """
     require_key_or_print(key, call_format)
     action = partial(Governor.lift, is_immediate=now)
-    _perform(action, "lift", connect(network, home, rpc, key), chain, call_format, as_json)
+    _perform(action, "lift", connect(network, home, rpc, key, api), chain, call_format, as_json)
 
 
 @app.command()
@@ -140,6 +149,7 @@ def exclude_feed(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -148,7 +158,7 @@ def exclude_feed(
     The call goes to the hub. Keepers obey it once it is final, from rule set 5 on.
     """
     require_key_or_print(key, call_format)
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     feed = _chosen_feed(connection, chain, market)
     action = partial(Governor.exclude_feed, chain=ChainId(chain), feed=feed)
     _perform(action, "exclude", connection, connection.spec.hub, call_format, as_json)
@@ -162,12 +172,13 @@ def include_feed(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Count an excluded feed again."""
     require_key_or_print(key, call_format)
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     feed = _chosen_feed(connection, chain, market)
     action = partial(Governor.include_feed, chain=ChainId(chain), feed=feed)
     _perform(action, "include", connection, connection.spec.hub, call_format, as_json)
@@ -183,6 +194,7 @@ def hand_over(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -190,7 +202,9 @@ def hand_over(
     require_key_or_print(key, call_format)
     nominee = NOBODY if to == "none" else parse_address_option(to, "TO")
     action = partial(Governor.hand_over, nominee=nominee)
-    _perform(action, "hand over", connect(network, home, rpc, key), chain, call_format, as_json)
+    _perform(
+        action, "hand over", connect(network, home, rpc, key, api), chain, call_format, as_json
+    )
 
 
 @app.command()
@@ -200,13 +214,19 @@ def accept(
     call_format: Print = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Become the governor after a nomination."""
     require_key_or_print(key, call_format)
     _perform(
-        Governor.accept, "accept", connect(network, home, rpc, key), chain, call_format, as_json
+        Governor.accept,
+        "accept",
+        connect(network, home, rpc, key, api),
+        chain,
+        call_format,
+        as_json,
     )
 
 

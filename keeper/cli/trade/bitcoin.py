@@ -36,7 +36,7 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
-from keeper.cli.common.trader import NetworkFile, Rpc, connect
+from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
 from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts import encode_call
@@ -95,6 +95,7 @@ def register(
     wallet: WalletKey,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     index: Index = 0,
     as_json: JsonFlag = False,
@@ -111,7 +112,7 @@ def register(
             where="PUBLIC",
             remedy="`keeper trade bitcoin key` shows one",
         )
-    connection = connect(network, home, rpc, wallet)
+    connection = connect(network, home, rpc, wallet, api)
     if loaded := _account_state(home, connection, index, "whether the account has an exit key"):
         registered = _exit_key(*loaded)
         if registered is not None and registered != raw:
@@ -161,13 +162,14 @@ def ask(
     wallet: WalletKey,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     index: Index = 0,
     chain: UtxoChain = 0,
     as_json: JsonFlag = False,
 ) -> None:
     """Request a withdrawal from the keepers. A later request replaces this one."""
-    connection = connect(network, home, rpc, wallet)
+    connection = connect(network, home, rpc, wallet, api)
     spec = _utxo_chain(connection.spec, chain)
     rules = NETWORKS[spec.ledger]
     locking = parse_address(rules, to)

@@ -187,7 +187,7 @@ def _print_quote(quote: TradeQuote, *, as_json: bool) -> None:
     print_rows("Quote", [("chain", quote.chain), *rows, ("rates", str(quote))])
 
 
-@with_client(index=0, timeout="1h", api=None)
+@with_client(index=0, timeout="1h")
 def triggers(
     client: Client,
     market: Annotated[str, typer.Argument(help="For example ETH-USD.")],
@@ -202,7 +202,7 @@ def triggers(
     ] = None,
     both_sides: Annotated[
         bool,
-        typer.Option("--both-sides", help="Close the other side of a hedge at the same prices."),
+        typer.Option("--both-sides", help="Set the same prices on the other side of a hedge."),
     ] = False,
     force: Force = False,
     dry: Dry = False,
@@ -243,6 +243,7 @@ def withdraw(
     key: KeyFile = None,
     browser: Browser = "",
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     index: Index = 0,
     timeout: Timeout = "1h",
@@ -257,7 +258,7 @@ def withdraw(
         raise ConfigError("give either an amount or --cancel TOKEN")
     client = open_client(
         named_network(context, network), home, rpc, key, browser,
-        index=index, timeout=timeout, check=check,
+        api=api, index=index, timeout=timeout, check=check,
     )  # fmt: skip
     if cancel:
         value = {"transaction": client.cancel_withdrawal(cancel, chain=chain), "state": "cancelled"}

@@ -37,7 +37,7 @@ from keeper.cli.common.output import (
     print_sent,
     print_table,
 )
-from keeper.cli.common.trader import Key, NetworkFile, Rpc, connect, network_of
+from keeper.cli.common.trader import Api, Key, NetworkFile, Rpc, connect, network_of
 from keeper.cli.trade.flow import check, plan, reduce
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_json
@@ -100,6 +100,7 @@ def draft(
     out: Annotated[Path, typer.Option(help="Where to write the flow.")],
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     within_s: Annotated[
         int,
@@ -115,7 +116,7 @@ def draft(
     as_json: JsonFlag = False,
 ) -> None:
     """Add deadlines to legs, and write the flow file that every payer opens."""
-    connection = connect(network, home, rpc, None)
+    connection = connect(network, home, rpc, None, api)
     spec = connection.spec
     flow_legs = [leg for path in legs for leg in read_legs(spec, read_json(path), str(path))]
     now = max(
@@ -133,13 +134,14 @@ def open_flow(
     file: File,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     key: Annotated[Path | None, typer.Option(help="Act for this payer: its key file.")] = None,
     force: Force = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Show a flow and its id; with a key, place the payer's deposits, or lock if it has none."""
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     flow = check.read_with_warnings(connection.spec, file)
     function = "pledge" if flow.terms.arm_by else "prepare"
     sent = [] if key is None else pledge_or_lock(connection, flow, function, force=force)
@@ -152,12 +154,13 @@ def lock(
     key: Key,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     force: Force = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     flow = check.read_with_warnings(connection.spec, file)
     for index, leg in enumerate(flow.legs):
         if flow.terms.arm_by and stage_of(connection, flow, index) < STAGE_PLEDGED:
@@ -319,11 +322,12 @@ def pay(
     key: Key,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Pay out a flow's settled legs and forfeited deposits to their recipients."""
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     if network_of(network, home) is None:
         state = load_state(home)
         tables, flow = state.tables, _find(state, name)["flow"]
@@ -358,6 +362,7 @@ def escape(
     key: Key,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -366,7 +371,7 @@ def escape(
     The escrow refuses this earlier, or if it has an outcome. It gives up atomicity: a later outcome
     no longer applies to these legs.
     """
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     flow = read_flow(connection.spec, read_json(file), str(file))
     payer, sent = connection.owner, list[str]()
     for leg in flow.legs:

@@ -74,6 +74,7 @@ def open_order(
     key: Key,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     dry: Annotated[bool, typer.Option(help="Only show what would be opened.")] = False,
     as_json: JsonFlag = False,
@@ -84,7 +85,7 @@ def open_order(
     recipient, and optionally fill_within_s or health_ppm. Amounts are in a token's smallest unit.
     """
     if (network_file := network_of(network, home)) is not None:
-        client, row = open_client(network_file, home, rpc, key), read_object(order)
+        client, row = open_client(network_file, home, rpc, key, api=api), read_object(order)
         origin, parsed_order = read_order(client.connection.spec, row, str(order))
         # `health_ppm` sets the deadline: before the receiving account may fall below that health.
         if "health_ppm" in row:
@@ -98,7 +99,7 @@ def open_order(
         _warn_of_low_fee(client.connection.spec, origin, parsed_order, planner)
         outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
         return
-    connection, row = connect(None, home, rpc, key), read_object(order)
+    connection, row = connect(None, home, rpc, key, api), read_object(order)
     spec, user = connection.spec, connection.owner
     origin, parsed_order = read_order(spec, row, str(order))
     settler, now = settler_of(origin), connection.head(origin.id).timestamp
@@ -201,12 +202,13 @@ def escape(
     key: Key,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Refund an order's input without keepers. Its contract allows that days after the deadline."""
     network = network_of(network, home)
-    client = open_client(network, home, rpc, key, timeout="0")
+    client = open_client(network, home, rpc, key, api=api, timeout="0")
     if network is None and 0 < len(_prefix(name)) < 64:
         with suppress(FlowkeeperError):  # a home's state saves the search of the logs
             ids = [row["order"].hex() for row in orders_of(load_state(home))]
@@ -223,11 +225,12 @@ def collect(
     key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Collect a payout that failed when an order closed. Without a key, show the amount."""
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     try:
         spec = connection.spec.chain(ChainId(chain))
         owner, asset, settler = read_address(who), read_token(spec, token), settler_of(spec)

@@ -16,7 +16,7 @@ import typer
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag
-from keeper.cli.common.trader import Key, NetworkFile, Rpc, connect
+from keeper.cli.common.trader import Api, Key, NetworkFile, Rpc, connect
 from keeper.cli.trade.intent.order_file import (
     order_with_deadline,
     print_order,
@@ -43,6 +43,7 @@ def sign(
     out: Annotated[Path, typer.Option(help="Where to write the signed order.")],
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     open_within_s: Annotated[
         int, duration_option("Time in which it may be opened.", "--open-within", minimum=1)
@@ -53,7 +54,7 @@ def sign(
 
     The settler takes the input when the order is opened, so the user must have approved the token.
     """
-    connection, row = connect(network, home, rpc, None), read_object(order)
+    connection, row = connect(network, home, rpc, None, api), read_object(order)
     spec, secret = connection.spec, read_secret(key)
     origin, parsed_order = read_order(spec, row, str(order))
     now = connection.head(origin.id).timestamp
@@ -111,11 +112,12 @@ def open_for(
     key: Key,
     network: NetworkFile = None,
     rpc: Rpc = None,
+    api: Api = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Open an order that its user has signed."""
-    connection = connect(network, home, rpc, key)
+    connection = connect(network, home, rpc, key, api)
     spec = connection.spec
     order, signature = parse_signed_order(read_object(file), str(file))
     origin = next((chain for chain in spec.chains if chain.id == order.origin_chain), None)
