@@ -134,7 +134,8 @@ def running(folder: Path) -> Iterator[None]:
 
 def new_start(folder: Path) -> str:
     """Return the advice for a directory whose devnet cannot be continued."""
-    return f"start a new devnet with another --dir, or after `rm -r {shlex.quote(str(folder))}`"
+    removal = f"`rm -r {shlex.quote(str(folder))}`"
+    return f"start a new devnet with another `keeper devnet up --dir`, or after {removal}"
 
 
 def continuation(folder: Path) -> str:

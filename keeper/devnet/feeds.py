@@ -3,7 +3,6 @@
 every `REPUBLISH_S`: set_answer(price) on every feed      shock: the next answer is lower
 """
 
-import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -21,7 +20,7 @@ from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.settings.network import ChainSpec
-from policies.data.series import Candle, ReadOptions, read
+from policies.data.series import Candle, ReadOptions, read, without_advice
 
 REPUBLISH_S = 15.0
 """How often an unchanged price is republished. Keepers reject prices older than two minutes."""
@@ -122,14 +121,13 @@ def read_candles(path: Path) -> list[Candle]:
     try:
         all_series = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
-        # The reader's last clause may advise an option that only `keeper policy` has.
-        cause, advice = re.subn(r"; [^;]* --[a-z][^;]*$", "", str(error))
+        cause = without_advice(error)
         raise ConfigError(
             f"cannot read the prices: {cause}",
             where=str(path),
             remedy="correct the file: it needs dollar prices like 1234.50, and any dates like"
             " 2024-08-05"
-            if advice
+            if cause != str(error)
             else "",
         ) from error
     if len(all_series) > 1:

@@ -7,7 +7,10 @@ from collections.abc import Sequence
 from keeper.common.text import printable
 from policies.api import Act, Decision, Kind
 
-NO_ACTS = "the policy never acted, so its steps are untested; try another --config or --record"
+NO_ACTS = (
+    "the policy never acted, so its steps are untested; try another --config or --record with"
+    " `keeper policy check`"
+)
 UNIT = "bids are in µUSD, like `quote.profit`, and one dollar is 1,000,000"
 TINY_BID_DIVISOR = 1_000
 """A bid in dollars or cents is below the profit divided by this."""

@@ -91,7 +91,9 @@ def compare(
     descriptions = [notebook.description_of(spec, local) for spec in specs]
     kind = notebook.kind_of([description["kind"] for description in descriptions])
     if kind not in JUDGES:
-        raise ValueError(f"profit alone cannot rank {kind} policies; use `backtest --vs`")
+        raise ValueError(
+            f"profit alone cannot rank {kind} policies; use `keeper policy backtest --vs`"
+        )
     request = CompareRequest(
         specs=specs,
         descriptions=descriptions,

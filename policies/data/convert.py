@@ -277,8 +277,8 @@ def write(
         min_step_s = -(-step_ms * count // MAX_TICKS // 1000)
         raise ValueError(
             f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; choose a range with"
-            f" --from and --to, run `keeper policy convert` with a step of at least {min_step_s} s,"
-            " or check its first and last timestamps"
+            " --from and --to of `keeper policy backtest`, run `keeper policy convert` with a step"
+            f" of at least {min_step_s} s, or check its first and last timestamps"
         )
     if out.exists() and out.stat().st_size:
         try:

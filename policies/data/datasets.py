@@ -16,7 +16,7 @@ import numpy as np
 
 from policies.data.initial_state import PRICE_UNIT
 from policies.data.market_names import DEFAULT_MARKET
-from policies.data.series import ReadOptions, Series, read
+from policies.data.series import ReadOptions, Series, read, without_advice
 
 SOURCE = "github.com/zelos-alpha/demeter, folder tests/data (MIT license)"
 _COMPRESSION_SUFFIXES = ("", ".xz", ".gz", ".bz2", ".zip")
@@ -80,7 +80,10 @@ def series_of(name: str, data: Path | str = "") -> Series:
         for ending in _COMPRESSION_SUFFIXES:
             path = Path(data) / (file + ending)
             if path.exists():
-                return read(path, ReadOptions(DEFAULT_MARKET))[0]
+                try:
+                    return read(path, ReadOptions(DEFAULT_MARKET))[0]
+                except ValueError as error:  # a published file needs no option
+                    raise ValueError(without_advice(error)) from error
     message = f"{name} needs this file of {SOURCE}; save it, and name its folder with --data"
     raise FileNotFoundError(ENOENT, message, str(Path(data) / files[0]))
 

@@ -261,6 +261,11 @@ def read(path: Path, how: ReadOptions = _DEFAULT_OPTIONS) -> tuple[Series, ...]:
         raise ValueError(f"{path}: {error}") from error
 
 
+def without_advice(error: Exception) -> str:
+    """Return an error of `read` without its advice of an option, for a command that has none."""
+    return re.sub(r"; [^;]* --[a-z][^;]*$", "", str(error))
+
+
 def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     table = table_reader.read(path, partial(_is_header, timed=how.timed))
     layout, header = _layout(table.header), table.header

@@ -77,8 +77,8 @@ def as_record(
         # `head_of` returns the header of a record, a dictionary.
         if path_seed is not None and (path.is_dir() or PATH_SEED not in head_of(path)):
             raise ValueError(
-                f"{path} already holds its ticks; name the price file instead, or convert it with"
-                " --path random"
+                f"{path} already holds its ticks; name the price file instead, or run `keeper"
+                " policy convert` with --path random"
             )
         if not custom_accounts:
             yield path

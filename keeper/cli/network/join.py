@@ -66,7 +66,7 @@ def join(
     context: typer.Context,
     folder: Annotated[
         Path,
-        typer.Argument(help="Directory of a devnet started with --keep, or a network.json."),
+        typer.Argument(help="Directory of `keeper devnet up --keep`, or a network.json."),
     ],
     name: Annotated[
         str, typer.Option(help="On a devnet: the name of the new home in its directory.")

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from keeper.common.errors import ConfigError
-from policies.data.series import Candle, ReadOptions, read
+from policies.data.series import Candle, ReadOptions, read, without_advice
 
 STEP_PERCENT, REBOUND_PERCENT = 1, 3
 MAX_REBOUNDS = 8
@@ -46,7 +46,9 @@ def steps_of(path: Path, start: int) -> list[int]:
     try:
         all_series = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
-        raise ConfigError(f"cannot read the prices: {error}", where=str(path)) from error
+        raise ConfigError(
+            f"cannot read the prices: {without_advice(error)}", where=str(path)
+        ) from error
     if len(all_series) != 1:
         raise ConfigError("the file must have the prices of one market", where=str(path))
     steps = compressed(all_series[0], start)

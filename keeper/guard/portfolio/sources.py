@@ -169,7 +169,9 @@ async def _read_venue(
             if account.holdings or account.equity or account.unsupported
         ]
     if chain is None:
-        raise ValueError(f"there is no endpoint; add --rpc {section.get('chain')}=URL")
+        raise ValueError(
+            f"there is no endpoint; add --rpc {section.get('chain')}=URL to `keeper portfolio`"
+        )
     if kind == "gmx":
         deployment = {
             gmx_deployment.chain: gmx_deployment for gmx_deployment in gmx.DEPLOYMENTS.values()

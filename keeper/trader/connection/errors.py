@@ -38,7 +38,7 @@ _CAUSES = {
     ),
     "perps: reduce first": (
         "the account holds a position on the other side of this market",
-        "close it first with --close, or use `keeper trade intent hold`",
+        "close it first, or use `keeper trade intent hold`",
     ),
     "perps: size exceeds position": (
         "the position is smaller than the size to close",
@@ -64,7 +64,7 @@ _CAUSES = {
     ),
     "perps: credit reserved by a flow": (
         "an atomic flow has reserved the account's credit",
-        "wait for the flow's outcome, or use another account (--index)",
+        "wait for the flow's outcome, or use another of your accounts",
     ),
     "perps: stale price": ("the market's price feed is out of date", "try again after its update"),
     "perps: no price": ("the market's feed has no valid price", "try again after its update"),
@@ -87,7 +87,7 @@ _CAUSES = {
     "vault: token refused": ("the token rejected the transfer", "check whether it blocks you"),
     "intents: token takes a fee": ("the token charges a transfer fee", "use another token"),
     "intents: token refused": ("the token rejected the transfer", "check whether it blocks you"),
-    "intents: too late to fill": ("the deadline has passed", "allow more time with --within"),
+    "intents: too late to fill": ("the deadline has passed", "order again with a later deadline"),
     "intents: delay not over": (
         "the contract refunds without the keepers only 7 days after the order's deadline",
         "repeat the command then; running keepers refund it sooner",

@@ -204,7 +204,7 @@ class Connection(NetworkReader):
         self, chain: ChainId, calls: Sequence[ContractCall], description: str
     ) -> list[MinedTransaction]:
         if self.wallet is None and self.signer is None:
-            raise ConfigError("this needs a signature", remedy="give --key FILE or --browser")
+            raise ConfigError("this needs a signature", remedy="give --key FILE")
         if not self.gas_balance(chain) and not self.is_contract_wallet(chain):
             raise RefusedError(
                 f"{to_checksum_address(self.owner)} has no native token to pay for gas",

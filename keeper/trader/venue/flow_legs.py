@@ -105,7 +105,7 @@ def _simulate(
                     f"the credit ends at {utc_time(expiry)}, and must outlast the flow's deadline"
                     f" of {utc_time(flow.terms.lock_by)}"
                 )
-                error.remedy = "renew the credit, or draft the flow with a shorter --within"
+                error.remedy = "renew the credit, or shorten `keeper trade flow draft --within`"
         error.what = _failure(leg, error.what)
         raise
 
