@@ -4,6 +4,7 @@ The `plan_*` methods return an intent's steps and cost, and `execute` runs them.
 cross-chain order from its own funds, for a fee.
 """
 
+import logging
 import os
 import warnings
 from collections.abc import Callable, Mapping, Sequence
@@ -130,6 +131,7 @@ class Client:
         self._history = HistoryReader(AccountLogs(self.connection, folder / "events"))
         self._profit = ProfitReader(self._history, PastValueStore(folder / "events" / "past.json"))
         self._check = check_margin
+        self._notify = None if progress else partial(logging.getLogger(__name__).warning, "%s: %s")
 
     @property
     def api(self) -> Sequence[str]:
@@ -165,7 +167,7 @@ class Client:
         """Return balances, positions, credits, requests, the margin, and what is unknown."""
         statement = read_statement(self.connection, self._history.logs)
         state = standing(self._history, statement)
-        state = with_watchers(self.connection, self._store, statement, state)
+        state = with_watchers(self._history.logs, self._store, statement, state)
         return self._profit.with_profit(state, statement)
 
     def history(self, limit: int = DEFAULT_ENTRIES) -> TradeHistory:
@@ -406,7 +408,8 @@ class Client:
         """Plan a position's stop loss and take profit, which keepers execute while you are offline.
 
         A price in dollars sets a trigger, "none" removes it, and None keeps it. Without `chain`,
-        they apply at every venue. `both_sides` closes the other side of a hedge at the same prices.
+        they apply at every venue. `both_sides` mirrors the change onto the other side of a hedge,
+        except onto a trigger at another price. Either side can still close alone.
         `force` accepts them beside a flow, or on one side of a hedge that could then be liquidated.
         """
         venue = None if chain is None else self.connection.chain(chain)
@@ -426,12 +429,14 @@ class Client:
         stop: Amount | None = None,
         take: Amount | None = None,
         market: str = "",
+        close_other_side: bool = False,
     ) -> TraderIntent:
         """Plan to keep the health (equity / margin requirement) above a level while `execute` runs.
 
         Below the level, the client restores `target`, which is 20 % higher by default. It deposits
         at most `budget` dollars from the wallet and then, with `reduce`, shrinks the positions.
         At the price `stop` or `take`, it closes the position in `market`, or the only one.
+        With `close_other_side`, it closes the side of a hedge that a trigger has left open.
         """
         stop_e8, take_e8 = (
             0 if price is None else arguments.units(arguments.usd(price), PRICE_DECIMALS, option)
@@ -441,7 +446,7 @@ class Client:
         if stop_e8 or take_e8:
             exits = exits_for(state := self.show(), market, stop_e8, take_e8)
             notes = exits.warnings(state)
-        elif health is None or market:
+        elif market or (health is None and not close_other_side):
             raise ConfigError("give a health level, or --stop or --take with an optional --market")
         floor_ppm = PPM if health is None else arguments.units(health, 6, "HEALTH")
         target_ppm = (
@@ -451,8 +456,9 @@ class Client:
             arguments.usd(budget), QUOTE_DECIMALS, "--budget", allow_zero=True
         )
         intent = self.planner().protect(
-            floor_ppm, target_ppm, budget_uusd, reduce, arguments.seconds(duration), exits
-        )
+            floor_ppm, target_ppm, budget_uusd, reduce, arguments.seconds(duration), exits,
+            close_other_side=close_other_side,
+        )  # fmt: skip
         intent.warn(*notes)
         return intent
 
@@ -461,7 +467,8 @@ class Client:
     ) -> TraderIntent:
         """Run a planned intent, or resume one by its id, and return it in its new state.
 
-        A protection calls `notify(title, body)` when it acts, fails or sees a liquidation.
+        A protection calls `notify(title, body)` when it acts, cannot act or sees a liquidation.
+        Without `notify` and the client's `progress`, it logs that as a warning.
         With `wait=False`, the call returns as soon as only the last delivery is missing. A
         transfer over CCTP must then be resumed, because the client claims it.
 
@@ -474,7 +481,7 @@ class Client:
                 raise ConfigError(f"another process is running intent {name}")
             if isinstance(intent, str) or self._store.ids(name):
                 intent = self._store.load(name)  # steps that were done are never repeated
-            replace(self._execution(intent), notify=notify).run(wait=wait)
+            replace(self._execution(intent), notify=notify or self._notify).run(wait=wait)
         return intent
 
     def status(self, intent_id: str) -> TraderIntent:

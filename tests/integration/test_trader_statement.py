@@ -277,7 +277,7 @@ def test_bitcoin_secures_a_position_and_nothing_is_reduced_while_it_is_unknown(n
     register_exit_key(client)
     answer = with_bitcoin_cut(sealed(client))
     answer["legs"].append(answer["legs"][0] | {"chain": BITCOIN, "size": 50_000 * USD})
-    for count, state in enumerate(("failed", "completed", "completed")):
+    for count, state in enumerate(("failed", "failed", "completed")):
         owner = with_bitcoin(trader(**dict.fromkeys(("first", "second")[:count], answer)))
         ended, shown = protect(owner, "1.5", reduce=True), owner.show()
         assert (ended.state, sizes(client)) == (state, {VENUE: 4 * ETH})

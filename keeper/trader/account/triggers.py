@@ -131,14 +131,13 @@ def read_triggers(
         (word,) = connection.read(chain.id, venue, "Perps", "triggers", account, side.slot(index))
         if trigger := decode_trigger(side.slot(index), word):
             # A venue does not show its order counter, so any pending order of the market counts.
-            is_fired = last_order_number(word) > 0 and _has_order(
-                connection, chain, account, market
-            )
+            is_fired = last_order_number(word) > 0 and has_order(connection, chain, account, market)
             found.append(replace(described(trigger, chain.id, market, size), is_fired=is_fired))
     return found
 
 
-def _has_order(connection: Connection, chain: ChainSpec, account: bytes, market: str) -> bool:
+def has_order(connection: Connection, chain: ChainSpec, account: bytes, market: str) -> bool:
+    """Return whether a venue with triggers has a pending order of an account in a market."""
     read = partial(connection.read, chain.id, connection.address(chain, "Perps"), "Perps")
     places = range(min(read("waiting", account)[0], MAX_READ_ORDERS))
     return any(read("pending_order", account, ahead)[0] == symbol(market) for ahead in places)
@@ -167,7 +166,7 @@ def refuse_ending(triggers: Sequence[PositionTrigger], market: str, price_e8: in
         )
         raise RefusedError(
             f"the order was not sent: {cause}, so it would open a position without a stop loss",
-            remedy="see the account's history, and order again with a new --stop",
+            remedy="see the account's history, and use `keeper trade account order --stop`",
         )
 
 

@@ -239,7 +239,10 @@ class ExitTerms(StepTerms, frozen=True, kw_only=True):
 
 
 class MonitorTerms(StepTerms, frozen=True, kw_only=True):
-    """A protection. A `floor_ppm` of 1,000,000 asks for no health level."""
+    """A protection. A `floor_ppm` of 1,000,000 asks for no health level.
+
+    With `closes_other_side`, it closes the side of a hedge that a trigger has left open.
+    """
 
     floor_ppm: int
     target_ppm: int = 0
@@ -247,6 +250,7 @@ class MonitorTerms(StepTerms, frozen=True, kw_only=True):
     reduce: bool = False
     duration_s: int
     exits: PriceExits | None = None
+    closes_other_side: bool | None = None
 
 
 class MonitorProgress(StepProgress, kw_only=True):

@@ -312,6 +312,7 @@ class _ProtectionForm(_Form, tag="protect"):
     health: str = ""
     budget: str = ""
     reduce: str = ""
+    close_other_side: str = ""
     duration: str = "1d"
 
     def plan(self, client: Client) -> Planned:
@@ -331,11 +332,8 @@ class _ProtectionForm(_Form, tag="protect"):
             stop=stop,
             take=take,
             market=self.market if stop or take else "",
+            close_other_side=bool(self.close_other_side),
         )
-        if client.connection.wallet:
-            intent.warn(
-                "NOT AUTOMATIC: you must confirm each action in your wallet, with this page open"
-            )
         return intent, None
 
 

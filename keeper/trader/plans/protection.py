@@ -1,4 +1,4 @@
-"""Plan a protection, which runs on the trader's computer (protection.py)."""
+"""Plan a protection, which runs on the trader's computer (protection/watch.py)."""
 
 from keeper.common.amounts import (
     dollars,
@@ -8,9 +8,11 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 from keeper.flows.migration import collateral_shortfall
 from keeper.trader.account.figure_text import health_text
+from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.sealed import unknown_text
-from keeper.trader.account.statement import read_statement
+from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import has_triggers
+from keeper.trader.history.unhedged import unhedged_warnings
 from keeper.trader.intents.intent import TraderIntent
 from keeper.trader.intents.steps import (
     MonitorProgress,
@@ -19,7 +21,7 @@ from keeper.trader.intents.steps import (
     planned_step,
 )
 from keeper.trader.plans.builder import PlanBuilder
-from keeper.trader.protection.readiness import gas_warning
+from keeper.trader.protection.readiness import deposit_sources, obstacles
 from keeper.trader.venue.price_exits import PriceExits
 
 
@@ -34,18 +36,21 @@ class ProtectionPlanner(PlanBuilder):
         reduce: bool,
         duration_s: int,
         exits: PriceExits | None = None,
+        *,
+        close_other_side: bool = False,
     ) -> TraderIntent:
         """Plan to keep the health above a floor with deposits, and then by reducing positions.
 
-        With `exits` and no action, the floor may be 1.
+        With `exits` or `close_other_side`, and no action on the health, the floor may be 1.
         """
         has_action = bool(budget_uusd or reduce)
-        if not (PPM < floor_ppm < target_ppm or (exits and not has_action and floor_ppm == PPM)):
+        only_closes = (exits or close_other_side) and not has_action
+        if not (PPM < floor_ppm < target_ppm or (only_closes and floor_ppm == PPM)):
             raise ConfigError("the health level must be above 1, and the target above the level")
-        if not has_action and not exits:
+        if not (has_action or only_closes):
             raise ConfigError(
                 "no protective action is allowed",
-                remedy="give --budget, --reduce, --stop or --take",
+                remedy="give --budget, --reduce, --stop, --take or --close-other-side",
             )
         statement = read_statement(self.connection, with_requests=False)
         state = statement.state
@@ -68,7 +73,11 @@ class ProtectionPlanner(PlanBuilder):
             reduce=reduce,
             duration_s=duration_s,
             exits=exits,
+            closes_other_side=close_other_side or None,
         )
+        if close_other_side:
+            goals.append("close the other side of a hedge once a trigger has closed one side")
+            text = f"{text}; {goals[-1]}"
         if exits:
             text = f"{text}; {exits}"
             goals.append(str(exits))
@@ -88,11 +97,19 @@ class ProtectionPlanner(PlanBuilder):
                 )
                 note += f", so {dollars(missing)} is needed at once"
             self.notes.append("; ".join(filter(None, (note, unknown_text(statement.unknown)))))
-        if reduce and statement.confirmed() is None:
-            self.warn("NOTHING IS REDUCED until two keepers answer, because only they see bitcoin")
-        step = MonitorStep(self.steps[-1], terms, MonitorProgress())
-        if warning := gas_warning(self.connection, step, state):
-            self.warn(f"NOT PROTECTED: {warning}")
+        self._add_cautions(MonitorStep(self.steps[-1], terms, MonitorProgress()), statement)
         self.notes.append("each deposit costs gas, and each reduction the venue's fees")
         self.notes.append("the account is protected only while this program runs")
         return self._finish("protect", ", and ".join(goals))
+
+    def _add_cautions(self, step: MonitorStep, statement: Statement) -> None:
+        connection = self.connection
+        for obstacle in obstacles(connection, step, statement):
+            self.warn(f"NOT PROTECTED: {obstacle.text}" if obstacle.is_blocking else obstacle.text)
+        held_uusd = sum(source.value_uusd for source in deposit_sources(connection, statement))
+        if 0 < held_uusd < step.terms.budget_uusd:
+            self.warn(f"the wallet holds only {dollars(held_uusd)} of the budget")
+        if connection.wallet:
+            self.warn("NOT AUTOMATIC: keep the page open, and confirm each action in your wallet")
+        for warning in unhedged_warnings(AccountLogs(connection), statement):
+            self.warn(warning)

@@ -7,12 +7,14 @@ from dataclasses import replace
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts.triggers import Side, fire_call
+from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.state import MarginAccountState, PerpPosition, read_venue
 from keeper.trader.account.statement import Statement
 from keeper.trader.account.triggers import PositionTrigger, TriggerPrices, market_index, side_of
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
+from keeper.trader.history.unhedged import unhedged_warnings
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.intents.steps import MonitorStep, read_step
 from keeper.trader.protection.watch_gaps import GAP_S
@@ -28,15 +30,17 @@ MAX_INTENTS = 16
 
 
 def with_watchers(
-    connection: Connection, store: IntentStore, statement: Statement, state: MarginAccountState
+    logs: AccountLogs, store: IntentStore, statement: Statement, state: MarginAccountState
 ) -> MarginAccountState:
     """Return a state with its triggers' watchers and warnings, and this computer's limits."""
+    connection = logs.connection
     positions = tuple(
         replace(held, triggers=tuple(_watched(connection, statement, at) for at in held.triggers))
         for held in state.positions
     )
     stored = [trigger for held in positions for trigger in held.triggers]
     warnings = [
+        *unhedged_warnings(logs, statement),
         *danger_texts(statement),
         *TriggerOutlook.of(statement).open_sides(),
         *(f"{trigger} {trigger.problem}" for trigger in stored if trigger.problem),

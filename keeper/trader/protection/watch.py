@@ -1,7 +1,8 @@
 """Keep an account's health above a floor: deposit from the wallet, then reduce positions.
 
 This is the "monitor" step of the trader's client (`keeper trade intent protect`).
-It also closes a position at its stop loss or take profit (price_exits.py).
+It also closes a position at its stop loss or take profit (price_exits.py), and follows hedges
+whose triggers fire apart (hedge_watch.py).
 Margin spans all chains, so a deposit on any chain helps and no bridge is needed.
 
 Health is equity divided by the maintenance margin requirement.
@@ -21,7 +22,6 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div, symbol, symbol_text
 from keeper.flows.deleverage import Reducer
 from keeper.flows.migration import collateral_shortfall
-from keeper.margin.marks import Unpriced
 from keeper.trader.account.closing import changes_are_final, close_risk
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.logs import AccountLogs
@@ -36,9 +36,10 @@ from keeper.trader.intents.intent import Condition
 from keeper.trader.intents.steps import MonitorProgress, MonitorStep
 from keeper.trader.protection.closes import PENDING, close_all, has_unmined_order
 from keeper.trader.protection.fired_stops import FiredStops
+from keeper.trader.protection.hedge_watch import HedgeCheck, HedgeWatch
 from keeper.trader.protection.liquidation_watch import AccountLiquidations
 from keeper.trader.protection.position_watch import PositionWatch
-from keeper.trader.protection.readiness import gas_warning
+from keeper.trader.protection.readiness import ActionObstacle, deposit_sources, obstacles
 from keeper.trader.protection.watch_gaps import GapWatch
 from keeper.trader.vault import balances as vault
 from keeper.trader.venue import perps
@@ -90,8 +91,10 @@ def monitor(
         gaps.acted()
         report(condition, detail)
 
+    hedges = HedgeWatch(logs, step, partial(act, "acting"))
     while True:
         doubt = unknown = ""
+        hedge, limits = HedgeCheck(), list[ActionObstacle]()
         closing = ""
         checked_at = CLOCK.unix_s()
         is_last = CLOCK.unix() >= progress.until
@@ -117,13 +120,18 @@ def monitor(
                     unknown = unknown_text(inputs.unknown)
                 problems = _problem("keepers", final_error)
             problems |= _problem("lag", _lag(inputs, began))
-            problems |= _problem("gas", gas_warning(connection, step, inputs.state))
+            hedge = hedges.check(inputs, time.monotonic())
+            problems |= _problem("hedge", hedge.problem)
+            found = obstacles(connection, step, inputs)
+            problems |= {one.cause: one.text for one in found if one.is_blocking}
+            limits = [one for one in found if not one.is_blocking]
             if unexplained := watch.check(inputs.state, is_last=is_last):
                 doubt = unexplained
                 if not (had_exit or progress.is_filled):  # the endpoint may only lag
                     progress.exit = None
-            # Without a health level, nothing is left to do once the position is closed.
-            is_last |= bool(progress.exit) and terms.floor_ppm == PPM and not doubt
+            # With only price limits, nothing is left to do once the position is closed.
+            has_more = terms.floor_ppm > PPM or terms.closes_other_side
+            is_last |= bool(progress.exit) and not (has_more or doubt)
         except FlowkeeperError as failure:
             problems = _problem(type(failure).__name__, str(failure))
             if inputs and step.open_exits and not held_back:
@@ -135,14 +143,18 @@ def monitor(
         gap_title = gaps.judge(is_last=is_last)
         missed = "" if progress.exit else progress.missed or ""
         gap = missed or (progress.gap or "" if gaps.is_recent and not progress.exit else "")
-        doubts = "; ".join(filter(None, (gap, doubt, unknown)))
+        limited = (one.text for one in limits)
+        doubts = "; ".join(filter(None, (hedge.text, *limited, gap, doubt, unknown)))
         summary = _summary(progress, error, doubts)
         detail = summary if doubts else f"the health is above the level; {summary}"
         detail = f"{closing}; {summary}" if closing else detail
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
+        detail += f"; {hedge.text}" if error and hedge.text else ""
         detail += f"; {progress.exit}" if error and progress.exit else ""
         report(_condition(error, lost, doubts, closing), detail)
         notices.send(detail, problems, doubt or closing)
+        notices.warn("Hedge is open", hedge.announced, detail)
+        notices.warn("Protection is limited", [] if error else [at.cause for at in limits], detail)
         if gap_title and notify:
             notify(gap_title, progress.gap or "")
         if is_last:
@@ -201,6 +213,7 @@ class _Notices:
         self._sent = self._events()
         self._causes: set[Hashable] = set()
         self._warned_at = -math.inf
+        self._seen_at: dict[Hashable, float] = {}
 
     def _events(self) -> dict[str, object]:
         return {
@@ -224,6 +237,14 @@ class _Notices:
             self._causes.clear()
             titles.append("Account protected again")
         for title in titles:
+            self._notify(title, detail)
+
+    def warn(self, title: str, causes: Sequence[Hashable], detail: str) -> None:
+        """Send a warning unless each of its causes was seen in the last `REPEAT_S`."""
+        now = time.monotonic()
+        recent = {cause: at for cause, at in self._seen_at.items() if now < at + REPEAT_S}
+        self._seen_at = recent | dict.fromkeys(causes, now)
+        if any(cause not in recent for cause in causes):
             self._notify(title, detail)
 
 
@@ -382,33 +403,18 @@ def _reduce_unless_busy(
 def _deposit(
     connection: Connection, step: MonitorStep, inputs: Statement, report: Report
 ) -> list[str]:
-    """Deposit from the wallets, smallest haircut first, and return the errors.
-
-    A token's `rate` values it: µUSD = amount · price / divisor. `weight` is the share of that
-    value, in ppm, that counts as collateral.
-    """
+    """Deposit from the wallets, smallest haircut first, and return the errors."""
     state = inputs.state
     progress = step.progress
     problems = []
     missing = collateral_shortfall(
         state.equity_uusd or 0, state.requirement_uusd or 0, step.terms.target_ppm
     )
-    sources = []
-    for balance in state.balances:
-        chain = connection.chain(balance.chain)
-        token = connection.token(chain, balance.token)
-        try:
-            rate = inputs.engine.marks.rate(
-                Leg(chain.id, chain.vault, token.asset, LegKind.COLLATERAL, 1)
-            )
-        except Unpriced:
-            continue
-        if balance.wallet and rate.weight:
-            sources.append((rate, chain, token, balance.wallet))
-    for rate, chain, token, wallet_balance in sorted(sources, key=lambda source: -source[0].weight):
+    for source in deposit_sources(connection, inputs):
+        rate = source.rate
         budget = step.terms.budget_uusd - progress.deposited_uusd
         needed = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
-        amount = min(wallet_balance, needed, budget * rate.divisor // rate.price)
+        amount = min(source.amount, needed, budget * rate.divisor // rate.price)
         if amount <= 0:
             continue
         value = ceil_div(amount * rate.price, rate.divisor)
@@ -419,7 +425,7 @@ def _deposit(
             f"the health is {health_text(state.health_ppm or 0)}; depositing {dollars(value)}",
         )
         try:
-            vault.deposit(connection, chain, token, amount)
+            vault.deposit(connection, source.chain, source.token, amount)
         except RefusedError as error:
             progress.deposited_uusd -= value
             problems.append(str(error))

@@ -22,14 +22,14 @@ _DANGER = "the flow opens its position even after a trigger has fired, and witho
 def refuse_beside_flow(connection: Connection) -> None:
     """Raise `RefusedError` while a locked leg is about to open a position of the account."""
     for chain in connection.venues:
-        if _is_reserved(connection, chain):
+        if is_reserved(connection, chain):
             raise RefusedError(
                 f"a flow is about to open a position on chain {chain.id}; {_DANGER}",
                 remedy="wait for the flow's outcome, or accept that with --force",
             )
 
 
-def _is_reserved(connection: Connection, chain: ChainSpec) -> bool:
+def is_reserved(connection: Connection, chain: ChainSpec) -> bool:
     """Return whether a flow holds the credit. A venue shows that only by refusing an opening."""
     for market in read_venue(connection, chain, "markets")[0][:1]:
         ((held, _, _),) = read_venue(connection, chain, "position", connection.account, market)

@@ -4,10 +4,10 @@ The price moves in each direction, with everything of the same underlying in pro
 triggers close their positions in the order in which that move reaches them.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import groupby, permutations
 
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg, LegKind
@@ -127,6 +127,18 @@ class TriggerOutlook:
                 and leg.chain not in covered
             ]
         return texts
+
+    def paired_sides(self, markets: Collection[str]) -> list[str]:
+        """Caution at each price at which both sides of a hedge in some markets have a trigger."""
+        return [
+            f"ONE SIDE CAN CLOSE ALONE: each venue has its own feed, so {stop} can fire without"
+            f" the take profit on chain {take.chain}, or the reverse, and leave the other side"
+            " unhedged. `keeper trade intent protect --close-other-side` closes it while it runs"
+            for stop, take in permutations(self.triggers, 2)
+            if (stop.kind, take.kind) == ("stop", "take")
+            and _level(stop) == _level(take)
+            and stop.market in markets
+        ]
 
     def dangers(self) -> list[TriggerDanger]:
         """Return the dangers at the triggers' prices; none unless the margin `is_known`."""

@@ -79,6 +79,7 @@ def review_triggers(
         outlook = outlook.with_prices(market, size, prices)
     dangers = outlook.dangers()
     review.cautions += [*(danger.text for danger in dangers), *outlook.open_sides()]
+    review.cautions += outlook.paired_sides({market.name for market, _, _ in changes})
     limits = {one: limit_of(connection, outlook, one) for one in outlook.triggers}
     review.cautions += [f"{one} {limit.problem}" for one, limit in limits.items() if limit.problem]
     chains = sorted({market.chain.id for market, _, prices in changes if prices.sets_any})
@@ -108,8 +109,9 @@ def _refuse_one_sided(dangers: Sequence[TriggerDanger], earlier: Sequence[Trigge
         if danger.is_one_sided and danger not in earlier:
             raise RefusedError(
                 danger.text,
-                remedy="give both sides a trigger at that price (`keeper trade account triggers"
-                " --both-sides`), deposit collateral, or accept the risk with --force",
+                remedy="deposit collateral, lessen the risk with a trigger on both sides (`keeper"
+                " trade account triggers --both-sides`), or accept it with --force, which"
+                " `keeper trade account order` and `triggers` take",
             )
 
 

@@ -233,6 +233,12 @@ def protect(
     market: Annotated[
         str, typer.Option(help="The market of --stop and --take, if you hold several.")
     ] = "",
+    close_other_side: Annotated[
+        bool,
+        typer.Option(
+            "--close-other-side", help="Close the side of a hedge that a trigger has left open."
+        ),
+    ] = False,
     receivers: Receivers = None,
     dry: Dry = False,
     yes: Yes = False,
@@ -248,6 +254,7 @@ def protect(
         stop=stop,
         take=take,
         market=market,
+        close_other_side=close_other_side,
     )
     with notifications(receivers or ()) as notify:
         confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, notify=notify)
