@@ -1,6 +1,6 @@
 """List the maintenance calls of the network's contracts, from final blocks.
 
-Committee.activate   the next committee's timelock has ended on every chain
+Committee.activate   the agreed key's timelock has ended on every chain
 Vault.finish         a decided payment has waited in the vault's queue
 Vault.move           a vault is being replaced
 Perps.distribute     the pot of auction prices is worth splitting
@@ -53,9 +53,10 @@ def upkeep_calls(
     table, now = block.table, network.clock(block.number, block.timestamp)
     rotation, committee = rotation_of(snapshot.state), spec.contract("Committee")
     if rotation and rotation.group_key and committee:
-        epoch = rotation.epoch + 1
+        epoch, key = rotation.epoch + 1, rotation.group_key
         change = None if installed(spec, table, epoch) else pending(spec, table, epoch)
-        if change and now >= change.ready_at and may_begin(network, blocks, epoch):
+        is_ready = change is not None and change.group_key == key and now >= change.ready_at
+        if change and is_ready and may_begin(network, blocks, epoch, key):
             members = tuple(member.address for member in rotation.selected)
             yield DueCall(spec.id, committee, "activate", (members,), change.ready_at, spec.id)
     # A queued payment that consensus did not decide was signed with a stolen key.
@@ -86,9 +87,12 @@ def min_pot(parameters: Parameters) -> int:
 
 
 def may_begin(
-    network: NetworkSpec, newest_blocks: Mapping[ChainId, IndexedBlock | None], epoch: int
+    network: NetworkSpec,
+    newest_blocks: Mapping[ChainId, IndexedBlock | None],
+    epoch: int,
+    group_key: int,
 ) -> bool:
-    """Return whether a change is ready on every chain, or is already installed on one.
+    """Return whether the change to a key is ready on every chain, or is already installed on one.
 
     The old key expires on a chain soon after the change, and the new key works only once all chains
     have changed, so a halted chain could otherwise block the others.
@@ -97,6 +101,7 @@ def may_begin(
         network: the contents of network.json.
         newest_blocks: the latest finalized block of each chain.
         epoch: the next epoch.
+        group_key: its agreed key. After a return to an older state, another one may be pending.
     """
     ready = []
     for spec in network.chains:
@@ -106,12 +111,14 @@ def may_begin(
         if newest is None:
             ready.append(False)
             continue
-        if installed(spec, newest.table, epoch) is not None:
-            return True
+        if (done := installed(spec, newest.table, epoch)) is not None:
+            return done.group_key == group_key
         change = pending(spec, newest.table, epoch)
         # `clock` selects the block's number or timestamp, whichever the contracts count time in.
         now = network.clock(newest.number, newest.timestamp)
-        ready.append(change is not None and now >= change.ready_at)
+        ready.append(
+            change is not None and change.group_key == group_key and now >= change.ready_at
+        )
     return all(ready)
 
 
