@@ -17,7 +17,7 @@ from keeper.common.condition import Condition, Remedy, bad, graded, ok, unknown
 from keeper.common.formatting import chain_name, count, gas, short
 from keeper.common.observed import Observed
 from keeper.common.schedule import Backoff
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, ceil_div
 from keeper.node.monitoring.node_checks import chain_condition
 from keeper.transactions.accounts import ACCOUNT_NAMES
 
@@ -40,6 +40,8 @@ MIN_TRANSACTIONS = 20
 """An account should hold gas for this many transactions, and for one at the chain's crash fee."""
 MAX_CLOCK_SKEW_S = 5
 """A block this far in the future means that the local clock is behind."""
+_SHOWN_WEI = 10**14
+"""The smallest amount that an alert shows."""
 GAS_GRADES = ("gas", "little_gas")
 _NAMES_BY_ROLE = {role.value: name for role, name in ACCOUNT_NAMES.items()}
 """The accounts' names in `keeper wallet`."""
@@ -78,6 +80,22 @@ class _Reading:
     def has_alert(self) -> bool:
         is_low = any(account.wei < account.minimum for account in self.accounts.values())
         return is_low or self.skew_s > MAX_CLOCK_SKEW_S
+
+
+def _shortage(chain: ChainId, role: str, account: GasBalance) -> str:
+    enough = count(account.affordable, "transaction") if account.affordable else "no transaction"
+    if account.affordable >= MIN_TRANSACTIONS:
+        enough = "no transaction at a crash's fee"
+    return (
+        f"the {_NAMES_BY_ROLE.get(role, role)} account 0x{account.address.hex()}"
+        f" has {gas(account.wei, chain)} on {chain_name(chain)}, enough for {enough}"
+    )
+
+
+def _top_up(chain: ChainId, account: GasBalance) -> Remedy:
+    """Advise a quarter more than the minimum, so that the next transaction raises no alert."""
+    wei = ceil_div(account.minimum * 5 // 4 - account.wei, _SHOWN_WEI) * _SHOWN_WEI
+    return Remedy(f"Send {gas(wei, chain)} on {chain_name(chain)} to", "0x" + account.address.hex())
 
 
 class GasBalanceMonitor:
@@ -203,26 +221,18 @@ class GasBalanceMonitor:
         yield self._clock_condition()
 
     def _gas(self, chain: ChainId, accounts: Mapping[str, GasBalance]) -> Condition:
-        """Describe an account that stops a duty, or else the one with the lowest balance."""
+        """Describe every low account. One that stops a duty comes first, and decides the kind."""
 
         def rank(role: str) -> tuple[bool, int]:
             return role in self._unused or accounts[role].affordable > 0, accounts[role].wei
 
-        role = min(accounts, key=rank)
-        lowest = accounts[role]
-        if lowest.wei >= lowest.minimum:
+        roles = sorted((at for at, one in accounts.items() if one.wei < one.minimum), key=rank)
+        if not roles:
             return ok("gas", str(chain))
-        where, address = chain_name(chain), "0x" + lowest.address.hex()
-        enough = count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
-        if lowest.affordable >= MIN_TRANSACTIONS:
-            enough = "no transaction at a crash's fee"
-        cause = (
-            f"the {_NAMES_BY_ROLE.get(role, role)} account {address}"
-            f" has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
-        )
-        kind, step = "little_gas" if lowest.affordable else "gas", f"Send gas on {where} to"
-        steps = Remedy(step, address), Remedy("See the advised amount:", "keeper wallet balances")
-        return bad(kind, str(chain), cause, *steps, tolerated=role in self._unused)
+        cause = "; ".join(_shortage(chain, role, accounts[role]) for role in roles)
+        steps = [_top_up(chain, accounts[role]) for role in roles]
+        kind = "little_gas" if accounts[roles[0]].affordable else "gas"
+        return bad(kind, str(chain), cause, *steps, tolerated=roles[0] in self._unused)
 
     def _clock_condition(self) -> Condition:
         readings = {chain: observed.value for chain, observed in self._readings.items()}

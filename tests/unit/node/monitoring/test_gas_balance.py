@@ -1,6 +1,7 @@
 """Alerts for low gas balances and for a slow clock."""
 
 import time
+from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any
 
@@ -187,3 +188,13 @@ async def test_a_doubted_balance_is_read_within_15_s_and_no_more_often(autojump_
         await trio.sleep(15)
         assert not conditions.health(monitor).ready
         nursery.cancel_scope.cancel()
+
+
+async def test_the_alert_names_each_empty_account_with_an_amount_that_ends_it(autojump_clock):
+    chain, senders = Chain(0), {"urgent": b"\1" * 20, "settlement": b"\2" * 20}
+    monitor = GasBalanceMonitor({BASE: chain}, senders, clock=TrioClock(100))
+    await alerts_after_a_poll(monitor)
+    (alert,) = conditions.alerts(monitor)
+    assert [step.command for step in alert.remedies] == ["0x" + at.hex() for at in senders.values()]
+    chain.wei = int(Decimal(alert.remedies[0].text.split()[1]) * 10**18)
+    assert not await alerts_after_a_poll(monitor)
