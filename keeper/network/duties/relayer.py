@@ -281,7 +281,7 @@ class DecisionRelayer:
     async def _ready(self, lane: RelayLane, due: list[PendingDecision]) -> _Ready:
         """Return the due decisions that can and must be sent, and queue the others again."""
         used = None if lane.kind is LaneKind.URGENT else self._used.get(due[0].decision.chain)
-        if used is not None and any(item.turn or item.attempts for item in due):
+        if used is not None and any(item.turn or item.attempts or item.refusal for item in due):
             await used.read()
         await trio.lowlevel.checkpoint()
         ready, now = [], self._clock()

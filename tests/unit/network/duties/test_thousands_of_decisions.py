@@ -150,3 +150,14 @@ async def test_a_runner_up_simulates_only_the_awards_that_no_log_shows_as_execut
     await run_for(14, runner)
     assert keeper.sent == {HALTED: 16, CHAIN: 3}
     assert keeper.watchers[CHAIN].requests == 1
+
+
+async def test_a_member_without_the_seal_learns_that_another_has_relayed(autojump_clock):
+    keeper = Keeper([decision := void(0)])
+    keeper.sealed_in = lambda *_: None
+    relayer = keeper.relayer(me=0, size=4)
+    await run_for(10, relayer)
+    assert "no seal" in next(relayer.pending()).cause
+    keeper.watchers[CHAIN].use(VAULT, decision.leaf)
+    await run_for(40, relayer)
+    assert not list(relayer.pending())
