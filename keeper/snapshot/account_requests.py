@@ -25,7 +25,7 @@ from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.credit import credit_refusal, credits_in_flight
 from keeper.snapshot.clearing.lenders import delay_of
 from keeper.snapshot.clearing.outstanding import asset_of
-from keeper.snapshot.clearing.release import release_refusal
+from keeper.snapshot.clearing.release import blocked_until, release_refusal
 from keeper.snapshot.decision_fields import ReleaseFields, fields_of
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.objects import AccountRequest
@@ -63,7 +63,7 @@ def withdrawal_requests(
                 yield row
             else:
                 yield _waiting(
-                    row,
+                    with_fields(row, blocked_until=blocked_until(budget.context, account)),
                     lambda part, at=request: release_refusal(budget, replace(at, amount=part)),
                     search=search,
                 )

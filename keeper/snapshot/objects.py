@@ -4,7 +4,7 @@ from msgspec import UNSET, UnsetType
 
 from keeper.common.json_object import ApiObject, Json
 from keeper.margin.cover import CoverLevel
-from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState, blocked_text
 
 
 class AccountLeg(ApiObject):
@@ -118,6 +118,14 @@ class AccountRequest(ApiObject):
     time: int = 0  # of a request to a pool, in Unix seconds
     token: str = ""  # the symbol of a withdrawal's token
     vault: str = ""  # the address of a withdrawal's vault
+    blocked_until: int = 0  # Unix seconds until which the account's withdrawals are blocked
+
+    @property
+    def cause(self) -> str:
+        """Why it waits or was refused, as a clause; empty if that is not known."""
+        if self.blocked_until:
+            return blocked_text(self.blocked_until)
+        return self.reason.text if self.reason else ""
 
 
 class CoinPayment(ApiObject):

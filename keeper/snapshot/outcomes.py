@@ -9,11 +9,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
+from keeper.common.formatting import utc_time
 from keeper.common.units import ChainId
 from keeper.contracts.records.pool import PoolRequest
 
 MAX_REMEMBERED = 4_096
 """Outcomes that a keeper remembers. They take about a megabyte."""
+_LAST_DATE = 2**33
+"""A keeper's answer may have any number, and a larger one could not be shown as a date."""
 
 
 class RequestKind(StrEnum):
@@ -73,6 +76,14 @@ _TEXTS = {
     Refusal.NO_SHARES: "the account has no share of the pool",
     Refusal.NO_LIQUIDITY: "open positions need the pool's capital",
 }
+
+
+def blocked_text(until: int) -> str:
+    """Return why an account gets no release. Older clients would reject a new `Refusal`."""
+    return (
+        f"keepers pay no withdrawal of this account until {utc_time(min(abs(until), _LAST_DATE))},"
+        " because it got a credit or a payment that the agreed state lacks"
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Mapping
 
 from keeper.common.condition import Remedy
-from keeper.common.pending_work import CHECK_ENDPOINTS, PendingWork
+from keeper.common.pending_work import CHECK_ENDPOINTS, READ_S, PendingWork
 from keeper.contracts.records.vault import WithdrawRequest
 from keeper.snapshot.decision_fields import ReleaseFields, fields_of
 from keeper.snapshot.decisions import Decision
@@ -34,6 +34,10 @@ subject has ended or was replaced."""
 _WITHDRAWAL = "withdrawal"
 _NAMES = {"Release": _WITHDRAWAL, "Credit": "credit", "Transfer": "transfer between accounts"}
 _BREAKER = Remedy("See when the breaker resets:", "keeper audit breaker explain")
+_WAIT = Remedy(
+    "Its owner can wait for that time, or use `keeper trade account exit` if the account has no"
+    " positions or debts."
+)
 _OWNER = Remedy(
     "Its owner sees the reason in `keeper trade account show`, and can take a large amount in parts"
     " with `keeper trade intent withdraw`."
@@ -71,6 +75,12 @@ def decision_work(decision: Decision, key: Hashable, expected_s: float, cause: s
         about=account if isinstance(account, bytes) else b"",
         remedy=remedy,
     )
+
+
+def unanswered_withdrawal(request: WithdrawRequest, cause: str, *, is_blocked: bool) -> PendingWork:
+    """Return the work of a final request that has had no release. A blocked one is overdue."""
+    work = lapsed_withdrawal(request)._replace(cause=cause)
+    return work._replace(remedy=_WAIT) if is_blocked else work._replace(expected_s=READ_S)
 
 
 def lapsed_withdrawal(request: WithdrawRequest) -> PendingWork:

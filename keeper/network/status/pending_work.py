@@ -1,15 +1,30 @@
 """List the pending work of a network node: its components' work, and the traders' requests."""
 
 from collections.abc import Iterator, Sequence
+from heapq import nlargest
+from operator import itemgetter
 
 from keeper.common.pending_work import PendingWork, Worker
-from keeper.contracts.records.vault import listed_requests, vaults
-from keeper.network.duties.decision_work import lapsed_withdrawal, withdrawal_id
+from keeper.contracts.records.vault import WithdrawRequest, balance, listed_requests, vaults
+from keeper.network.duties.decision_work import (
+    lapsed_withdrawal,
+    unanswered_withdrawal,
+    withdrawal_id,
+)
 from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.member import MemberWork
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing import backoff
+from keeper.snapshot.clearing.budget import Budget
+from keeper.snapshot.clearing.release import blocked_until, release_refusal
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.outcomes import Refusal, blocked_text
+from keeper.snapshot.settlement.order_book import value_uusd
+
+MAX_JUDGED = 16
+"""The largest unanswered withdrawals whose reasons are computed. Each needs a valuation."""
+_OWNERS_REASONS = Refusal.NOT_FREE, Refusal.NOT_HELD, Refusal.TOO_SMALL, Refusal.EXITING
+_QUEUED = "it waits for a place in the queue of releases"
 
 
 def pending_work(
@@ -29,22 +44,38 @@ def _listed(
     if isinstance(work, MemberWork):
         workers += [work.due_calls, work.payer, work.bridge_relayers, work.risk.conservation]
         workers += [work.hedger, work.deleverage]
-        yield from lapsed_withdrawals(work.snapshots.setting.network, snapshot)
+        yield from waiting_withdrawals(work.snapshots.setting.network, snapshot)
     for worker in workers:
         if worker is not None:
             yield from worker.pending()
 
 
-def lapsed_withdrawals(network: NetworkSpec, snapshot: Snapshot) -> Iterator[PendingWork]:
-    """Yield the open withdrawals whose release has expired, while they wait for another one."""
-    answered = backoff.decode(snapshot.state.rules.get("release", b""))
-    if not answered or snapshot.cache is None:
+def waiting_withdrawals(network: NetworkSpec, snapshot: Snapshot) -> Iterator[PendingWork]:
+    """Yield the final withdrawals without a release, unless their owners are the cause."""
+    if snapshot.cache is None:
         return
+    context = snapshot.cache.context
+    answered = backoff.decode(snapshot.state.rules.get("release", b""))
     in_flight = {withdrawal_id(one) for one in snapshot.state.outstanding if one.kind == "Release"}
+    unanswered = list[tuple[int, WithdrawRequest]]()
     for chain, table in snapshot.cache.sources.tables.items():
         for spec in vaults(network.chain(chain), table):
+            tokens = {token.address: token for token in spec.tokens}
             for request in listed_requests(spec, table, snapshot.legs):
-                if backoff.request_id(request) in answered:
-                    work = lapsed_withdrawal(request)
-                    if work.id not in in_flight:
-                        yield work
+                if (work := lapsed_withdrawal(request)).id in in_flight:
+                    continue
+                if until := blocked_until(context, request.account):
+                    yield unanswered_withdrawal(request, blocked_text(until), is_blocked=True)
+                elif backoff.request_id(request) in answered:
+                    yield work
+                elif request.token in tokens and request.amount <= balance(
+                    spec, table, request.account, request.token
+                ):
+                    value = value_uusd(tokens[request.token], request.amount, context.prices)
+                    unanswered.append((value, request))
+    budget = Budget(context, snapshot.state.outstanding if unanswered else ())
+    for _, request in nlargest(MAX_JUDGED, unanswered, key=itemgetter(0)):
+        if (reason := release_refusal(budget, request)) not in _OWNERS_REASONS:
+            yield unanswered_withdrawal(
+                request, reason.text if reason else _QUEUED, is_blocked=False
+            )

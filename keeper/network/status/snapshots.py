@@ -19,6 +19,7 @@ from keeper.settings.rules import rules_of
 from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.clearing.release import blocked_until
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -34,7 +35,7 @@ from keeper.snapshot.objects import (
     SealedPools,
     SealedStandby,
 )
-from keeper.snapshot.outcomes import RecentOutcomes, RequestState
+from keeper.snapshot.outcomes import RecentOutcomes, RequestState, blocked_text
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
 from keeper.snapshot.token_warnings import token_warnings
 from keeper.snapshot.watch_tree import watched
@@ -117,7 +118,10 @@ class SnapshotRoutes:
             waiting = (row for row in basis["requests"] if row["state"] is RequestState.WAITING)
             if any(row["servable"] is not None for row in waiting):
                 self._searched[account] = basis
-        if texts := list(token_warnings(sealed.cache.context, sealed.state.rules, account)):
+        texts = list(token_warnings(sealed.cache.context, sealed.state.rules, account))
+        if until := blocked_until(sealed.cache.context, account):
+            texts.append(blocked_text(until))
+        if texts:
             value |= {"warnings": [*value.get("warnings", ()), *texts]}
         duties = AccountDuties(self._watched_chains()).json()
         return value | basis | duties | self._changed_parameters(sealed)

@@ -59,9 +59,9 @@ class RequestDelay:
         self._was_uncovered = is_uncovered
 
     def _describe(self, request: AccountRequest) -> str:
-        if request.reason is None or request.reason is Refusal.NOT_FINAL:
+        if not request.cause or request.reason is Refusal.NOT_FINAL:
             return ""
-        text = f"keepers do not serve the request: {request.reason.text}"
+        text = f"keepers do not serve the request: {request.cause}"
         if request.servable:
             return f"{text}; they would serve {self._amount_text(request.servable)}"
         return text

@@ -129,8 +129,8 @@ class _OpenRequest:
         if delay := delay_text(limits, amount, 0 if is_final else limits.waits.decision_s):
             return delay
         reported = self._statement.request(RequestKind.WITHDRAW, chain.id, nonce)
-        if reported and reported.reason and reported.reason is not Refusal.NOT_FINAL:
-            return reported.reason.text
+        if reported and reported.cause and reported.reason is not Refusal.NOT_FINAL:
+            return reported.cause
         after = self._statement.without(*place, amount)
         if missing := after.missing(after.credits):
             return f"positions, credits or debts need about {dollars(missing)} of it"

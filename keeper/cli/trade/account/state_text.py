@@ -157,7 +157,7 @@ def _print_requests(state: MarginAccountState) -> None:
         (
             request.chain,
             f"{request.kind} {amount(request, request.amount)}",
-            f"{request.state}: {request.reason.text}" if request.reason else request.state,
+            f"{request.state}: {request.cause}" if request.cause else request.state,
             "-" if request.servable is None else amount(request, request.servable),
         )
         for request in state.requests
