@@ -35,6 +35,8 @@ from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
+from keeper.snapshot.rotation import rotation_of
+from keeper.snapshot.state import SnapshotState
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
@@ -47,6 +49,10 @@ KEEP_RUNNING = (
     "This keeper is still in the committee, which needs its votes until a successor takes over."
     " Keep it running until `keeper status` no longer shows the phase `member`, or until all"
     " members end the network."
+)
+SELECTED = (
+    "This keeper is selected for the next committee, and gets that seat although it leaves. Keep it"
+    " running until `keeper status` shows neither that wait nor the phase `member`."
 )
 
 
@@ -147,6 +153,16 @@ class _Bonds:
                 rows.append((name.replace("_", " "), item))
         print_rows("Bond, in the hub's native token", rows)
 
+    async def warn_if_needed(self) -> None:
+        """Say that the keeper must keep running if it has a seat, or is selected for one."""
+        if await self.has_seat():
+            typer.echo(KEEP_RUNNING, err=True)
+            return
+        state = self._agreed_state()
+        rotation = rotation_of(state) if state else None
+        if rotation and any(one.address == self.keys.address for one in rotation.selected):
+            typer.echo(SELECTED, err=True)
+
     async def has_seat(self) -> bool:
         """Return whether the keeper is in the hub's current committee."""
         committee = self.spec.chain(self.spec.hub).contract("Committee") or b""
@@ -156,10 +172,14 @@ class _Bonds:
 
     def _cooldown(self, keeper: bytes) -> Cooldown | None:
         """Return the period in which a keeper's bids rank last, as of the latest finalized view."""
+        state = self._agreed_state()
+        return None if state is None else cooldown_of(self.spec, state, keeper, CLOCK.unix_s())
+
+    def _agreed_state(self) -> SnapshotState | None:
         if not self.settings.store_file.exists():
             return None
         newest = Archive(Store(self.settings.store_file, read_only=True)).newest_state()
-        return None if newest is None else cooldown_of(self.spec, newest[1], keeper, CLOCK.unix_s())
+        return None if newest is None else newest[1]
 
 
 @app.command("register")
@@ -308,8 +328,7 @@ async def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = Fa
             remedy=f"keeper network bond withdraw, from {utc_time(until)}",
         )
     await bonds.show(await bonds.send(read_secret(admin_key), "leave", bonds.keys.address), as_json)
-    if await bonds.has_seat():
-        typer.echo(KEEP_RUNNING, err=True)
+    await bonds.warn_if_needed()
 
 
 @app.command()
@@ -334,8 +353,7 @@ async def withdraw(
             f"the bond is unbonding until {utc_time(until)}", remedy="repeat the command after that"
         ) from error
     await bonds.show(sent, as_json)
-    if await bonds.has_seat():
-        typer.echo(KEEP_RUNNING, err=True)
+    await bonds.warn_if_needed()
 
 
 @app.command()

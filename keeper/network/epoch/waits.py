@@ -228,10 +228,15 @@ class SeatWaits:
         return self._obstacle(unique_by_peer_id(eligible, members)) or self._delay(state)
 
     def _successor(self, state: Rotation) -> Wait | None:
-        """Return a member's wait for keepers to replace the members without an active bond."""
+        """Return a present or next member's wait for keepers to replace those without a bond."""
         members, bonds = self._setting.members, bonded(self._network, self._tables)
         gone = [member for member in members if member not in bonds]
-        if not gone or self._me not in members:
+        if self._me not in members:
+            if self._me in bonds or all(one.address != self._me for one in state.selected):
+                return None
+            text = "this keeper has no active bond, but gets a seat in the next committee"
+            return Wait("successor", f"{text}; keep it running until a successor has that seat")
+        if not gone:
             return None
         text = f"no active bond backs the seat of {', '.join(map(self._name, gone))}"
         if state.selected:

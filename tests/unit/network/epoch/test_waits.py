@@ -93,3 +93,10 @@ def test_a_successor_of_two_leaving_members_waits_only_for_its_selection():
     )
     (wait,) = SeatWaits(rules, snapshot, rules.tables, ME).all((), {})
     assert wait.code == "selection"
+
+
+def test_a_selected_keeper_that_leaves_must_keep_running():
+    called = tuple(Member(keeper, peer_of(keeper)) for keeper in (*keepers(4), ME))
+    waits, _ = waits_and_selection(4, status=LEAVING, selected=called, begins=TICK + 5)
+    assert [wait.code for wait in waits] == ["settling", "successor"]
+    assert "keep it running" in waits[1].text
