@@ -40,6 +40,7 @@ from keeper.network.status.consensus_checks import ConsensusConditions
 from keeper.network.status.cover import CoverReport
 from keeper.network.status.dashboard import NetworkDashboard
 from keeper.network.status.index_checks import IndexConditions
+from keeper.network.status.key_checks import KeyConditions
 from keeper.network.status.margins import MarginsRoute
 from keeper.network.status.network_checks import NetworkConditions
 from keeper.network.status.network_status import NetworkStatus
@@ -259,6 +260,7 @@ class Node(BaseNode):
         return (
             NetworkConditions(self.parts, self.epochs, self._network_status),
             ConsensusConditions(self.parts, self.epochs),
+            KeyConditions(self.epochs, self.config.keys),
             IndexConditions(
                 self.watchers, lambda: work.state if (work := self.epochs.work) else None
             ),

@@ -27,6 +27,7 @@ from typing import IO, cast
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.common.text import printable
+from keeper.node.backed_up import mark_backed_up, records_in
 from keeper.node.backup_state import BackupState, add_newest_state
 from keeper.node.earlier_home import RESTORED_FILE, mark_restored
 from keeper.settings import config
@@ -72,6 +73,7 @@ def save(home: Path, target: Path) -> int:
         raise ConfigError(
             "the file already exists", where=str(target), remedy="choose another name"
         )
+    records = records_in(home / "keys")  # a ceremony may end while the files are copied
     target.touch(mode=0o600)
     try:
         with (
@@ -88,6 +90,7 @@ def save(home: Path, target: Path) -> int:
     except BaseException:
         target.unlink()  # a partial backup would be mistaken for a complete one
         raise
+    mark_backed_up(home / "keys", records)
     return target.stat().st_size
 
 
@@ -152,6 +155,7 @@ def restore(source: Path, home: Path) -> None:
         # The markers come first and the settings last, so that a killed restore cannot vote.
         mark_restored(home / "keys")
         _unpack(source, home)
+        mark_backed_up(home / "keys", records_in(home / "keys"))
         (home / _UNPACKED_SETTINGS_FILE).rename(home / SETTINGS_FILE)
     except BaseException as error:
         for path in _contents(home) if home.is_dir() else ():

@@ -43,6 +43,7 @@ HOME_FILES = {
     "keys/addresses.json": Backup.COPY,  # this keeper's accounts
     "keys/epoch-*.voted": Backup.COPY,
     "keys/coins.signed": Backup.COPY,
+    "keys/backed-up": Backup.SKIP,  # what the last backup holds; each restore writes its own
     "keys/restored": Backup.SKIP,  # each restore writes its own
     "resume.request": Backup.SKIP,  # the operator's consent, until the member has read it
     "resume.answer": Backup.SKIP,

@@ -324,7 +324,7 @@
      },
      "annotations": {
       "summary": "Your keeper lacks gas.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Send the amount in the alert to the address in the alert. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Send the amounts in the alert to the addresses in the alert. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -589,6 +589,54 @@
      "annotations": {
       "summary": "No member can fail now.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Contact the operators of the members that the alert names. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperBadShares",
+     "expr": "keeper_trouble{kind=\"bad_shares\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A member cannot sign.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Ask its operator to restart it with this release, which repairs the share. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperKeyShare",
+     "expr": "keeper_trouble{kind=\"key_share\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Your keeper cannot sign.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperKeyBackup",
+     "expr": "keeper_trouble{kind=\"key_backup\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A key has no backup.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper backup create`, and keep the file on another machine. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperKeyRecord",
+     "expr": "keeper_trouble{kind=\"key_record\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A pending key is missing.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover`. The keeper's dashboard shows the cause."
      }
     },
     {

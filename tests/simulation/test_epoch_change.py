@@ -21,7 +21,6 @@ from keeper.network.epoch.ceremony import (
     ceremony_frame,
     fetch_committee,
     load_share,
-    read_recovery_record,
     recover_share,
     save_share,
     terms_of,
@@ -301,7 +300,7 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
             save_share(folder, 2, generated[index], "secret", TEST_KDF_COST)
             assert load_share(folder, SECOND, "secret") == generated[index][0]
         hall.networks[0].serve(
-            StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path / "0", q)
+            StreamProtocol.RECOVERY, lambda *_: (tmp_path / "0/recovery-2.bin").read_bytes()
         )
         recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
         assert recovered is not None
@@ -319,7 +318,7 @@ def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path
         generated = (await generate_keys(hall, SECOND))[0]
         save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
         hall.networks[0].serve(
-            StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path, q)
+            StreamProtocol.RECOVERY, lambda *_: (tmp_path / "recovery-2.bin").read_bytes()
         )
         hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
         rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)

@@ -169,6 +169,7 @@ class DashboardFixture:
                 committee=self.committee,
                 snapshots=self.snapshots,
                 waits=list,
+                shares=None,
             ),
         )
         self.status = NetworkStatus(

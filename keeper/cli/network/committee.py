@@ -6,7 +6,7 @@
     accept    each operator confirms the config hash, runs the ceremony and stores its share
     status    shows this home's shares and verifies them
     recover   restores a lost share from the ceremony's public record
-    reshare   creates new shares of the same key, after a theft or the loss of a share
+    reshare   creates new shares of the same key, after a share alone has leaked
 
 A plan (`CeremonyPlan`) is the content of the committee file. Members are numbered from 0 in the
 order of their cards, in all options and output; a seat is that number. Only `identifier` in the
@@ -18,6 +18,7 @@ failed ceremony names the missing or faulty members; restart it with or without 
 """
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -32,7 +33,7 @@ from keeper.cli.network.resume import resume
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_file
 from keeper.network.epoch import committee_files
-from keeper.network.epoch.ceremony import hello_number
+from keeper.network.epoch.ceremony import GeneratedKey, hello_number, key_of, supersedes
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, keys, network
@@ -49,6 +50,12 @@ from p2p.transport.multiaddrs import endpoint, is_loopback, wildcard_for
 
 MAX_RECOVERY_BYTES = 64 << 20
 """Size limit of a ceremony's recovery record."""
+
+RESHARE_LIMIT = (
+    "A thief of a member's operator key, identity key, home or backup can also open its new share."
+    " After such a theft, that member runs `keeper network bond leave` and joins with new keys, so"
+    " that the next committee generates another group key."
+)
 
 app = typer.Typer(no_args_is_help=True, help="Generate and recover the committee's threshold key.")
 
@@ -177,6 +184,9 @@ def reshare(
 
     The group key stays the same on every chain. The old share files are renamed: delete them once
     all members have finished, or the old shares remain usable.
+
+    This protects only against a share that has leaked without its home's other keys. Those keys
+    also open the new shares, so after the theft of a home or a backup, replace that member.
     """
     settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
@@ -191,6 +201,7 @@ def reshare(
     kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
     for path in files.replace(outcome.share, outcome.recovery, password, kdf_cost):
         console(err=True).print(f"retired: {path}")
+    typer.echo(RESHARE_LIMIT, err=True)
     _print_key("The key was reshared", plan, files, outcome.share, as_json)
 
 
@@ -381,7 +392,7 @@ def recover(
     ],
     home: Home,
 ) -> None:
-    """Recover this member's lost share from the ceremony's public record."""
+    """Recover this member's lost or outdated share from the ceremony's public record."""
     settings, own_keys = _open_home(home)
     try:
         recovery = Recovery.decode(read_file(record, MAX_RECOVERY_BYTES))
@@ -395,9 +406,35 @@ def recover(
     files = committee_files.KeyFiles(settings.keys, recovery.terms.epoch)
     if not any(committee_files.KeyFiles.all(settings.keys)):
         mark_imported(settings.keys)
-    files.restore(share, recovery, settings.password().encode())
+    password = settings.password().encode()
+    if _is_superseded(files, (share, recovery), own_keys):
+        files.replace(share, recovery, password, keyfile.PRODUCTION_KDF_COST)
+        typer.echo("The earlier share is retired. Restart the keeper if it runs.", err=True)
+    elif files.share.exists() and _has_other_key(files, share):
+        files.add_copy(recovery)
+        typer.echo(f"The record is stored. The keeper uses it if epoch {files.epoch} gets its key.")
+        return
+    else:
+        files.restore(share, recovery, password)
     member, key = share.identifier - 1, share.group.x_only.hex()
     typer.echo(f"{files.share}: the share of member {member} in the key 0x{key}")
+
+
+def _is_superseded(
+    files: committee_files.KeyFiles, given: GeneratedKey, own_keys: keys.Keys
+) -> bool:
+    """Return whether a home's share is of a given share's key, and of an earlier ceremony."""
+    with suppress(OSError, ValueError):
+        record = Recovery.decode(files.record.read_bytes())
+        share = record.recover_share(Secret(own_keys.identity))
+        return key_of(share) == key_of(given[0]) and supersedes(given, share, record)
+    return False
+
+
+def _has_other_key(files: committee_files.KeyFiles, share: KeyShare) -> bool:
+    with suppress(OSError, ValueError):
+        return Recovery.decode(files.record.read_bytes()).public_key() != share.group.verifying_key
+    return False
 
 
 app.command()(resume)

@@ -32,7 +32,7 @@ def resume(
     accepts_loss: Annotated[
         bool,
         typer.Option(
-            OPTION, help="Adopt a backup although the chains have executed decisions that it lacks."
+            OPTION, help="Adopt a backup although it lacks executed decisions or a pending key."
         ),
     ] = False,
 ) -> None:

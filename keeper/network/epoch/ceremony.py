@@ -33,7 +33,7 @@ from p2p.frost.keyfile import load_key_share
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
 from p2p.frost.suite import TAPROOT_SUITE
-from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
+from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery, unpack_hello
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, StreamProtocol
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
@@ -216,7 +216,7 @@ def ceremony_frame(item: Inbound) -> bytes | None:
     return item.frame[1:]
 
 
-# storing and serving shares and records
+# storing shares and reading records
 
 
 def load_share(folder: Path, committee: Committee, password: str) -> KeyShare | None:
@@ -238,6 +238,11 @@ def _belongs_to(files: KeyFiles, committee: Committee) -> bool:
     return Recovery.decode(files.record.read_bytes()).terms.config == committee.config
 
 
+def key_of(share: KeyShare) -> int:
+    """Return the group key of a share as the contracts store it."""
+    return int.from_bytes(share.group.x_only, "big")
+
+
 def save_share(
     folder: Path,
     epoch: int,
@@ -247,9 +252,9 @@ def save_share(
 ) -> None:
     """Write the encrypted share, and the public record that restores it with the identity key.
 
-    Existing files of this epoch are retired. They belong to a committee that was never installed,
-    or remain after a share was lost. `cost` is the Argon2id cost of deriving a key from the
-    password.
+    Existing files of this epoch are retired. They are of a key that was never installed, are from
+    before a resharing, or remain after a share was lost. `cost` is the Argon2id cost of deriving a
+    key from the password.
 
     Raises:
         KeyFileError: a file cannot be written.
@@ -262,36 +267,59 @@ def save_share(
     log.warning(
         "key_files_retired",
         files=[path.name for path in retired],
-        cause=f"they are incomplete, or of other members than the bonds select for epoch {epoch}",
+        cause=f"they are incomplete, or not of the current ceremony of epoch {epoch}",
     )
 
 
-def read_recovery_record(folder: Path, request: bytes) -> bytes:
-    """Return the recovery record of the requested epoch (4 bytes), or empty bytes.
+def requested_epoch(request: bytes) -> int:
+    """Return the epoch of a request for a record, which is 4 bytes long.
 
     Raises:
         RemoteFault: the request is malformed.
     """
     if len(request) != 4:
         raise RemoteFault("peer", Reason.MALFORMED, "not an epoch")
-    record = KeyFiles(folder, int.from_bytes(request, "big")).record
-    return record.read_bytes() if record.exists() else b""
+    return int.from_bytes(request, "big")
+
+
+def is_of_committee(record: Recovery, committee: Committee) -> bool:
+    """Return whether a record claims to be of a committee's key generation or of a resharing."""
+    return replace(record.terms, old=None, dealers=()) == terms_of(committee)
+
+
+def open_record(record: Recovery, committee: Committee, keys: Keys) -> GeneratedKey | None:
+    """Return this keeper's share, if all members of the committee have signed the record."""
+    with suppress(ValueError):
+        if is_of_committee(record, committee):
+            return record.recover_share(Secret(keys.identity)), record
+    return None
+
+
+def supersedes(other: GeneratedKey, share: KeyShare, record: Recovery | None) -> bool:
+    """Return whether a ceremony came after that of a share of the same key, and of its record.
+
+    A resharing names the shares that it replaces. Two that are further apart are ordered by the
+    median of the times with which the members' hellos begin, so no faulty clock decides.
+    """
+    other_share, other_record = other
+    if other_record.terms.old is None or other_share.group == share.group:
+        return False
+    if record is None or record.terms.old is None or other_record.terms.old == share.group:
+        return True
+    return record.terms.old != other_share.group and _began(other_record) > _began(record)
+
+
+def _began(record: Recovery) -> bytes:
+    return sorted(unpack_hello(hello.body)[1] for hello in record.hellos)[len(record.hellos) // 2]
 
 
 async def recover_share(committee: Committee, keys: Keys, network: Network) -> GeneratedKey | None:
-    """Fetch the ceremony's record from the other members, and return this keeper's share of it.
-
-    The record is that of the latest ceremony, because the key may have been reshared. The terms are
-    therefore compared without `old` and `dealers`, which only a resharing sets.
-    """
+    """Fetch the ceremony's record from the other members, and return this keeper's share of it."""
     for member in committee.members:
-        if member.peer_id == keys.peer_id:
-            continue
-        record = await _ask_record(member.peer_id, committee.epoch, network)
-        if record is None or replace(record.terms, old=None, dealers=()) != terms_of(committee):
-            continue
-        with suppress(ValueError):  # a record opens only if all members signed it
-            return record.recover_share(Secret(keys.identity)), record
+        if member.peer_id != keys.peer_id:
+            record = await ask_record(member.peer_id, committee.epoch, network)
+            if record is not None and (generated := open_record(record, committee, keys)):
+                return generated
     return None
 
 
@@ -304,7 +332,7 @@ async def fetch_committee(
     and the registered config hash verifies them, so the responding peer need not be trusted.
     """
     for peer in peers:
-        record = await _ask_record(peer, epoch.number, network)
+        record = await ask_record(peer, epoch.number, network)
         # `hosts` are the peer ids of the ceremony's participants.
         peer_ids = () if record is None else record.terms.hosts
         if len(peer_ids) == len(epoch.members):
@@ -315,7 +343,8 @@ async def fetch_committee(
     return None
 
 
-async def _ask_record(peer: bytes, epoch: int, network: Network) -> Recovery | None:
+async def ask_record(peer: bytes, epoch: int, network: Network) -> Recovery | None:
+    """Return a peer's unverified record of an epoch's key, or None if it supplies none."""
     try:
         with trio.fail_after(RECORD_TIMEOUT_S):
             raw = await network.request(peer, StreamProtocol.RECOVERY, epoch.to_bytes(4, "big"))

@@ -3,7 +3,8 @@
     Card   one operator's address and peer id, signed by both keys to bind them together
     Plan   all cards in member order, network, epoch, parameters ──▶ config, `p2p.types.Committee`
     Files  keys/share-<epoch>.key is encrypted; recovery-<epoch>.bin and group-<epoch>.bin are
-           public. They are never overwritten: a reshare renames them.
+           public. They are never overwritten: a reshare renames them. A record from a peer is
+           stored as recovery-<epoch>.copy-<number>.bin.
 
 A plan is the committee file. It contains no secret. Operators compare its config hash out of band.
 """
@@ -24,6 +25,8 @@ from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.files import read_json, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
+from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.node.backed_up import is_backed_up
 from keeper.settings.keys import Keys
 from p2p import identity
 from p2p.frost import keyfile
@@ -277,6 +280,15 @@ class KeyFiles:
         """The share, the record and the group key."""
         return self.share, self.record, self.group
 
+    def records(self) -> list[Path]:
+        """Return the epoch's records: that of the share, then the copies and the retired ones."""
+        others = sorted(self.folder.glob(f"recovery-{self.epoch}.*.bin"))
+        return [self.record, *others] if self.record.exists() else others
+
+    def add_copy(self, recovery: Recovery) -> None:
+        """Store a peer's record beside any other. Raises KeyFileError."""
+        keyfile.write_new(_free_name(self.record, "copy"), recovery.encode())
+
     @classmethod
     def all(cls, folder: Path) -> Iterator["KeyFiles"]:
         """Iterate over the epochs for which a folder has a share, in ascending order."""
@@ -355,8 +367,25 @@ def card_addresses(folder: Path) -> tuple[str, ...]:
     return tuple(read_text(key_files[-1].addresses).split())
 
 
-def _free_name(path: Path) -> Path:
+def epochs_without_backup(folder: Path, current: int) -> list[int]:
+    """Return the epochs, from the current one on, whose share no backup can restore.
+
+    The network's first ceremony is left out. The founder gets its record, and an earlier backup has
+    no agreed state to continue from.
+    """
+    epochs = []
+    for files in KeyFiles.all(folder):
+        with suppress(OSError, ValueError):  # `committee status` reports an unusable record
+            if files.epoch >= current and not is_backed_up(
+                folder, raw := files.record.read_bytes()
+            ):
+                is_first = files.epoch == FIRST_EPOCH and Recovery.decode(raw).terms.old is None
+                epochs += [] if is_first else [files.epoch]
+    return epochs
+
+
+def _free_name(path: Path, label: str = "retired") -> Path:
     number = 1
-    while (candidate := path.with_name(f"{path.stem}.retired-{number}{path.suffix}")).exists():
+    while (candidate := path.with_name(f"{path.stem}.{label}-{number}{path.suffix}")).exists():
         number += 1
     return candidate

@@ -5,7 +5,7 @@ logs are read up to each chain's head, because its newest blocks become final la
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from keeper.chain.index.table import FOLDING, IndexedLog
@@ -17,9 +17,17 @@ from keeper.common.formatting import chain_name, count, truncated_dollars
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import BlockNumber, ChainId, symbol_text
+from keeper.contracts.records.committee import (
+    CHANGE_PROPOSED,
+    EPOCH_INSTALLED,
+    FIRST_EPOCH,
+    installed,
+    pending,
+)
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.contracts.records.vault import vaults
+from keeper.network.epoch.records import PendingKey
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot import forgery
 from keeper.snapshot.derive import Snapshot
@@ -37,11 +45,13 @@ class LostDecisions:
         forged: how the rules will see them, with times counted from 0.
         unfinal: how many payments between accounts are in blocks that are not final yet.
         unread: chain → why its logs could not be read.
+        pending: the keys that wait for their activation, whether the state knows them or not.
     """
 
     forged: Forgery
     unfinal: int
     unread: Mapping[ChainId, str]
+    pending: tuple[PendingKey, ...] = ()
 
     @property
     def may_exist(self) -> bool:
@@ -56,6 +66,7 @@ async def find_lost_decisions(
     tables = {}
     unread = {}
     unfinal = set[bytes]()
+    pending_keys = list[PendingKey]()
     for chain, watcher in watchers.items():
         if watcher.spec.ledger:  # a Bitcoin-family chain logs no decision
             continue
@@ -70,14 +81,31 @@ async def find_lost_decisions(
             continue
         tables[chain] = FOLDING.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
         final = watcher.index.newest.number if watcher.index.newest else -1
-        unfinal.update(log.topics[1] for log in logs if log.block.number > final)
+        new = [log for log in logs if log.block.number > final]
+        unfinal.update(log.topics[1] for log in new)
+        pending_keys += _pending_key(watcher, new)
     known = (
         *(decision.leaf for decision in snapshot.state.outstanding),
         *forgery.unspent_leaves(snapshot.state.rules.get(forgery.UNSPENT_KEY, b"")),
     )
     forged = forgery.advance(b"", network, tables, known, now_s=0)
     payments = (one for one in forged.new_effects if one.source.strip(b"\0"))
-    return LostDecisions(forged, sum(one.leaf in unfinal for one in payments), unread)
+    pending_keys.sort(key=lambda key: key.ready_at)
+    count_unfinal = sum(one.leaf in unfinal for one in payments)
+    return LostDecisions(forged, count_unfinal, unread, tuple(pending_keys))
+
+
+def _pending_key(watcher: Watcher, unfinal: Sequence[Log]) -> Iterator[PendingKey]:
+    """Yield the key of a chain's last proposed change, unless the chain has installed it."""
+    if (final := watcher.index.newest) is None:
+        return
+    logs = (log for log in unfinal if log.topics[0] != GIVEN_TOPIC)
+    table = final.table.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
+    epoch = FIRST_EPOCH
+    while installed(watcher.spec, table, epoch):
+        epoch += 1
+    if change := pending(watcher.spec, table, epoch):
+        yield PendingKey.of(epoch, change)
 
 
 async def _logs_from(watcher: Watcher, first: int) -> tuple[Log, ...]:
@@ -86,7 +114,8 @@ async def _logs_from(watcher: Watcher, first: int) -> tuple[Log, ...]:
         raise RemoteFault("its endpoints", Reason.MISSING_BLOCK, "they are behind the state")
     successors = [vault.vault for vault in vaults(spec, newest.table)[1:]]
     addresses = [*(address for _, address in spec.contracts), *successors]
-    return await watcher.chain.history(addresses, BlockNumber(first), head, (GIVEN_TOPIC,))
+    topics = GIVEN_TOPIC, CHANGE_PROPOSED, EPOCH_INSTALLED
+    return await watcher.chain.history(addresses, BlockNumber(first), head, topics)
 
 
 def describe(network: NetworkSpec, lost: LostDecisions) -> Iterator[str]:
@@ -108,7 +137,6 @@ def describe(network: NetworkSpec, lost: LostDecisions) -> Iterator[str]:
         yield f"  and {len(effects) - MAX_LISTED:,} more"
     yield "The rules will take them for forged:"
     yield "- The members revoke the group key, and report `stolen` until a new one has taken over."
-    yield "  Create new backups once that key is generated, because the present ones lack it."
     if any(effect.source.strip(b"\0") for effect in effects):
         yield (
             "- The receiver of a transfer or a bonus owes it back, and the rules decide again what"

@@ -39,17 +39,21 @@ from keeper.network.epoch.ceremony import (
     ceremony_frame,
     fetch_committee,
     generate_key,
+    key_of,
     load_share,
-    recover_share,
+    open_record,
     save_share,
+    supersedes,
 )
 from keeper.network.epoch.committee_files import LOST_IDENTITY_REMEDY, KeyFiles
 from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.member import MemberWork, rules
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
+from keeper.network.epoch.records import CeremonyRecords, NamedKey
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.resume import Resumer
 from keeper.network.epoch.session import ConsensusSession
+from keeper.network.epoch.share_check import ShareCheck
 from keeper.network.epoch.unbonding import UnbondingEnd
 from keeper.network.objects import GeneratedKeyStatus
 from keeper.network.status.snapshots import SnapshotRoutes
@@ -58,7 +62,7 @@ from keeper.node.earlier_home import mark_imported, mark_restored_if_imported
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.rules import RULE_SETS
-from keeper.snapshot.rotation import is_closed
+from keeper.snapshot.rotation import Rotation, is_closed, rotation_of
 from p2p.consensus.journal import Journal
 from p2p.frost.keys import KeyShare
 from p2p.frost.transcript import Recovery
@@ -70,6 +74,8 @@ log = structlog.get_logger(__name__)
 POLL_S = 0.5
 MAX_RECORD_ATTEMPTS = 20
 """Rounds of requests for a ceremony's record. Links take a few seconds to connect."""
+RECORD_RETRY_S = 5.0
+"""The pause between the later rounds, while the keeper raises an alert."""
 
 
 class EpochManager:
@@ -85,7 +91,10 @@ class EpochManager:
         """
         self.parts, self._config, self._kdf_cost = parts, config, kdf_cost
         self.registry = CommitteeRegistry(parts.network, parts.watchers, parts.store)
-        self.keygen = NextCommitteeKeygen(parts, config.keys, config.password, kdf_cost)
+        self.records = CeremonyRecords(parts, config.keys, self.registry, self._rotation)
+        self.keygen = NextCommitteeKeygen(
+            parts, config.keys, config.password, kdf_cost, self.records
+        )
         me = parts.keys.address
         self._unbonding = UnbondingEnd(
             parts.watchers[parts.network.hub], me, partial(self.registry.bond_status, me)
@@ -93,12 +102,19 @@ class EpochManager:
         self.phase = "starting"
         self.committee: Committee | None = None
         self.work: MemberWork | FollowerWork | None = None
+        self.shares: ShareCheck | None = None
+        """Compares the members' shares, while this keeper is a member."""
+        self.lacks_share = False
+        """Whether this member waits for the record from which it can recover its share."""
+        self._later_share: GeneratedKey | None = None
         self.generated: Json[GeneratedKeyStatus] | None = None
         """The first key and its members, for /status, once this keeper has a share of it."""
         self._first_ceremony: KeyCeremony | None = None
         self._abandoned = 0
         """The latest epoch that the network finished without this keeper."""
-        self._resumer = Resumer(parts, self.registry, self._session, self._restart_from)
+        self._resumer = Resumer(
+            parts, self.registry, self.records, self._session, self._restart_from
+        )
         self._work_scope = trio.CancelScope()
         self._newer_state: AdoptableState | None = None
         """A state that the operator has agreed to continue from, until its epoch has started."""
@@ -111,6 +127,10 @@ class EpochManager:
     def snapshots(self) -> SnapshotRoutes | None:
         """The snapshots that this keeper can serve, or None while no epoch is active."""
         return None if self.work is None else self.work.snapshots
+
+    def _rotation(self) -> Rotation | None:
+        newest = self.snapshots.newest if self.snapshots else None
+        return None if newest is None else rotation_of(newest.state)
 
     def missing(self) -> list[str]:
         """Return the peers that the first ceremony waits for."""
@@ -173,6 +193,7 @@ class EpochManager:
         """Work through the epochs until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.keygen.run)
+            nursery.start_soon(self.parts.restarter.run, "ceremony records", self.records.run)
             nursery.start_soon(self.parts.restarter.run, "unbonding reader", self._unbonding.run)
             nursery.start_soon(self.parts.restarter.run, "resume requests", self._resumer.run)
             while True:
@@ -299,11 +320,13 @@ class EpochManager:
             self._kdf_cost,
         )
 
-    async def _share_of(self, committee: Committee, epoch: Epoch) -> KeyShare:
-        """Return this member's share from disk, or restore it from another member's record.
+    async def _share_of(
+        self, committee: Committee, epoch: Epoch
+    ) -> tuple[KeyShare, Recovery | None]:
+        """Return this member's share with its record. Wait until a peer or the operator has one.
 
         Raises:
-            ConfigError: the share is lost.
+            ConfigError: the seat belongs to another identity.
         """
         if not self._is_seated(committee):
             raise ConfigError(
@@ -313,23 +336,34 @@ class EpochManager:
             )
         if not any(KeyFiles.all(self._config.keys)):  # the keys may have been copied by hand
             mark_imported(self._config.keys)
-        share = await self._load_share(committee) or await self._recover_share(committee)
-        if share is None or int.from_bytes(share.group.x_only, "big") != epoch.group_key:
-            raise ConfigError(
-                f"this keeper has no key share for epoch {epoch.number}",
-                where=str(self._config.keys),
-                remedy="start it again when another member is reachable, or give that member's"
-                f" recovery-{epoch.number}.bin to: keeper network committee recover",
-            )
-        return share
+        share = await self._find_share(committee, epoch)
+        while share is None:
+            self.phase, self.work, self.shares, self.lacks_share = "starting", None, None, True
+            await trio.sleep(RECORD_RETRY_S)
+            share = await self._find_share(committee, epoch, attempts=1)
+        self.lacks_share = False
+        record = self.records.held(epoch.number, epoch.group_key)
+        opened = open_record(record, committee, self._keys) if record else None
+        if opened is None or opened[0].group == share.group:
+            return share, opened[1] if opened else None
+        if not supersedes(opened, share, None):
+            return share, None
+        await self._save_share(committee, opened)
+        return opened
 
     def _is_seated(self, committee: Committee) -> bool:
         return Member(self._keys.address, self._keys.peer_id) in committee.members
 
-    async def _recover_share(self, committee: Committee) -> KeyShare | None:
-        for _ in range(MAX_RECORD_ATTEMPTS):
-            generated = await recover_share(committee, self._keys, self.parts.p2p)
-            if generated is not None:
+    async def _find_share(
+        self, committee: Committee, epoch: Epoch, attempts: int = MAX_RECORD_ATTEMPTS
+    ) -> KeyShare | None:
+        """Return a share of the registered key from disk, or restore it from the key's record."""
+        share = await self._load_share(committee)
+        if share is not None and key_of(share) == epoch.group_key:
+            return share
+        for _ in range(attempts):
+            record = await self.records.find(NamedKey(epoch.number, epoch.group_key, epoch.config))
+            if record and (generated := open_record(record, committee, self._keys)):
                 await self._save_share(committee, generated)
                 return generated[0]
             await trio.sleep(POLL_S)
@@ -339,9 +373,9 @@ class EpochManager:
         """Return the previous committee and this keeper's share, if UTXOs may be under its key."""
         epoch = self.registry.epoch(number - 1) if self.parts.network.has_bitcoin_chain else None
         committee = None if epoch is None else self.registry.committee(epoch)
-        if committee is None or not self._is_seated(committee):
+        if epoch is None or committee is None or not self._is_seated(committee):
             return ()
-        share = await self._load_share(committee) or await self._recover_share(committee)
+        share = await self._find_share(committee, epoch)
         return () if share is None else ((committee, share),)
 
     # one epoch
@@ -373,17 +407,19 @@ class EpochManager:
             return
         log.info("epoch", number=epoch.number, members=committee.size)
         if self._keys.address in epoch.members:
-            share = await self._share_of(committee, epoch)
+            share, record = await self._share_of(committee, epoch)
             earlier = await self._previous_shares(epoch.number)
             mark_restored_if_imported(self._config.keys)
             self.phase = "member"
+            self.shares = ShareCheck(committee, self._keys, self.parts.p2p, share, record)
             self.work = MemberWork(
                 self.parts, self._config, committee, share, self.registry, self.keygen, earlier
             )
+            self.work.session.on_invalid_share = self.shares.on_invalid_share
             if self._newer_state is not None:
                 self.work.session.consent_to_resume()
         else:
-            self.phase = "follower"
+            self.phase, self.shares = "follower", None
             self.work = FollowerWork(
                 self.parts,
                 self._config,
@@ -394,15 +430,26 @@ class EpochManager:
                 self.keygen,
             )
         await self._run_work(self.work, epoch)
+        if self._later_share is not None:
+            later, self._later_share = self._later_share, None
+            await self._save_share(committee, later)
+            log.warning("share_repaired", epoch=epoch.number, cause="the key has been reshared")
 
     async def _run_work(self, work: MemberWork | FollowerWork, epoch: Epoch) -> None:
         self._newer_state = None
-        with trio.CancelScope() as self._work_scope:
+        async with trio.open_nursery() as nursery:
+            self._work_scope = nursery.cancel_scope
+            if self.shares is not None:
+                nursery.start_soon(self.shares.run, self._restart_with)
             if not await work.run():
                 log.warning("left_behind", epoch=epoch.number)
                 self._abandoned = epoch.number
-        self._work_scope.cancel()  # the session has ended, and takes no more requests
+            self._work_scope.cancel()  # the session has ended, and takes no more requests
         self._adopt_newer_state()
+
+    def _restart_with(self, later: GeneratedKey) -> None:
+        self._later_share = later
+        self._work_scope.cancel()
 
     def _adopt_newer_state(self) -> None:
         if self._newer_state is not None:

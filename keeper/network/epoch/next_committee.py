@@ -7,6 +7,9 @@ Both current members and followers can be selected, and the consensus state deci
 ceremony ends. A keeper whose software lacks the next epoch's rule set does not take part and does
 not become a member.
 
+After a return to an older state, a chain may still hold a key of the selected committee, which
+anyone can activate. Its members then take that key from its record instead of generating another.
+
 An epoch is `closed` once every chain has installed the next one.
 """
 
@@ -21,24 +24,30 @@ from keeper.common.encrypted_file import KdfCost
 from keeper.common.json_object import Json
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.ceremony import (
+    RETRY_S,
     CeremonyFailed,
+    GeneratedKey,
     KeyCeremony,
     generate_key,
+    key_of,
     load_share,
-    read_recovery_record,
+    open_record,
     save_share,
 )
+from keeper.network.epoch.records import CeremonyRecords, NamedKey
 from keeper.network.objects import NextCommitteeStatus
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
 from p2p.consensus.journal import Journal
 from p2p.identity import peer_id_text
-from p2p.port import StreamProtocol
 from p2p.scoring import ACCEPT, Verdict
 from p2p.types import Committee, Member
 
 log = structlog.get_logger(__name__)
+
+MAX_SEARCHES = 3
+"""The searches for the record of a pending key, before a ceremony makes another key."""
 
 
 class NextCommitteeKeygen:
@@ -48,7 +57,12 @@ class NextCommitteeKeygen:
     """
 
     def __init__(
-        self, parts: NodeComponents, folder: Path, password: Callable[[], str], kdf_cost: KdfCost
+        self,
+        parts: NodeComponents,
+        folder: Path,
+        password: Callable[[], str],
+        kdf_cost: KdfCost,
+        records: CeremonyRecords,
     ) -> None:
         """Store the dependencies.
 
@@ -57,6 +71,7 @@ class NextCommitteeKeygen:
             folder: stores the shares.
             password: returns their password.
             kdf_cost: the key derivation cost for new key files.
+            records: finds the record of a key that exists already.
         """
         self._parts, self._folder, self._password, self._kdf_cost = (
             parts,
@@ -71,9 +86,8 @@ class NextCommitteeKeygen:
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
         self._changed = trio.Event()
-        parts.p2p.serve(
-            StreamProtocol.RECOVERY, lambda _, request: read_recovery_record(folder, request)
-        )
+        self._records = records
+        self._agreed_key = 0
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
@@ -82,8 +96,10 @@ class NextCommitteeKeygen:
             selected = state.next_committee(self._parts.network)
             is_running = state.in_ceremony(snapshot.header.tick) or state.closed
             is_running = is_running and state.rule_set in RULE_SETS
-        if (selected, is_running) != (self.selected, self._is_running):
-            if selected != self.selected:
+        self._agreed_key = state.group_key if state else 0
+        has_other_key = self._agreed_key and self._key not in (0, self._agreed_key)
+        if (selected, is_running) != (self.selected, self._is_running) or has_other_key:
+            if selected != self.selected or has_other_key:
                 self._key, self._culprits = 0, frozenset()
                 if selected is not None:  # a member may change its peer id before it is seated
                     Journal(self._parts.store).store_committee(selected)
@@ -147,9 +163,9 @@ class NextCommitteeKeygen:
 
     async def _take_part(self, committee: Committee, nursery: trio.Nursery) -> None:
         share = await trio.to_thread.run_sync(load_share, self._folder, committee, self._password())
-        if share is None:
+        if share is None or self._agreed_key not in (0, key_of(share)):
             parts = self._parts
-            generated = await generate_key(
+            generated = await self._existing_key(committee) or await generate_key(
                 parts.network,
                 committee,
                 parts.keys,
@@ -167,8 +183,27 @@ class NextCommitteeKeygen:
                 self._kdf_cost,
             )
             share = generated[0]
-        self._key = int.from_bytes(share.group.x_only, "big")
+        self._key = key_of(share)
         log.info("next_key", epoch=committee.epoch, group=share.group.x_only.hex())
+
+    async def _existing_key(self, committee: Committee) -> GeneratedKey | None:
+        """Return a share of the agreed key, or of a pending one whose record can be found."""
+        searches = 0
+        while self._agreed_key or searches < MAX_SEARCHES:
+            pending = (
+                key for key in self._records.pending_keys() if key.config == committee.config
+            )
+            group_key = self._agreed_key or next((key.group_key for key in pending), 0)
+            if not group_key:
+                break
+            record = await self._records.find(
+                NamedKey(committee.epoch, group_key, committee.config)
+            )
+            if record and (generated := open_record(record, committee, self._parts.keys)):
+                return generated
+            searches += 1
+            await trio.sleep(RETRY_S)
+        return None
 
     def _on_start(self, ceremony: KeyCeremony) -> None:
         self._ceremony = ceremony

@@ -1,22 +1,23 @@
 """Answer `keeper network committee resume`: choose the state to continue from, and consent.
 
     own final state, own backup, the peers' states and backups ─▶ the newest certified one
-        ─▶ the executed decisions that it lacks, and the frozen coins ─▶ the operator agrees
+        ─▶ the executed decisions that it lacks, pending keys, frozen coins ─▶ the operator agrees
         ─▶ not its own final state? adopt it, and start its epoch again ─▶ consent to a skip
 
 docs/explanation/decisions/0006-lost-vote-logs.md has the argument.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import structlog
 from msgspec.structs import replace
 
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.clock import CLOCK
-from keeper.common.formatting import count, utc_time
+from keeper.common.formatting import count, sentence, utc_time
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.lost_decisions import LostDecisions, describe, find_lost_decisions
+from keeper.network.epoch.records import FIND_RECORD, CeremonyRecords, PendingKey, recover_command
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.resume_request import (
     OPTION,
@@ -41,6 +42,10 @@ _NOT_HALTED = (
     "consensus has not halted on this keeper",
     "wait until `keeper status` says that consensus has halted",
 )
+_NO_RECORD = (
+    "a committee change is pending whose key no linked keeper has",
+    f"recover that key, or let the members replace it with {OPTION}",
+)
 _NO_STATE = (
     "this keeper has no agreed state to continue from",
     "link it to a member that has its database, or a backup of this or the previous committee that"
@@ -54,6 +59,7 @@ class Resumer:
     Args:
         parts: the node's components.
         registry: the registered committees.
+        records: finds the records of pending keys.
         session: returns the active session, or None unless this keeper is a member.
         on_newer: receives a state that must replace the active epoch's, by a call of `adopt`.
     """
@@ -62,10 +68,11 @@ class Resumer:
         self,
         parts: NodeComponents,
         registry: CommitteeRegistry,
+        records: CeremonyRecords,
         session: Callable[[], ConsensusSession | None],
         on_newer: Callable[[AdoptableState], None],
     ) -> None:
-        self._parts, self._registry = parts, registry
+        self._parts, self._registry, self._records = parts, registry, records
         self._session, self._on_newer = session, on_newer
         self._states = NewestState(BackupState(parts.store), parts.p2p)
 
@@ -105,8 +112,11 @@ class Resumer:
         if not is_old and (survey.newer or not core.is_stalled):
             return _refused(ResumeAnswer(request.id), *_NOT_HALTED)
         lost = await find_lost_decisions(parts.network, parts.watchers, snapshot)
-        lines = tuple(self._lines(session.committee, snapshot, survey, lost))
+        held = await self._held(lost.pending)
+        lines = *self._lines(session.committee, snapshot, survey, lost), *self._key_lines(held)
         plan = ResumeAnswer(request.id, snapshot.header.view, lines)
+        if not all(held.values()) and not request.accepts_loss:
+            return _refused(plan, *_NO_RECORD)
         if survey.newer and (refusal := self._obstacle(request, session.committee, survey, lost)):
             return _refused(plan, *refusal)
         if lost.unfinal:
@@ -126,6 +136,26 @@ class Resumer:
         else:
             session.consent_to_resume()
         return plan
+
+    async def _held(self, pending: Iterable[PendingKey]) -> dict[PendingKey, bool]:
+        """Return whether each pending key's record can be found, with its earliest deadline."""
+        held: dict[PendingKey, bool] = {}
+        for key in pending:
+            if all(key.group_key != other.group_key for other in held):
+                held[key] = await self._records.find(key) is not None
+        return held
+
+    def _key_lines(self, held: Mapping[PendingKey, bool]) -> Iterator[str]:
+        for key, is_held in held.items():
+            yield sentence(key.text(counts_seconds=self._parts.network.contracts.counts_seconds))
+            if is_held:
+                yield "This keeper has the record of that key, so its members can sign with it."
+                continue
+            yield (
+                "No linked keeper has the record of that key. If it is activated before the members"
+                " have replaced it, nobody can sign, and the vaults' funds are locked."
+            )
+            yield f"{FIND_RECORD} {recover_command(key.epoch)}"
 
     def _committees(self) -> list[Committee]:
         """Return the newest committee and the one before it. Earlier members may have no bond."""

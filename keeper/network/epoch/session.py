@@ -58,12 +58,12 @@ from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.keys import KeyShare
 from p2p.frost.service import FinalView, MemberFrame, SealService
-from p2p.frost.signer import RootSigned, SealSignerSetup
+from p2p.frost.signer import VIEW_WINDOW, RootSigned, SealSignerSetup
 from p2p.frost.signer import SealSigner as SealSigner
 from p2p.frost.signlock import SqliteSignLock
 from p2p.participation import ABSTENTION_CHAIN, Abstention
 from p2p.port import Topic
-from p2p.scoring import ACCEPT, Verdict
+from p2p.scoring import ACCEPT, Ignore, Verdict
 from p2p.service import Channel, ConsensusService, FrameHandler, verdict_of
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, SignedObservation
@@ -218,6 +218,8 @@ class ConsensusSession:
             )
             self.core = RecordedConsensus(*inner, start, recorder)
         self._seals = self._seal_service(share)
+        self.on_invalid_share: Callable[[int], None] = lambda _: None
+        """Receives the seat of a member whose signature share is invalid."""
         self.consensus = ConsensusService(
             self.core,
             parts.p2p,
@@ -340,6 +342,10 @@ class ConsensusSession:
             # This write-ahead log record states that no earlier vote exists, so voting is safe.
             self._log.write((OpenedLog(self.committee.config),))
         self.state.resume(self.committee.epoch)
+        # A crash may have occurred after a view was applied and before it was sealed.
+        for view in self.parts.archive.since(self.state.view - VIEW_WINDOW):
+            if view.seal is None and view.decisions and view.header.epoch == self.committee.epoch:
+                self._offer(view.header.view, view.header.tick, view.root)
         # A crash may have occurred after a finalized block was logged and before it was applied.
         for block in finalized_since(self._log, self.committee.epoch, self.state.view):
             self._on_effect(block)
@@ -477,9 +483,7 @@ class ConsensusSession:
     def _on_effect(self, effect: Effect) -> None:
         match effect:
             case Finalized(view=view, root=root):
-                # A second seal would differ from the one in the restored transactions.
-                if effect.tick > self._restored_tick:
-                    self._seals.offer(FinalView(view, root))
+                self._offer(view, effect.tick, root)
                 self.state.on_finalized(effect)
                 self._gauges.final.set(self.state.view)
                 self._on_observations(effect.observations)
@@ -515,6 +519,11 @@ class ConsensusSession:
 
     # seals
 
+    def _offer(self, view: int, tick: int, root: bytes) -> None:
+        # A second seal would differ from the one in the restored transactions.
+        if tick > self._restored_tick:
+            self._seals.offer(FinalView(view, root))
+
     def _on_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
         member = self.committee.index_of_peer(peer)
         if member is None:
@@ -530,7 +539,11 @@ class ConsensusSession:
         self.parts.p2p.publish(Topic.SEALS, frame, members)
 
     def _seal_fault(self, member: int, reason: Reason) -> None:
-        self.parts.p2p.report(self.committee.members[member].peer_id, verdict_of(reason))
+        verdict = verdict_of(reason)
+        if reason is Reason.BAD_SHARE:  # an honest member may have an old share, and still vote
+            self.on_invalid_share(member)
+            verdict = Ignore(reason)
+        self.parts.p2p.report(self.committee.members[member].peer_id, verdict)
 
 
 def pack_seal(epoch: int, view: int, root: bytes, signature: bytes) -> bytes:

@@ -35,6 +35,10 @@ RESUME = Remedy(
     " lost theirs, run:",
     "keeper network committee resume",
 )
+_REPAIR_SHARE = Remedy(
+    "Ask that member's operator to restart it with this release, which repairs its share."
+)
+_NO_QUORUM = "consensus loses its quorum"
 _FINAL_KINDS = ("halted", "stuck", "no_final_view")
 _SEAL_KINDS = ("unsealed", "no_sealed_view", "seal_gap")
 
@@ -60,7 +64,7 @@ class ConsensusConditions:
                 yield from _first_views()
             for kind in ("quorum", "held_back", *_FINAL_KINDS, *_SEAL_KINDS, "last_spare"):
                 yield unknown(kind)
-            yield unknown("observations")
+            yield from map(unknown, ("observations", "bad_shares"))
             return
         reachable = {row.peer for row in self._parts.p2p.peers() if row.reachable}
         others = {
@@ -87,14 +91,16 @@ class ConsensusConditions:
             audit.insert(0, RESUME)
         final = self._final(work.state, "halted" if is_halted else "stuck", causes, audit)
         yield from _one_of(_FINAL_KINDS, final)
-        yield from _one_of(_SEAL_KINDS, self._sealed(work.state, final))
+        unfit = self._epochs.shares.unable_to_sign() if member and self._epochs.shares else {}
+        yield from _one_of(_SEAL_KINDS, self._sealed(work.state, final, unfit | causes))
         yield from self._first_view_notes(work.state, final)
-        absent = [seat for seat, is_linked in others.items() if seat in missing or not is_linked]
-        if member and absent and not is_halted and committee.size - len(absent) == committee.quorum:
-            yield _last_spare(absent, missing)
+        absent = unfit | causes
+        if absent and not is_halted and committee.size - len(absent) <= committee.quorum:
+            yield _last_spare(absent, "seals stop" if absent.keys() - causes else _NO_QUORUM)
         else:
             yield (ok if final.state is State.OK and not lacks_quorum else unknown)("last_spare")
         yield from _members(committee, others, missing)
+        yield check("bad_shares", "", "; ".join(unfit.values()), _REPAIR_SHARE)
         yield self._share(member.session.observation_share.ppm) if member else ok("observations")
 
     def _share(self, ppm: int | None) -> Condition:
@@ -129,12 +135,13 @@ class ConsensusConditions:
             late += ", because consensus has halted without a quorum"
         return bad(kind, "", "; ".join((late, *missing.values())), *audit, CHECK_PEERS)
 
-    def _sealed(self, state: FinalState, final: Condition) -> Condition:
+    def _sealed(self, state: FinalState, final: Condition, absent: Mapping[int, str]) -> Condition:
         late = self._late("sealed", state.sealed_at)
         if late and (self._is_catching_up or final.state is not State.OK):
             return bad("no_sealed_view", "", late)
         if late:
-            return bad("unsealed", "", f"{late}, so no decision reaches the chains", CHECK_PEERS)
+            cause = "; ".join((f"{late}, so no decision reaches the chains", *absent.values()))
+            return bad("unsealed", "", cause, CHECK_PEERS)
         if state.view - state.sealed_view <= SEAL_GAP:
             return ok("seal_gap")
         if self._is_catching_up:
@@ -175,9 +182,10 @@ def _one_of(kinds: Sequence[str], found: Condition) -> Iterator[Condition]:
             yield ok(kind) if found.state is State.OK else unknown(kind)
 
 
-def _last_spare(absent: Sequence[int], missing: Mapping[int, str]) -> Condition:
-    causes = (missing.get(seat, f"member {seat} cannot be reached") for seat in absent)
-    cause = "; ".join(("if one more member fails, consensus loses its quorum", *causes))
+def _last_spare(absent: Mapping[int, str], effect: str) -> Condition:
+    cause = "; ".join(
+        (f"if one more member fails, {effect}", *map(absent.__getitem__, sorted(absent)))
+    )
     step = Remedy("Tell that member's operator, and do not restart now:", "keeper network peers")
     return bad("last_spare", "", cause, step)
 

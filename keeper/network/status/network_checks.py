@@ -4,7 +4,7 @@ A commitment is the hash of this keeper's bids in one auction round. It is certi
 includes it in that round. `epochs.work` runs the active epoch.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import structlog
 
@@ -34,7 +34,7 @@ from keeper.node.monitoring.node_checks import chain_condition, unmined_conditio
 from keeper.policy_runtime.control import control_of
 from keeper.settings.early_fills import MISSING_LIMIT, SET_LIMIT, lacks_limit
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import Rotation, rotation_of
+from keeper.snapshot.rotation import rotation_of
 from policies.api import Kind
 
 log = structlog.get_logger(__name__)
@@ -215,8 +215,13 @@ class NetworkConditions:
             " find out whether your key files were copied"
         )
         step = Remedy("Follow the key generation:", "keeper status")
-        is_stolen = rotation is not None and self._has_live_stolen_key(rotation)
-        yield check("stolen", "", cause * is_stolen, step)
+        stolen = rotation.stolen if rotation else ()
+        is_revoked = not stolen or self._is_revoked(stolen)
+        if not is_revoked or (rotation and rotation.epoch in stolen):
+            # Once the key is revoked, decisions reach the chains with the members' votes.
+            yield bad("stolen", "", cause, step, tolerated=is_revoked)
+        else:
+            yield ok("stolen")
         step = Remedy("Report this as a bug, with the output of:", "keeper status --json")
         yield check("rule", "", "; ".join(newest.failures), step)
         cooldown = self._status.cooldown()
@@ -228,13 +233,11 @@ class NetworkConditions:
         for trip in self._status.tripped_breakers():
             yield trip_condition(trip, newest.state.prices)
 
-    def _has_live_stolen_key(self, rotation: Rotation) -> bool:
-        """Return whether a stolen key is not replaced yet, or not revoked on every chain."""
-        if not rotation.stolen or rotation.epoch in rotation.stolen:
-            return bool(rotation.stolen)
+    def _is_revoked(self, epochs: Collection[int]) -> bool:
+        """Return whether every chain has revoked the keys of these epochs."""
         tables = self._epochs.registry.tables()
-        return any(
-            spec.id not in tables or not revoked(spec, tables[spec.id]).issuperset(rotation.stolen)
+        return all(
+            spec.id in tables and revoked(spec, tables[spec.id]).issuperset(epochs)
             for spec in self._parts.network.chains
             if spec.contract("Committee")
         )

@@ -191,7 +191,7 @@ _EVERY_KEEPER = {
         ACT, MAY_FAIL, "gas", "Your keeper lacks gas.", "There is gas again",
         "A sending account cannot pay for a transaction. It is only a note if no live duty uses"
         " the account, or if only the guard does.",
-        "Send the amount in the alert to the address in the alert.",
+        "Send the amounts in the alert to the addresses in the alert.",
         starting_code="starting",
     ),
     "little_gas": AlertKind(
@@ -361,8 +361,35 @@ _NETWORK = {
     "last_spare": AlertKind(
         SOON, NOTE, "last_spare", "No member can fail now.",
         "The network tolerates a failure again",
-        "The network halts if one more member stops voting.",
+        "The network halts if one more member stops voting or signing.",
         "Contact the operators of the members that the alert names.",
+        raise_after_s=20.0,
+    ),
+    "bad_shares": AlertKind(
+        SOON, NOTE, "bad_shares", "A member cannot sign.", "Every linked member can sign again",
+        "A member's key share is from before a resharing, or its signature shares are invalid.",
+        "Ask its operator to restart it with this release, which repairs the share.",
+        raise_after_s=20.0,
+    ),
+    "key_share": AlertKind(
+        ACT, FAILS, "key_share", "Your keeper cannot sign.", "Your keeper has its key share",
+        "This member lacks a current key share, and no peer supplies the record that restores it.",
+        "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
+        " `keeper network committee recover`.",
+        starting_code="starting",
+    ),
+    "key_backup": AlertKind(
+        SOON, NOTE, "key_backup", "A key has no backup.", "A backup has the key",
+        "A key ceremony has ended since the last backup. If all keepers returned to earlier"
+        " backups, the key and the vaults' funds could be lost.",
+        "Run `keeper backup create`, and keep the file on another machine.",
+    ),
+    "key_record": AlertKind(
+        ACT, NOTE, "key_record", "A pending key is missing.", "No pending key is missing",
+        "A committee change waits on a chain, and no linked keeper has the record of its key."
+        " Anyone can activate it after the timelock, unless the members replace it first.",
+        "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
+        " `keeper network committee recover`.",
         raise_after_s=20.0,
     ),
     "pool_insolvent": AlertKind(
@@ -497,9 +524,9 @@ _NETWORK = {
         raise_after_s=3.0,
     ),
     "stolen": AlertKind(
-        ACT, FAILS, "stolen", "The group key is stolen.", "The group key was replaced",
+        ACT, MAY_FAIL, "stolen", "The group key is stolen.", "The group key was replaced",
         "The group key sealed a decision that no keeper made. The members revoke it and generate"
-        " a new one.",
+        " a new one. It is only a note once every chain has revoked the key.",
         "Find out whether your key files were copied.",
         raise_after_s=3.0,
     ),

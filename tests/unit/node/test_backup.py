@@ -15,6 +15,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.network.epoch.session import ConsensusSession
 from keeper.node import backup
+from keeper.node.backed_up import is_backed_up
 from keeper.node.backup import not_backed_up, restore, save
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency
@@ -265,3 +266,13 @@ def test_a_backup_has_the_peers_addresses(home: Path, tmp_path: Path) -> None:
     restore(tmp_path / "backup", tmp_path / "new")
     with closing(Store(tmp_path / "new" / "keeper.db")) as store:
         assert StoredAddresses(store).load() == records
+
+
+def test_both_homes_know_the_records_that_a_backup_holds(home: Path, tmp_path: Path) -> None:
+    (home / "keys" / "recovery-2.bin").write_bytes(b"record")
+    assert not is_backed_up(home / "keys", b"record")
+    save(home, tmp_path / "keeper.tar.gz")
+    restore(tmp_path / "keeper.tar.gz", tmp_path / "new")
+    for keys in (home / "keys", tmp_path / "new" / "keys"):
+        assert is_backed_up(keys, b"record")
+        assert not is_backed_up(keys, b"a later record")

@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -11,8 +12,10 @@ from typer.testing import CliRunner
 from keeper.cli.network import committee
 from keeper.common.errors import KeyFileError
 from keeper.common.units import ChainId
+from keeper.network.epoch.ceremony import load_share, save_share
 from keeper.settings import config, home
 from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
+from tests.support.committee_keys import KeyedCommittee
 from tests.support.frost_ceremony import Ceremonies
 
 NAMES = ("share-1.key", "recovery-1.bin", "group-1.bin")
@@ -54,3 +57,18 @@ def test_a_share_is_restored_with_its_public_files(
     (folder / "keys" / NAMES[0]).write_bytes(b"damaged")
     with pytest.raises(KeyFileError, match="never overwritten"):
         run(*arguments)
+
+
+def test_a_later_record_replaces_a_share_and_another_keys_record_is_kept(tmp_path, monkeypatch):
+    net, given = KeyedCommittee(), tmp_path / "given.bin"
+    settings = SimpleNamespace(keys=tmp_path, password=lambda: "word")
+    monkeypatch.setattr(committee, "_open_home", lambda _: (settings, net.keys))
+    monkeypatch.setattr("p2p.frost.keyfile.PRODUCTION_KDF_COST", TEST_KDF_COST)
+    first = net.ceremony()
+    second, other = net.ceremony(first), net.ceremony()
+    save_share(tmp_path, 1, first[0], "word", TEST_KDF_COST)
+    for generated in (second, other):
+        given.write_bytes(generated[0][1].encode())
+        run("recover", given, "--home", tmp_path)
+        assert load_share(tmp_path, net.committee, "word") == second[0][0]
+    assert (tmp_path / "recovery-1.copy-1.bin").read_bytes() == given.read_bytes()

@@ -26,6 +26,7 @@ HUB = ChainSpec(1, contracts=(("Bonds", bytes(20)), ("Committee", bytes(20))), t
         ({"current": 2}, "right", Grade.FAILURE, "no key share for epoch 2"),
         ({}, "another", Grade.FAILURE, "share-1.key cannot be used"),
         ({"group_key": 7}, "right", Grade.FAILURE, "not a share of the registered key"),
+        ({"group_key": 0}, "right", Grade.OK, "is revoked; keep share-1.key"),
         ({"peer": RANDOM_IDENTITY.peer_id}, "right", Grade.FAILURE, "registered for peer"),
         ({"current": 2, "is_member": False, "peer": b""}, "right", None, ""),
     ],

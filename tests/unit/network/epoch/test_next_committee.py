@@ -4,6 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,8 +25,10 @@ MINE = Keys(b"\1" * 32, b"\2" * 32)
 @pytest.mark.parametrize("own", [True, False])
 def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, own: bool) -> None:
     """The ceremony waits for the node that the bond names, so this node cannot take part."""
-    parts = SimpleNamespace(keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None))
-    keygen = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
+    parts = SimpleNamespace(keys=MINE)
+    keygen = NextCommitteeKeygen(
+        cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST, Mock()
+    )
     named = MINE.peer_id if own else peer_id_of(b"\3" * 32)
     others = [
         Member(bytes([number]) * 20, peer_id_of(bytes([number]) * 32)) for number in range(4, 7)
@@ -43,12 +46,12 @@ def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
     members = [
         Member(bytes([number]) * 20, peer_id_of(bytes([number]) * 32)) for number in range(4, 8)
     ]
-    parts = SimpleNamespace(
-        keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None), store=store, network=SPEC
-    )
+    parts = SimpleNamespace(keys=MINE, store=store, network=SPEC)
     state = Rotation(1, 0, selected=tuple(members), begins=9)
     agreed = replace(EMPTY_STATE, rules={NAME: state.encode()})
-    keygen = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
+    keygen = NextCommitteeKeygen(
+        cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST, Mock()
+    )
     keygen.on_final(cast(Any, SimpleNamespace(state=agreed, header=SimpleNamespace(tick=1))))
     called = state.next_committee(SPEC)
     assert Journal(store).committee(called.config) == called

@@ -82,6 +82,8 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
         rules = {**newest.state.rules, "committee": Rotation(epoch, 0, stolen=stolen).encode()}
         page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
         assert ("stolen" in kinds(page, 0)) is is_reported
+        is_usable = any(number != 1 or second_table is EMPTY_TABLE for number in stolen)
+        assert ("stolen" in codes(page.monitor.health().reasons)) is is_usable
 
 
 def test_a_member_is_told_while_few_blocks_have_its_observation(tmp_path: Path) -> None:
@@ -279,3 +281,11 @@ def test_a_halt_names_unreachable_members_and_advises_the_command_after_a_lost_l
         (halted,) = (alert for alert in alerts(page.monitor) if alert.kind == "halted")
         assert halted.cause.count("cannot be reached") == 3
         assert ("committee resume" in repr(halted)) is bool(lost_logs)
+
+
+def test_a_member_that_cannot_sign_counts_as_absent_under_its_own_cause(tmp_path: Path) -> None:
+    page, cause = DashboardFixture(tmp_path), "member 1 cannot sign: its shares are invalid"
+    page.epochs.shares = SimpleNamespace(unable_to_sign=lambda: {1: cause})
+    notes = dict(page.monitor.health().notes)
+    assert notes["bad_shares"] == cause
+    assert notes["last_spare"] == f"if one more member fails, seals stop; {cause}"

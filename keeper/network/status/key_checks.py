@@ -1,0 +1,65 @@
+"""The conditions of a keeper's key share, and of the records that restore it."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from keeper.common.clock import CLOCK, Clock
+from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
+from keeper.common.schedule import Schedule
+from keeper.network.epoch.committee_files import epochs_without_backup
+from keeper.network.epoch.manager import EpochManager
+from keeper.network.epoch.records import FIND_RECORD, recover_command
+
+FILES_S = 5.0
+"""The interval for reading which records a backup holds."""
+BACK_UP = Remedy("Create a backup, and move it to another machine:", "keeper backup create FILE")
+
+
+class KeyConditions:
+    """Reports whether this keeper can sign, and whether a key could be lost."""
+
+    def __init__(self, epochs: EpochManager, folder: Path, clock: Clock = CLOCK) -> None:
+        self._epochs, self._folder = epochs, folder
+        self._reads = Schedule(clock=clock)
+        self._unsaved: list[int] = []
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield the current conditions."""
+        yield self._share()
+        if (newest := self._epochs.registry.newest()) is None:
+            yield from map(unknown, ("key_backup", "key_record"))
+            return
+        if self._reads.start_if_due(FILES_S):
+            self._unsaved = epochs_without_backup(self._folder, newest.number)
+        causes = (f"no backup has the key of epoch {epoch}" for epoch in self._unsaved)
+        yield check("key_backup", "", "; ".join(causes), BACK_UP)
+        yield self._record()
+
+    def _share(self) -> Condition:
+        epochs = self._epochs
+        if epochs.committee is None:
+            return unknown("key_share")
+        epoch = epochs.committee.epoch
+        step = Remedy(FIND_RECORD, recover_command(epoch))
+        if epochs.lacks_share:
+            cause = f"this member has no key share for epoch {epoch}, and no peer has its record"
+            return bad("key_share", "", cause, step)
+        if epochs.shares is None:
+            return (ok if epochs.phase == "follower" else unknown)("key_share")
+        if not epochs.shares.is_compared:
+            return unknown("key_share", "", "its key share is not compared with a member's yet")
+        cause = (
+            "several members' signature shares do not fit this member's key share, which may be"
+            " from before a resharing, and no peer supplies a later record"
+        )
+        return check("key_share", "", cause * epochs.shares.is_outvoted, step)
+
+    def _record(self) -> Condition:
+        if not (lacking := self._epochs.records.lacking):
+            return ok("key_record")
+        counts_seconds = self._epochs.parts.network.contracts.counts_seconds
+        cause = (
+            f"{lacking[0].text(counts_seconds=counts_seconds)}, but no linked keeper has the record"
+            " of its key, so nobody could sign with it"
+        )
+        return bad("key_record", "", cause, Remedy(FIND_RECORD, recover_command(lacking[0].epoch)))
