@@ -60,6 +60,7 @@ class PendingDecision:
         refusal: the cause of the last attempt's failure.
         work_id: identifies its work. A decision that replaces an expired one keeps the id.
         is_done: whether it was executed at the last attempt, or is no longer needed.
+        is_inherited: whether its view was final before this relayer began, or was skipped here.
     """
 
     decision: Decision
@@ -75,6 +76,7 @@ class PendingDecision:
     refusal: str = ""
     work_id: Hashable = None
     is_done: bool = False
+    is_inherited: bool = False
 
     def lacks_blocks(self, head: int | None, now: float) -> bool:
         """Return whether the members before this one have had too few blocks for their turns."""

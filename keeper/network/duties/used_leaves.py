@@ -49,6 +49,15 @@ class UsedLeaves:
         if (head := self._watcher.head) is not None:
             self._expected.setdefault(leaf, max(0, head.number - LOOKBACK_BLOCKS))
 
+    def expect_earlier(self, leaf: bytes) -> None:
+        """Look for a leaf in all blocks that are not final, because its view was missed here."""
+        if (final := self._watcher.index.newest) is None:
+            self.expect(leaf)
+            return
+        self._expected[leaf] = final.number + 1
+        self._expected.move_to_end(leaf, last=False)
+        self._next_block = min(self._next_block, final.number + 1)
+
     def forget(self, leaf: bytes) -> None:
         """Stop looking for a leaf."""
         self._expected.pop(leaf, None)

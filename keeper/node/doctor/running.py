@@ -7,7 +7,7 @@ from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.config import Config, policy_modes_text
 
 _NO_VIEW = frozenset({"no_final_view", "no_sealed_view"})
-_NOT_WORKING = _NO_VIEW | {"chain_behind", "index_differs", "not_validating"}
+_NOT_WORKING = _NO_VIEW | {"chain_behind", "index_differs", "not_validating", "key_share"}
 """Readiness codes of a keeper that cannot vote, or whose network makes no decisions."""
 _RELEASED_NOT_YET = ("ever", "or the committee change")
 """How 0.1.0 and 0.2.0 end those reasons after a start. They lack the note `no_view_yet`."""

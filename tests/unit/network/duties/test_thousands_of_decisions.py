@@ -2,11 +2,13 @@
 
 from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+from keeper.chain.index.table import EMPTY_TABLE
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -20,6 +22,7 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
+from keeper.snapshot.seals import SealedView
 from keeper.transactions.request import Status, TaskOutcome
 from tests.support.leaf_logs import LeafLogs
 from tests.support.memory_log import MemoryLog
@@ -161,3 +164,29 @@ async def test_a_member_without_the_seal_learns_that_another_has_relayed(autojum
     keeper.watchers[CHAIN].use(VAULT, decision.leaf)
     await run_for(40, relayer)
     assert not list(relayer.pending())
+
+
+async def test_a_restarted_member_finds_a_decision_that_was_relayed_long_before(autojump_clock):
+    keeper = Keeper([decision := void(0)])
+    keeper.sealed_in, keeper.snapshot = lambda *_: None, replace(keeper.snapshot, decisions=())
+    chain = keeper.watchers[CHAIN]
+    chain.index.newest = SimpleNamespace(number=chain.head.number - 1, table=EMPTY_TABLE)
+    chain.use(VAULT, decision.leaf)
+    await trio.sleep(600)
+    await run_for(10, relayer := keeper.relayer(me=0, size=4))
+    assert not list(relayer.pending())
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+async def test_an_inherited_decision_without_a_seal_goes_with_votes(autojump_clock, is_inherited):
+    keeper = Keeper([void(0)])
+    votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
+    keeper.proofs.view_with_votes = lambda *_: SealedView(NETWORK.id, keeper.get(1), votes)
+    keeper.sealed_in = lambda *_: None
+    if is_inherited:
+        keeper.snapshot = replace(keeper.snapshot, decisions=())
+    relayer = keeper.relayer(me=0, size=4)
+    await run_for(15, relayer)
+    assert not keeper.sent
+    await run_for(15, relayer)
+    assert keeper.sent[CHAIN] == is_inherited
