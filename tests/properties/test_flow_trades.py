@@ -254,7 +254,7 @@ def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
     assert net.position(LARGE, "owner") == net.units(POOL)
 
 
-def test_members_record_funding_and_close_positions_at_a_retired_feed():
+def test_members_record_the_funding_of_a_market_without_trades():
     net = funded(3, final_s=FAST_S)
     net.enter((LARGE, "owner", POOL))
     net.wait()
@@ -264,12 +264,3 @@ def test_members_record_funding_and_close_positions_at_a_retired_feed():
     assert (net.send_due(), net.send_due()) == (["settle"], [])
     net.wait()
     assert equity - net.margin("owner").equity == pytest.approx(50 * USD, rel=0.01)
-    net.stale.add((LARGE, "ETH feed"))
-    for expected in ([], ["wind_down"]):
-        net.let_pass(2 * 86_400)
-        agreed = net.snapshot
-        prices = {ETH_USD: replace(agreed.state.prices[ETH_USD], stale=True)}
-        net.snapshot = replace(agreed, state=replace(agreed.state, prices=prices))
-        assert net.send_due() == expected
-        net.snapshot = agreed
-    assert net.position(LARGE, "owner") == 0

@@ -35,6 +35,8 @@ from keeper.network.deploy.creation import FILL_FEE, HOURLY_LIMIT_UUSD
 from keeper.network.duties.due_calls.call import KINDS, DueCall
 from keeper.network.duties.due_calls.markets import market_calls
 from keeper.network.duties.due_calls.upkeep import upkeep_calls
+from keeper.network.duties.due_calls.wind_down import WindDowns
+from keeper.network.duties.venue_head import VenueHead
 from keeper.network.runners.auction.deleveraging_checks import is_complete
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
@@ -193,7 +195,8 @@ class Economy(ModelledNetwork):
             number=final.number, hash=final.hash, timestamp=final.timestamp, table=table
         )
         view = (self.setting, self.snapshot, spec)
-        for due in (*market_calls(*view, table), *upkeep_calls(*view, {spec.id: block})):
+        listed = *market_calls(*view, table), *upkeep_calls(*view, {spec.id: block})
+        for due in (*listed, *self.wind_downs(at)):
             if self.now < self._listed.setdefault(due, self.now) + KINDS[due.function].every_s:
                 continue
             self._listed[due], check = self.now, due.check
@@ -202,6 +205,13 @@ class Economy(ModelledNetwork):
                     env.send(due.to, check.data, env.actor("anyone"))[0]
                 ):
                     self.submit(at, Call(due.chain, due.to, due.data))
+
+    def wind_downs(self, at: int) -> list[DueCall]:
+        """Return the wind-downs that members list at a chain's head."""
+        chain = self.chains[at]
+        listing = WindDowns(chain.spec)
+        listing.update(self.snapshot.book, self._readings(at), self.now)
+        return list(listing.calls(VenueHead(chain.spec, chain.table, {})))
 
     def wait(self, periods: int = 1) -> None:
         """Let finality periods pass, with the liquidations that become due."""

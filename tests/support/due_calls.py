@@ -105,6 +105,10 @@ class StubWatcher(SimpleNamespace):
         return self.chain.ref
 
     @property
+    def priced_at(self) -> Any:
+        return self.chain.time if self.chain.prices else 0
+
+    @property
     def prices(self) -> Any:
         return self.chain.prices
 

@@ -36,6 +36,8 @@ MEMBER_FEE_PERCENT = 20
 """Share of each trading fee that Perps.vy credits to the committee's pool, from version 3 on."""
 MIN_CREDIT_LEFT_S = 120
 """From version 5 on, Perps.vy refuses an opening whose credit expires sooner."""
+FEED_RETIRED_S = 3 * 86_400
+"""Anyone can close a position with `Perps.wind_down` once its feed's last round is this old."""
 
 POSITION_TOPIC = type_hash("Position(bytes32,bytes32,int256,int256,int256)")
 CREDIT_REQUESTED_TOPIC = type_hash("CreditRequested(bytes32,uint256,uint64)")

@@ -2,7 +2,8 @@
 
     venue.py     Perps.trigger, fill                 ─┐
     payouts.py   Escrow.pay, compensate               ├─▶ schedule.py ─▶ sender.py
-    markets.py   Perps.settle, wind_down              │
+    markets.py   Perps.settle                         │
+    wind_down.py Perps.wind_down                      │
     upkeep.py    vaults, fees, the committee          ┘   whose turn?    simulate, send
 
 A *due call* needs no seal, and completes a step that a user or the committee has begun. If members

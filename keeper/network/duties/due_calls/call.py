@@ -101,7 +101,9 @@ KINDS: Mapping[str, DueFunction] = {
     ),
     "distribute": DueFunction("Perps", "split the collected auction prices"),
     "settle": DueFunction("Perps", "record a market's funding", every_s=3_600),
-    "wind_down": DueFunction("Perps", "close at a retired feed a position of", every_s=3_600),
+    "wind_down": DueFunction(
+        "Perps", "close at a retired feed a position of", concurrent=32, doublings=2
+    ),
     "sweep": DueFunction("Bonds", "sweep the slashed bonds", every_s=3_600),
 }
 """By function, the most urgent first."""

@@ -1,23 +1,16 @@
-"""List the maintenance calls of a venue's markets, from final blocks.
-
-Perps.settle      a market without trades has accrued funding that margins omit
-Perps.wind_down   a market's feed is retired
-"""
+"""List the calls of `Perps.settle`, for markets whose accrued funding the margins omit."""
 
 from collections.abc import Iterator
-from itertools import islice
 
 from keeper.chain.index.table import Table
 from keeper.common.units import ceil_div
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps
 from keeper.margin.columns import LEG_NOTIONAL
-from keeper.network.duties.due_calls.call import Check, DueCall, first_for, worth_gas_uusd
+from keeper.network.duties.due_calls.call import Check, DueCall, worth_gas_uusd
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
-MAX_WOUND_DOWN = 256
-"""The positions of a stale market that members try to close in an hour, largest accounts first."""
 MARKETS_S = 60
 """The interval of `market_calls`, which reads all positions."""
 _FUNDING_ONE = 10**12
@@ -35,12 +28,7 @@ def market_calls(
     for key, notional in book.sum_by_key(LEG_NOTIONAL, positions).items():
         market = key[3]
         price = snapshot.state.prices.get(market)
-        if price is None or price.stale:
-            owners = book.owners(book.open_positions(everyone, key.__eq__))
-            for account in islice(book.largest(owners), MAX_WOUND_DOWN):
-                arguments = account, market
-                yield DueCall(spec.id, venue, "wind_down", arguments, first=first_for(account))
-        elif notional:
+        if price is not None and not price.stale and notional:
             # At this change of the index, the positions' funding is worth the gas.
             unit = 10 ** (parameters.margin.market_of[market].decimals + 2)
             least, index = worth_gas_uusd(parameters, spec.id), indices.get(market, 0)

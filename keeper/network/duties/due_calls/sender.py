@@ -25,6 +25,7 @@ from keeper.network.duties.due_calls.schedule import CallSchedule
 from keeper.network.duties.due_calls.submission import Submitter, repeated_results
 from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.network.duties.due_calls.venue import VenueCalls, over_cap
+from keeper.network.duties.due_calls.wind_down import WindDowns
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.objects import TriggerRow
 from keeper.settings.network import ChainSpec
@@ -58,6 +59,7 @@ class _ChainCalls:
     orders: HeadLogs
     venue: VenueCalls
     schedules: Mapping[str, CallSchedule]
+    wind_downs: WindDowns
     markets: Sequence[DueCall] = ()
     market_checks: Schedule = field(default_factory=Schedule)
     found: dict[tuple[bytes, int], DueCall | None] = field(default_factory=dict)
@@ -188,7 +190,7 @@ class DueCallSender:
                     name: CallSchedule(kind, me, size, venue.order_delay_s)
                     for name, kind in {**KINDS, _UNPAID: UNPAID_FILLS}.items()
                 }
-                chain = _ChainCalls(spec, watcher, orders, venue, schedules)
+                chain = _ChainCalls(spec, watcher, orders, venue, schedules, WindDowns(spec))
                 self._chains[spec.id] = chain
                 nursery.start_soon(self._follow, chain, nursery)
                 nursery.start_soon(self._search, chain)
@@ -226,7 +228,11 @@ class DueCallSender:
                     if name in ("trigger", "fill"):
                         order_failure = str(fault)
                     log.warning("due_calls_not_read", chain=chain.spec.id, error=str(fault))
-                for call in await self._start(chain, name, now):
+                started = await self._start(chain, name, now)
+                if name == "wind_down" and started:
+                    nursery.start_soon(self._send_together, chain, started, nursery)
+                    continue
+                for call in started:
                     cap = chain.venue.cap(call)
                     nursery.start_soon(self._send, chain, name, call, cap, chain.outputs[call])
             if order_failure:
@@ -248,6 +254,8 @@ class DueCallSender:
         if chain.market_checks.start_if_due(markets.MARKETS_S):
             chain.markets = list(markets.market_calls(self._setting, snapshot, spec, final.table))
         yield from chain.markets
+        chain.wind_downs.update(snapshot.book, chain.watcher.prices, chain.watcher.priced_at)
+        yield from chain.wind_downs.calls(chain.orders.venue)
 
     async def _simulate(self, chain: _ChainCalls, name: str, now: float) -> None:
         seen, client, schedule = chain.watcher.head, chain.watcher.chain, chain.schedules[name]
@@ -337,6 +345,21 @@ class DueCallSender:
             if not reserves:
                 return
         chain.found |= dict.fromkeys(reserves.items())
+
+    async def _send_together(
+        self, chain: _ChainCalls, calls: Sequence[DueCall], nursery: trio.Nursery
+    ) -> None:
+        """Send calls of one function in one transaction, or else each alone."""
+        name, outcome = calls[0].function, None
+        with suppress(RemoteFault, StoreBlockedError):  # `_send` reports a lasting one
+            outcome = await self._submitter.submit_batch(chain.watcher, calls)
+        if outcome is not None:
+            self._sent.labels(name, outcome.status.value).inc()
+        for call in calls:
+            if outcome is not None and outcome.succeeded:
+                chain.schedules[name].finish(call)
+            else:
+                nursery.start_soon(self._send, chain, name, call, None, b"")
 
     async def _send(
         self, chain: _ChainCalls, name: str, call: DueCall, cap: GasCap | None, output: bytes

@@ -58,6 +58,14 @@ class Submitter:
         self._unpaid_gas.labels(call.chain).inc(uusd / PPM)
         return outcomes
 
+    async def submit_batch(self, watcher: Watcher, calls: Sequence[DueCall]) -> TaskOutcome | None:
+        """Return the outcome of one transaction with calls of one function; None without one."""
+        kind, why = KINDS[calls[0].function], calls[0].description
+        why += f", and {len(calls) - 1} more" if len(calls) > 1 else ""
+        batches = ChainBatches(watcher.chain, self._executor, kind.profile, why)
+        sent = await batches.send([ContractCall(call.chain, call.to, call.data) for call in calls])
+        return sent.outcome if sent else None
+
     async def submit(
         self, watcher: Watcher, call: DueCall, cap: GasCap | None, output: bytes
     ) -> Outcomes:

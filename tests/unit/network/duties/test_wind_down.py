@@ -1,0 +1,73 @@
+"""Members close the positions at a retired feed as soon as the venue allows it."""
+
+from itertools import accumulate
+
+import pytest
+
+from keeper.chain.index.observation import SeenPrice
+from keeper.contracts.records.perps import FEED_RETIRED_S, POSITION_TOPIC
+from keeper.network.duties.due_calls.wind_down import MAX_LISTED, WindDowns, balanced
+from keeper.network.duties.venue_head import VenueHead
+from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+
+NOW = 1_800_000_000
+
+
+def with_positions(sizes, rule_set=6):
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(HOUSE, A, 10_000_000 * USD)
+    owners = {trader(number): size for number, size in enumerate(sizes, 1)}
+    for account in owners:
+        env.deposit(account, A, 100_000 * USD)
+        env.request_credit(account, 20_000 * USD)
+    run_views(env)
+    for account, size in owners.items():
+        env.increase(account, size * UNIT)
+    run_views(env)
+    return env
+
+
+def run_views(env):
+    for _ in range(12):
+        for decision in env.view().decisions:
+            env.bring(decision)
+
+
+def listed(env, age_s, closed=(), block_time=NOW):
+    spec = env.network.chain(B)
+    head = VenueHead(spec, env.snapshot.cache.context.tables[B], {})
+    for account in closed:
+        head.apply((POSITION_TOPIC, account, ETH), bytes(96))
+    prices = [] if age_s is None else [SeenPrice(ETH, 2_000 * 10**8, NOW - age_s)]
+    wind_downs = WindDowns(spec)
+    wind_downs.update(env.snapshot.book, prices, block_time)
+    return [call.subject for call in wind_downs.calls(head)]
+
+
+@pytest.mark.parametrize("rule_set", [1, 6, 7])
+def test_only_the_age_of_the_venues_own_feed_decides(rule_set):
+    env = with_positions([1], rule_set)
+    assert not env.snapshot.state.prices[ETH].stale
+    assert listed(env, FEED_RETIRED_S - 3_600) == []
+    assert listed(env, FEED_RETIRED_S) == [trader(1)]
+
+
+def test_a_feed_without_an_answer_is_listed_once_the_feeds_have_been_read():
+    env = with_positions([1])
+    assert listed(env, None) == [trader(1)]
+    assert listed(env, None, block_time=0) == []
+
+
+def test_each_closed_position_makes_room_for_the_next_largest():
+    env = with_positions(range(1, MAX_LISTED + 4))
+    first = listed(env, FEED_RETIRED_S)
+    assert first == [trader(number) for number in range(MAX_LISTED + 3, 3, -1)]
+    assert listed(env, FEED_RETIRED_S, closed=first) == [trader(3), trader(2), trader(1)]
+
+
+def test_a_hedge_that_is_split_over_many_accounts_is_closed_on_both_sides():
+    sizes = {b"short": -100, b"other": -50} | {bytes([at]): 10 for at in range(15)}
+    order = balanced(sizes)
+    assert sorted(order) == sorted(sizes)
+    assert order[0] == b"short"
+    assert list(accumulate(map(sizes.get, order)))[10:12] == [0, -50]
