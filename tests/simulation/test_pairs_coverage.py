@@ -40,8 +40,8 @@ EXCUSED_FUNCTIONS = {
     ),
     "It has the effect of `deposit`.": "Vault.deposit_for",
     "It returns a queued payment as `take_back` does, and needs a false seal.": "Vault.challenge",
-    "It only ends a position or a reservation, once keepers or a feed have stopped.": (
-        "Escrow.escape Perps.liquidate_public Perps.wind_down"
+    "It only ends a position or a reservation, once keepers have stopped.": (
+        "Escrow.escape Perps.liquidate_public"
     ),
 }
 
@@ -61,7 +61,7 @@ def test_every_function_that_changes_state_is_called_or_excused():
         if entry["type"] == "function" and entry["stateMutability"] not in ("view", "pure")
     }
     called = set()
-    for world in map(WORLDS.get, ("lender", "queue", "rebates", "migration")):
+    for world in map(WORLDS.get, ("lender", "queue", "rebates", "migration", "retired")):
         outcome = check(world, [(Move(action, 0),) for action in world.actions])
         called |= set(map(".".join, outcome.called))
     assert functions - called == named_in(EXCUSED_FUNCTIONS)

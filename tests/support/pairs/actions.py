@@ -10,7 +10,7 @@ from functools import partial
 from keeper.common.units import PPM
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign_economy import HUB
-from tests.support.contracts import USD
+from tests.support.contracts import ETH_USD, USD
 from tests.support.pairs.invariant import (
     TOLERANCE,
     lent,
@@ -34,7 +34,7 @@ class Owner:
         self.net = net
         self.who = who
         self.account = net.id(who)
-        margin, _, result = net.read(A, "exposure", self.account)
+        margin, result = net.exposure(A, self.account)
         self.usdc_usd = share * (net.world.usdc_usd - (margin - min(0, result)) / USD)
         self.weth_usd = share * net.world.weth_usd
         self.coins_usd = share * net.world.coins_usd
@@ -50,7 +50,7 @@ class Owner:
 
     def credit(self, at: int) -> Steps:
         """Get a credit, and leave it unused."""
-        margin = self.net.read(at, "exposure", self.account)[0]
+        margin, _ = self.net.exposure(at, self.account)
         self._send(at, "Perps", "request_credit", int(self.credit_usd * USD) + margin)
         nonce = self.net.read(at, "request_nonce", self.account)
         yield from _until(lambda: self.net.read(at, "credit", self.account)[1] >= nonce)
@@ -90,10 +90,15 @@ class Owner:
         yield from _until(lambda: not net.pay(flow, self.who, leg))
         yield from _until(lambda: net.position(at, self.who))
 
+    def wind_down(self, at: int) -> Steps:
+        """Close the position at the last price of its retired feed."""
+        call = "Perps", "wind_down", self.account, ETH_USD
+        yield from _until(lambda: not self.net.send(at, *call, sender=self.who))
+
     def _size(self, at: int) -> int:
         """Return the signed size that uses nearly all of the credit."""
         net = self.net
-        room_usd = self.credit_usd + min(0, net.read(at, "exposure", self.account)[2]) / USD
+        room_usd = self.credit_usd + min(0, net.exposure(at, self.account)[1]) / USD
         size = net.units(0.98 * max(0, room_usd) / net.venue_ratio)
         return -size if net.position(at, self.who) < 0 else size
 
@@ -194,6 +199,7 @@ ACTIONS: dict[str, Callable[[Owner], Steps]] = {
     "lose B": partial(Owner.open, at=B, loses=True),
     "stop A": partial(Owner.stop, at=A),
     "flow A": partial(Owner.flow, at=A),
+    "wind down A": partial(Owner.wind_down, at=A),
     "lend A": partial(Owner.lend, at=A),
     "lend B": partial(Owner.lend, at=B),
     "redeem A": partial(Owner.redeem, at=A),

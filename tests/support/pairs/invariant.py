@@ -52,7 +52,7 @@ def _hedged_margin(net: PairNetwork, who: str) -> int:
         limit, _, expiry, _ = net.read(at, "credit", account)
         if limit and expiry >= net.now:
             return 0
-        margin, _, _ = net.read(at, "exposure", account)
+        margin, _ = net.exposure(at, account)
         margins.append(max(0, margin - net.fall_losses[at, who]))
     return int(min(margins))
 
@@ -106,7 +106,7 @@ def _largest_loss(net: PairNetwork, at: int, who: str) -> int:
     limit, nonce, expiry, _ = net.read(at, "credit", account)
     if not nonce:
         return 0
-    margin, _, open_result = net.read(at, "exposure", account)
+    margin, open_result = net.exposure(at, account)
     chain = net.chains[at]
     margin += unsigned(chain.table.get(chain.env.at["Perps"], PROMISED_TOPIC, account) or b"", 0)
     margin -= net.fall_losses[at, who]  # a margin exists to be used by such a move

@@ -6,6 +6,7 @@ from typing import Any
 
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.leaves import TRANSFER_LEAF
+from keeper.contracts.records.perps import FEED_RETIRED_S
 from keeper.devnet.litecoind import UNITS_PER_COIN, with_litecoin
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import LTC
@@ -212,7 +213,21 @@ class PairNetwork(Economy):
         for who in self.owners:
             self.open(A, who, self.world.position_usd)
         self.step()
+        if self.world.has_retired_feed:
+            self.stale.add((A, "ETH feed"))
+            self.feed_prices[A, ETH_USD] = self.price
         self.move_to(self.price * self.world.rise)
+        if self.world.has_retired_feed:
+            self.let_pass(FEED_RETIRED_S)
+
+    def exposure(self, at: int, account: bytes) -> tuple[int, int]:
+        """Return an account's margin and open result at a venue, also at a retired feed."""
+        if last := self.feed_prices.get((at, ETH_USD)):
+            size, quote, _ = self.read(at, "position", account, ETH_USD)
+            value = int(size * last * USD / E8)
+            return int(abs(value) * self.venue_ratio), value + quote
+        margin, _, result = self.read(at, "exposure", account)
+        return margin, result
 
     def _elect_successor(self) -> None:
         at = self.hub.at
@@ -251,7 +266,8 @@ class PairNetwork(Economy):
         self.now += ORDER_DELAY_S + 1
         for at in VENUES:
             self.chains[at].go_on(self.now)
-            self.must(at, "ETH feed", "set_answer", int(price * E8), sender="deployer")
+            if (at, "ETH feed") not in self.stale:
+                self.must(at, "ETH feed", "set_answer", int(price * E8), sender="deployer")
             self._fill(at)
 
     def forge_deposits(self) -> None:

@@ -49,6 +49,7 @@ class World:
         weth_usd, coins_usd: the parts of the collateral that are not USDC.
         position_usd: each account's first position at venue A; negative for a short.
         rise: the factor by which the price has changed since that was opened.
+        has_retired_feed: whether the feed of venue A stopped before that change, three days ago.
         finality: the views until a block is final, on the hub and at the venues B and A.
         delay: the views for which relayers hold back each decision.
         outage: the first views, whose decisions are never delivered.
@@ -66,6 +67,7 @@ class World:
     coins_usd: int = 0
     position_usd: int = 0
     rise: float = 1
+    has_retired_feed: bool = False
     finality: tuple[int, int, int] = (3, 3, 3)
     delay: int = 0
     outage: int = 0
@@ -96,6 +98,12 @@ WORLDS = {
     "exit": World(actions=(*USUAL, "cancel exit"), start=Start.READY_EXIT),
     "winner": World(position_usd=12_000, rise=1.25, impossible=("exit",)),
     "loser": World(position_usd=-12_000, rise=1.25, impossible=("exit",)),
+    "retired": World(
+        actions=("wind down A", "credit B", "lose B", "lend A", "lend B", "withdraw USDC", "exit"),
+        position_usd=12_000,
+        rise=1.1,
+        has_retired_feed=True,
+    ),
     "expiry": World(distances=range(8, 16)),
     "undelivered": World(outage=11, distances=range(10, 18)),
     "lender": World(actions=(*USUAL, *RARE), start=Start.POOL_SHARES, delay=1),
