@@ -1,8 +1,8 @@
 """Found a network as an earlier release did, so that a scenario can upgrade from it.
 
-Release 0.5.0 has contract version 5, and 0.3.0 and 0.4.0 have 4. Release 0.2.0 has version 3, and
-`previous_release.json` has the creation code of the contracts that have changed since. That release
-used plain CREATE, bound the contracts in later transactions, and published no arguments.
+Releases 0.4.0 to 0.6.0 have contract versions 4 to 6, and 0.3.0 has 4. Release 0.2.0 has version 3,
+and `previous_release.json` has the creation code of the contracts that have changed since. That
+release used plain CREATE, bound the contracts in later transactions, and published no arguments.
 """
 
 import json
@@ -43,6 +43,7 @@ RELEASES = {
     "0.3.0": PreviousRelease(3),
     "0.4.0": PreviousRelease(4),
     "0.5.0": PreviousRelease(5, contract_version=5),
+    "0.6.0": PreviousRelease(6, contract_version=6),
 }
 
 

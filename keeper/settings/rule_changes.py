@@ -28,6 +28,17 @@ def field_texts(record: type) -> dict[str, str]:
     }
 
 
+def lender_faults(rules: Rules) -> list[str]:
+    """Return a clause for each way in which one lender can lose money to another."""
+    faults = {
+        "a lender who leaves while a token of the pool has no price loses its share of that"
+        " token": rules.redeems_stale_tokens,
+        "a lender who joins or leaves while a venue's feed has stopped can take the other lenders'"
+        " money": rules.waits_for_wind_down,
+    }
+    return [fault for fault, is_ended in faults.items() if not is_ended]
+
+
 def dangers(rule_set: int) -> list[str]:
     """Return a sentence for each of the `SAFETY_RULES` that a rule set lacks."""
     texts, rules, sentences = field_texts(Rules), rules_of(rule_set), []

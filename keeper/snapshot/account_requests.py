@@ -23,7 +23,7 @@ from keeper.contracts.records.vault import listed_requests
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.credit import credit_refusal, credits_in_flight
-from keeper.snapshot.clearing.lenders import delay_of
+from keeper.snapshot.clearing.lenders import delay_of, pricing_delay
 from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.clearing.release import blocked_until, release_refusal
 from keeper.snapshot.decision_fields import ReleaseFields, fields_of
@@ -128,7 +128,8 @@ def pool_requests(
         if request.at >= shares.answered:
             yield with_fields(row, reason=delay_of(context, spec, shares, request))
         elif request.place in committed:
-            yield with_fields(row, state=RequestState.ACCEPTED)
+            delay = pricing_delay(context, shares, account)
+            yield with_fields(row, state=RequestState.ACCEPTED, reason=delay)
         elif outcome and outcome.reason:
             servable = None if request.part else outcome.servable
             yield with_fields(
@@ -145,6 +146,8 @@ def pool_requests(
                 is_shown = _shows_results(context, spec, ledger, account)
                 state = state if is_shown else RequestState.ACCEPTED
             reason = _LEAVING_REASONS.get(state) if request.part else None
+            if reason is Refusal.NO_LIQUIDITY:
+                reason = pricing_delay(context, shares) or reason
             yield with_fields(row, state=state, reason=reason)
 
 

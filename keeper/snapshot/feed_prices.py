@@ -10,6 +10,7 @@ lacks a feed votes with another of the asset, so they never are the majority of 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from statistics import median_low
 
 from keeper.chain.index.observation import ObservationBody, SeenFeed, SeenPrice
 from keeper.chain.index.table import Table
@@ -136,6 +137,15 @@ def feed_readings(
     """Return each of some feeds with the members' readings of it; 0 for a member without one."""
     readings = [_rounds_of(network, observation.body) for observation in observed if feeds]
     return [(feed, [rounds.get(feed, _UNREAD)[0] for rounds in readings]) for feed in feeds]
+
+
+def median_round(
+    network: NetworkSpec, observed: Sequence[AttachedObservation], feed: FeedKey
+) -> Round:
+    """Return the medians of the members' readings of a feed, however old; zeros without any."""
+    rounds = [_rounds_of(network, observation.body)[feed] for observation in observed]
+    prices, times = zip(*rounds, strict=True)
+    return median_low(prices), median_low(times)
 
 
 def _rounds_of(network: NetworkSpec, body: ObservationBody) -> dict[FeedKey, Round]:

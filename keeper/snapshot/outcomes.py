@@ -49,6 +49,7 @@ class Refusal(StrEnum):
     EXITING = "exiting"
     OPEN_REQUEST = "open_request"
     STALE_PRICE = "stale_price"
+    STOPPED_FEED = "stopped_feed"
     BREAKER = "breaker"
     BAD_DEBT = "bad_debt"
     POOL_UNCOVERED = "pool_uncovered"
@@ -70,6 +71,10 @@ _TEXTS = {
     Refusal.EXITING: "the account is exiting a vault",
     Refusal.OPEN_REQUEST: "a request for credit or a withdrawal was open",
     Refusal.STALE_PRICE: "a price is missing, stale or in doubt",
+    Refusal.STOPPED_FEED: (
+        "a price feed of the venue has stopped; it resumes, or keepers close its positions after"
+        " three days"
+    ),
     Refusal.BREAKER: "a circuit breaker has stopped such requests, or holds back collateral",
     Refusal.BAD_DEBT: "the pool's value depends on bad debts",
     Refusal.POOL_UNCOVERED: "the pool does not cover its positions",

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from keeper.settings.rules import RULE_SETS
 from scripts.benches._figure import at_least, at_most, figure
+from tests.support.campaign_equal_lenders import EqualLendersRun
 from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day
 from tests.support.campaign_reports import RACE_PROPERTIES, RaceRun
@@ -21,6 +22,7 @@ from tests.support.campaign_waiting import WaitingRun
 SEEDS, CONTROL = 48, 3
 PROPERTIES = ("pool value", "no subsidy", "paid to wait")
 POOL_PROPERTIES, POOL_CONTROL = ("spent once", "small lenders"), 4
+LENDING_CONTROL = 6
 Runs = Iterator[tuple[str, SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun | RaceRun]]
 
 
@@ -54,9 +56,26 @@ def _violations(seeds: range, rule_set: int) -> Counter[str]:
     return violated
 
 
+def equal_lenders(seeds: range) -> None:
+    """Print how many runs at stopped feeds violate each property, beside the control's."""
+    for rule_set in (LENDING_CONTROL, RULE_SETS[-1]):
+        violated = Counter[str]()
+        for seed in seeds:
+            for name, detail in EqualLendersRun(seed, rule_set).play().items():
+                violated[name] += 1
+                sys.stderr.write(f"rule set {rule_set}, seed {seed}: {name}: {detail}\n")
+        label = f"campaign.rules_{rule_set}"
+        if rule_set == LENDING_CONTROL:
+            at_least(f"{label}.equal_lenders", violated["equal lenders"], "violations", 1)
+        else:
+            at_most(f"{label}.equal_lenders", violated["equal lenders"], "violations", 0)
+        at_most(f"{label}.wind_down", violated["wind-down"], "violations", 0)
+
+
 def main(count: int = SEEDS, first: int = 0) -> None:
     """Print how many runs violate each property."""
     seeds, newest = range(first, first + count), RULE_SETS[-1]
+    equal_lenders(seeds)
     violated = _violations(seeds, newest)
     for name in (*PROPERTIES, *POOL_PROPERTIES, "rule change", *RACE_PROPERTIES):
         at_most(

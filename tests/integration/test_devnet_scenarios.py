@@ -218,9 +218,10 @@ def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(
 @pytest.mark.parametrize(
     ("release", "commit", "rule_sets", "contracts"),
     [
-        ("0.2.0", "", [2, 3, 4, 5, 6], 3),
-        ("0.4.0", "e9c6f473", [4, 5, 6], 4),
-        ("0.5.0", "217e123b", [5, 6], 5),
+        ("0.2.0", "", [2, 3, 4, 5, 6, 7], 3),
+        ("0.4.0", "e9c6f473", [4, 5, 6, 7], 4),
+        ("0.5.0", "217e123b", [5, 6, 7], 5),
+        ("0.6.0", "9f973d89", [6, 7], 6),
     ],
 )
 def test_an_upgrade_preserves_every_position_and_balance(

@@ -4,6 +4,7 @@ import pytest
 
 from keeper.settings.rules import RULE_SETS
 from tests.support.campaign_economy import SLOW_S, SMALL
+from tests.support.campaign_equal_lenders import EqualLendersRun
 from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day, through
 from tests.support.campaign_small_lenders import SmallLendersRun
@@ -62,6 +63,12 @@ def test_an_owner_spends_an_open_gain_twice_under_rule_set_4_only():
 def test_small_lenders_set_the_rate_under_rule_set_4_only():
     assert set(SmallLendersRun(0, 4).play()) == {"small lenders"}
     assert not SmallLendersRun(0, NEWEST).play()
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2])
+def test_lenders_get_different_values_at_a_stopped_feed_under_rule_set_6_only(seed):
+    assert set(EqualLendersRun(seed, 6).play()) == {"equal lenders"}
+    assert not EqualLendersRun(seed, NEWEST).play()
 
 
 def test_an_owner_spends_an_open_gain_once_with_early_credit():

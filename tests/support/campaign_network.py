@@ -13,6 +13,7 @@ from keeper.chain.index.observation import ObservationBody, SeenCommitment, Seen
 from keeper.chain.index.table import Table
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof
+from keeper.common.units import ChainId
 from keeper.contracts.calls import BY_VOTES, SealTuple, decision_call, decision_call_by_votes
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
@@ -78,6 +79,8 @@ class ModelledNetwork(ABC):
         self.now, self.view_number, self.tick = START, 0, 0
         self.report_delay_s = 0
         """The age from which members see an unfinalized block."""
+        self.omitted: set[bytes] = set()
+        """The markets for which the leader reports no price. It attaches only a quorum."""
         self.disturbed = START
         """When a chain was last halted or cursed, or a stolen key last worked."""
         self.calm_since = START
@@ -242,6 +245,15 @@ class ModelledNetwork(ABC):
         """Return member → report, for the members whose observations the leader attaches."""
         return dict.fromkeys(range(len(self.setting.members)), self.report(self.report_delay_s))
 
+    def _without_omitted(
+        self, body: ObservationBody, by_chain: Mapping[ChainId, Sequence[SeenPrice]]
+    ) -> ObservationBody:
+        told = {
+            chain: [seen for seen in readings if seen.market not in self.omitted]
+            for chain, readings in by_chain.items()
+        }
+        return replace(body, prices=newest_prices(told), feeds=differing_feeds(self.network, told))
+
     def _check_view(self, parent: Snapshot, observed: list[AttachedObservation]) -> None:
         """Check the snapshot that was just derived from these inputs."""
         require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
@@ -264,6 +276,9 @@ class ModelledNetwork(ABC):
             AttachedObservation(i, self.setting.members[i], replace(body, reports=report))
             for i, report in sorted(self._reports().items())
         ]
+        if self.omitted:
+            leader, *others = observed[: self.setting.quorum]
+            observed = [replace(leader, body=self._without_omitted(leader.body, by_chain)), *others]
         inputs = (self.setting, self, self.snapshot, self.view_number, self.tick, observed)
         try:
             result = derive(*inputs, self.bodies)

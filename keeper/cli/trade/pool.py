@@ -65,6 +65,7 @@ from keeper.trader.plans.account import (
     check_loan,
     leaving_warning,
     loan_dangers,
+    rules_warning,
     sent_request,
 )
 
@@ -246,7 +247,8 @@ def _warn_of_refusal(
                 warning = "; ".join(loan_dangers(statement, venue, amount))
         except RefusedError as error:
             warning = f"keepers will probably refuse this: {error.what}"
-        for text in filter(None, (warning, volatile_warning(connection, venue.id))):
+        of_pool = rules_warning(statement), volatile_warning(connection, venue.id)
+        for text in filter(None, (warning, *of_pool)):
             typer.echo(f"warning: {text}", err=True)
 
 

@@ -97,6 +97,19 @@ class Lender:
 
 
 @dataclass(frozen=True, slots=True)
+class StoppedFeed:
+    """A feed for which lenders wait. Both are unix times.
+
+    Args:
+        since: when the wait began.
+        retired_at: when keepers last saw that `Perps.wind_down` may be allowed; 0 for never.
+    """
+
+    since: int
+    retired_at: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class PoolShares:
     """The shares of one pool.
 
@@ -109,6 +122,10 @@ class PoolShares:
         committed: deposits that the pool has taken and whose shares are not priced yet, and
             withdrawals that are not queued yet, in order. Each waits until its `at` is final.
         prices: while a lender waits, the prices since the venue's final block (rule set 5).
+        stale_since: the time since which much of the pool's value has been in tokens with a stale
+            price, or 0 if it is not (rule set 7).
+        stopped_feeds: the markets whose positions `Perps.wind_down` may close far from the agreed
+            price, or may have closed since the venue's final block (rule set 7).
     """
 
     answered: int = 0
@@ -117,6 +134,8 @@ class PoolShares:
     bad_debt_since: OmitDefault[int] = 0
     committed: OmitDefault[tuple[PoolRequest, ...]] = ()
     prices: OmitDefault[PriceHistory] = field(default_factory=dict)
+    stale_since: OmitDefault[int] = 0
+    stopped_feeds: OmitDefault[Mapping[bytes, StoppedFeed]] = field(default_factory=dict)
 
     def unpriced_deposits(self, account: bytes | None = None) -> int:
         """Return the µUSD of one account, or of all, that the pool holds without shares yet."""
@@ -126,6 +145,10 @@ class PoolShares:
     def total(self) -> int:
         """All shares."""
         return self.own + sum(lender.shares for lender in self.lenders.values())
+
+    def shares_of(self, account: bytes) -> int:
+        """Return an account's shares, queued or not."""
+        return self.lenders.get(account, Lender(0)).shares
 
     def with_deposit(self, account: bytes, amount: int, value: int) -> "PoolShares":
         """Return the pool after an account has deposited an amount.

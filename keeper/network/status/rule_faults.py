@@ -4,18 +4,19 @@
 """
 
 from keeper.common.condition import Condition, Remedy, check
+from keeper.settings.rule_changes import lender_faults
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 
 
 def lending_faults(rule_set: int) -> str:
-    """Return how an owner can take insurance's and lenders' money under a rule set, or ""."""
+    """Return the worst ways to take insurance's and lenders' money under a rule set, or ""."""
     rules = rules_of(rule_set)
-    if rules.shares_budget:
-        return ""
-    faults = ["dollars that a stolen group key has forged can be lent and withdrawn"]
-    if rules.counts_reports:
-        faults.insert(0, "the same dollars can be lent to a pool and back a credit")
-    return f"under rule set {rule_set}, {', and '.join(faults)}"
+    faults = lender_faults(rules)
+    if not rules.shares_budget:
+        faults = ["dollars that a stolen group key has forged can be lent and withdrawn"]
+        if rules.counts_reports:
+            faults.insert(0, "the same dollars can be lent to a pool and back a credit")
+    return f"under rule set {rule_set}, {', and '.join(faults)}" if faults else ""
 
 
 def upgrade_step(rule_set: int) -> Remedy:

@@ -54,6 +54,7 @@ class VaultBalance:
         minimum: amount below which a payment is not worth its fee.
         fee: amount held back for each payment's transaction fee on a Bitcoin-family chain.
         slots: the number of payments that it may make in this view, or None without a limit.
+        is_stale: `price_e8` is the last agreed price. Only a leaving lender is paid in it.
     """
 
     chain: ChainId
@@ -68,6 +69,7 @@ class VaultBalance:
     minimum: int = 0
     fee: int = 0
     slots: int | None = None
+    is_stale: bool = False
 
 
 class VaultBalances:
@@ -101,7 +103,7 @@ class VaultBalances:
         preferred = (
             {source.chain for source in self._load(receiver)} if receiver else set[ChainId]()
         )
-        balances = [rest for rest in map(self.rest_of, self._load(account)) if rest.amount]
+        balances = [rest for rest in self._rests(account) if not rest.is_stale]
         balances.sort(
             key=lambda p: (
                 p.rank,
@@ -113,6 +115,13 @@ class VaultBalances:
             )
         )
         return balances
+
+    def stale(self, account: bytes) -> list[VaultBalance]:
+        """Return what is left of an account's balances with a stale price (rule set 7)."""
+        return [rest for rest in self._rests(account) if rest.is_stale]
+
+    def _rests(self, account: bytes) -> Iterator[VaultBalance]:
+        return (rest for rest in map(self.rest_of, self._load(account)) if rest.amount)
 
     def rest_of(self, source: VaultBalance) -> VaultBalance:
         """Return a balance with the amount that is left of it."""
@@ -190,9 +199,12 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
                     continue
                 divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
                 rank, price, discount = order.get(token.asset, -1), PAR_E8, 0
+                is_stale = False
                 if rank < 0:
                     mark, asset = context.prices.get(token.asset), assets.get(token.asset)
-                    if mark is None or asset is None or mark.stale or mark.price_e8 <= 0:
+                    if mark is None or asset is None or mark.price_e8 <= 0:
+                        continue
+                    if (is_stale := mark.stale) and not context.rules.redeems_stale_tokens:
                         continue
                     if context.is_disputed(token.asset):
                         continue
@@ -202,7 +214,16 @@ def available_balances(context: Context, reserved: Mapping[Holding, int]) -> Vau
                 minimum = max(min_payment(spec), min_transfer(context, spec.id) * divisor // price)
                 fee = reserved_fee(context, spec.id)
                 yield VaultBalance(
-                    *holding, rank, remaining, divisor, price, discount, minimum, fee, slots
+                    *holding,
+                    rank,
+                    remaining,
+                    divisor,
+                    price,
+                    discount,
+                    minimum,
+                    fee,
+                    slots,
+                    is_stale,
                 )
 
     return VaultBalances(find)

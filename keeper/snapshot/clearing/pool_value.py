@@ -215,6 +215,12 @@ def holdings_at(context: Context) -> Mapping[ChainId, PoolHoldings]:
     )
 
 
+def stale_value(context: Context, values: Mapping[bytes, int]) -> int:
+    """Return the total of the values whose market has no fresh agreed price, µUSD."""
+    fresh = {market for market, price in context.prices.items() if not price.stale}
+    return sum(value for market, value in values.items() if market not in fresh)
+
+
 def requirement_of(context: Context, chain: ChainId, exposures: Mapping[bytes, int]) -> int:
     """Return the requirement of a chain's pool with these net positions."""
     tokens = holdings_at(context)[chain].asset_values if context.rules.stresses_pool_tokens else {}

@@ -5,11 +5,14 @@
 
 Such a token secures less than the gain that it pays. A gain that positions or credits need
 therefore stays a claim in dollars.
+
+From rule set 7 on, a lender also gets its fraction of the tokens with a stale price. Its claim and
+the transfer both value them at the last agreed price, so the quantity does not depend on it.
 """
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from keeper.common.legs import Leg, LegKind
@@ -24,10 +27,14 @@ from keeper.snapshot.decisions import Context
 
 @dataclass(frozen=True, slots=True)
 class Redemptions:
-    """The µUSD for which lenders have redeemed shares in this view, and the pool's value before."""
+    """The µUSD for which lenders have redeemed shares in this view, and the pool's value before.
+
+    Both omit the tokens with a stale price, of which each lender gets `stale_amounts`.
+    """
 
     amounts: Mapping[bytes, int]
     pool_value: int
+    stale_amounts: Mapping[bytes, int] = field(default_factory=dict)
 
 
 class VolatilePayments:
@@ -51,6 +58,10 @@ class VolatilePayments:
         redeemed = self._redemptions.get(chain, Redemptions({}, 0))
         whole = max(redeemed.pool_value, tokens, 1)
         return Counter({at: tokens * amount // whole for at, amount in redeemed.amounts.items()})
+
+    def redeemed_stale(self, chain: ChainId) -> Counter[bytes]:
+        """Return each new redemption's share of a pool's tokens with a stale price, µUSD."""
+        return Counter(self._redemptions.get(chain, Redemptions({}, 0)).stale_amounts)
 
     def admit(
         self, chain: ChainId, account: bytes, source: VaultBalance, amount: int, value: int

@@ -37,8 +37,16 @@ async def test_rule_set_5_has_both_faults_and_one_step(founded_with):
 
 
 @pytest.mark.parametrize("founded_with", [5, 6])
-async def test_rule_set_6_ends_the_warning(founded_with):
-    assert await findings(founded_with, in_force=6) == []
+async def test_rule_set_6_has_two_faults_between_lenders(founded_with):
+    (finding,) = await findings(founded_with, in_force=6)
+    assert "has no price" in finding.message
+    assert "feed has stopped" in finding.message
+    assert "keeper network parameters announce 7 " in finding.remedy
+
+
+@pytest.mark.parametrize("founded_with", [5, 7])
+async def test_rule_set_7_ends_the_warning(founded_with):
+    assert await findings(founded_with, in_force=7) == []
 
 
 async def test_a_rule_set_that_the_hub_does_not_show_keeps_the_warning_with_that_doubt():

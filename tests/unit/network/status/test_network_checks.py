@@ -199,7 +199,7 @@ def test_a_release_without_the_rule_set_is_not_ready(tmp_path: Path) -> None:
     assert codes(page.monitor.health().reasons) == ["outdated"]
 
 
-@pytest.mark.parametrize("rule_set", [4, 5])
+@pytest.mark.parametrize("rule_set", [4, 5, 6])
 def test_a_member_under_older_rules_names_the_faults_of_lending_and_stays_ready(tmp_path, rule_set):
     page = DashboardFixture(tmp_path)
     page.snapshots.setting = replace(page.env.setting, rule_set=rule_set)
@@ -207,11 +207,11 @@ def test_a_member_under_older_rules_names_the_faults_of_lending_and_stays_ready(
     assert (codes(health.reasons), codes(health.notes)) == ([], ["unsafe_rules"])
     assert kinds(page, 0) == {"unsafe_rules"}
     (alert,) = alerts(page.monitor)
-    assert "forged" in alert.cause
+    assert ("forged" if rule_set < 6 else "feed has stopped") in alert.cause
     assert ("back a credit" in alert.cause) == (rule_set == 5)
     assert f"announce {rule_set + 1} " in alert.remedies[0].command
 
-    page.snapshots.setting = replace(page.env.setting, rule_set=6)
+    page.snapshots.setting = replace(page.env.setting, rule_set=7)
     assert not page.monitor.health().notes
 
 

@@ -30,7 +30,9 @@ def test_the_dangers_are_those_of_the_rule_set_in_force_as_the_reference_page_ha
     assert "a penalty's id" not in rule_defects(2, 3)
     for text in ("Forged dollars can be lent", "back a credit", "parameters announce 6"):
         assert text in rule_defects(3, 5)
-    assert "Unsafe" not in rule_defects(3, 6)
+    for text in ("loses its share of that token", "`wind_down`", "parameters announce 7"):
+        assert text in rule_defects(3, 6)
+    assert "Unsafe" not in rule_defects(3, 7)
     page = rule_sets()
     assert all(sentence[1:] in page for sentence in dangers(3))
 

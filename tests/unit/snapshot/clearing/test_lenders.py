@@ -180,10 +180,10 @@ def test_requests_wait_while_a_price_is_stale() -> None:
 
 
 @pytest.mark.parametrize(("ether", "waits", "least"), [(1, False, 3_990), (500, True, 3_199)])
-def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
+def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders_under_rule_set_6(
     ether: int, waits: bool, least: int
 ) -> None:
-    env = ClearingEnv()
+    env = ClearingEnv(rule_set=6)
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     env.deposit(HOUSE, A, ether * 10**15, WETH)  # thousandths: losers pay with what they have

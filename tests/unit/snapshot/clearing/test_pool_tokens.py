@@ -330,3 +330,35 @@ def test_a_pools_own_limit_does_not_delay_a_payment_to_it():
     env.chains[B].add_realised(other, 4_000 * USD)
     run_views(env)
     assert env.balance(other, A, WETH) == 2 * COIN
+
+
+def without_weth_price(env):
+    del env.prices[WETH]
+    run_views(env)
+    return env
+
+
+def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
+    env = without_weth_price(lent_pool(7, 6 * COIN))
+    env.request_pool(LENA, part=ALL)
+    run_views(env, 20, undelivered="Transfer")
+    env.pause(600)
+    run_views(env, 20)
+    held = env.balance(LENA, A) / USD, env.balance(LENA, A, WETH) / COIN
+    assert held == pytest.approx((20_000, 4), rel=1e-4)
+
+
+def test_lenders_leave_a_pool_that_has_only_a_stale_token():
+    env = lent_pool(7, 6 * COIN)
+    env.deposit(HOUSE, A, -30_000 * USD)
+    without_weth_price(env).request_pool(LENA, part=ALL)
+    run_views(env, 40)
+    assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, rel=1e-4)
+
+
+def test_no_winner_is_paid_in_a_stale_token():
+    env = without_weth_price(lent_pool(7, 6 * COIN))
+    env.chains[B].add_realised(ALICE, 35_000 * USD)
+    env.chains[B].add_realised(HOUSE, -35_000 * USD)
+    run_views(env, 20)
+    assert (env.balance(ALICE, A), env.balance(ALICE, A, WETH)) == (30_000 * USD, 0)

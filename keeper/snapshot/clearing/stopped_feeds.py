@@ -1,0 +1,78 @@
+"""Keep a pool's shares from being priced while `Perps.wind_down` would change them (rule set 7).
+
+Keepers value a position at the agreed price. Three days after its venue's feed has stopped, anyone
+can close it at that feed's last price instead. A market's *swing* is the most by which this can
+change the pool's value.
+
+    a small swing   lenders are served: a newcomer pays it, and a leaver leaves it in the pool
+    a large swing   lenders wait until the positions are closed, or the feed has resumed
+
+A retired feed's return must be final, because a position may have been closed just before it.
+"""
+
+from dataclasses import replace
+
+from keeper.common.units import ChainId, ceil_div
+from keeper.contracts.records.perps import FEED_RETIRED_S
+from keeper.contracts.records.pool import PoolShares, StoppedFeed
+from keeper.settings.network import ChainSpec, Feed
+from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE, holdings_at
+from keeper.snapshot.decisions import Context
+from keeper.snapshot.feed_prices import Round, median_round
+from keeper.snapshot.prices import is_recent
+
+SWING_DIVISOR = 5_000
+"""A swing up to this fraction of the pool is small, so a small position makes nobody wait. It costs
+a lender at most 0.04 %, because the value can move by as much in the other direction."""
+MAX_WAIT_S = FEED_RETIRED_S + 86_400
+"""A position that is still open then cannot be wound down, for example because its venue accepts
+answers that members cannot read. Lenders are served at the agreed price again."""
+NEARLY_RETIRED_S = FEED_RETIRED_S - 3_600
+"""From this age on, a feed counts as retired, because it may become so between two nettings."""
+
+
+def with_stopped_feeds(
+    context: Context, spec: ChainSpec, shares: PoolShares, value: int
+) -> tuple[PoolShares, int]:
+    """Return a pool's shares with the markets of a large swing, and the small swings, µUSD."""
+    if not context.rules.waits_for_wind_down:
+        return shares, 0
+    now, held_back = context.now_ms // 1000, holdings_at(context)[spec.id].held_back
+    stopped, small = {}, 0
+    for feed in sorted(spec.feeds, key=lambda feed: feed.market):
+        if feed.market not in held_back:
+            continue
+        notional = held_back[feed.market] // STALE_HOLDBACK_MULTIPLE
+        last = median_round(context.network, context.observed, (spec.id, feed.market))
+        swing = _swing(context, spec.id, feed, last, notional)
+        before = shares.stopped_feeds.get(feed.market)
+        if swing * SWING_DIVISOR > max(0, value):
+            entry, (_, published_at) = before or StoppedFeed(since=now), last
+            is_retired = now - published_at > NEARLY_RETIRED_S
+            stopped[feed.market] = replace(entry, retired_at=now) if is_retired else entry
+            continue
+        small += swing
+        if before and context.cut[spec.id].timestamp <= before.retired_at:
+            stopped[feed.market] = before
+    return replace(shares, stopped_feeds=stopped), small
+
+
+def awaits_wind_down(context: Context, shares: PoolShares) -> bool:
+    """Return whether a pool's lenders wait because of a stopped feed."""
+    now = context.now_ms // 1000
+    return any(now < feed.since + MAX_WAIT_S for feed in shares.stopped_feeds.values())
+
+
+def _swing(context: Context, chain: ChainId, feed: Feed, last: Round, notional: int) -> int:
+    """Return a market's swing. Longs and shorts add up, because one side can be closed alone.
+
+    A feed has stopped if it is stale, or has published nothing since the others left it behind.
+    """
+    price, (last_e8, published_at) = context.prices[feed.market], last
+    max_age_ms = 1000 * (context.parameters.breakers.oracle_age_s + feed.heartbeat_s)
+    is_left_behind = any(gap.chain == chain and published_at <= gap.since for gap in price.gaps)
+    if is_recent(published_at, max_age_ms, context.now_ms) and not is_left_behind:
+        return 0
+    if price.stale or not last_e8:  # one of the two prices is unknown
+        return notional
+    return ceil_div(notional * abs(price.price_e8 - last_e8), price.price_e8)

@@ -1,0 +1,188 @@
+"""Lenders at a token without a price, and at a venue whose feed has stopped (rule set 7)."""
+
+import pytest
+
+from keeper.common.units import PPM
+from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.snapshot.account_requests import pool_requests
+from keeper.snapshot.clearing.stopped_feeds import MAX_WAIT_S
+from keeper.snapshot.outcomes import RecentOutcomes, Refusal, RequestState
+from tests.support.campaign_chains import HOUR
+from tests.support.campaign_economy import HUB, LARGE
+from tests.support.campaign_equal_lenders import (
+    LENT,
+    TOKEN_FEED,
+    TOLERANCE,
+    VENUE_FEED,
+    WETH,
+    lent,
+)
+from tests.support.contracts import ETH_USD, ETHER, USD
+
+LARGE_USD, SMALL_USD = 2_000_000, 4_000
+POOL_COINS = 450
+
+
+def coins(net, who):
+    env = net.chains[HUB].env
+    return env.call("Vault", "balance_of", net.id(who), env.at["WETH"]).value / ETHER
+
+
+def shares(net, who):
+    return net.pool_shares.shares_of(net.id(who))
+
+
+def last_request(net, who):
+    context, spec = net.snapshot.cache.context, net.chains[LARGE].spec
+    ledger = decode(net.snapshot.state.rules[LEDGER_STATE])
+    *_, last = pool_requests(context, spec, ledger, net.id(who), RecentOutcomes())
+    return last.state, last.reason
+
+
+def with_stale_token(rule_set=NEWEST_RULE_SET):
+    net = lent(rule_set, SMALL_USD)
+    net.give_token(POOL_COINS * net.token_price)
+    net.stop(TOKEN_FEED)
+    net.wait(2)
+    return net
+
+
+def with_stopped_venue(notional):
+    net = lent(NEWEST_RULE_SET, notional)
+    net.stop(VENUE_FEED)
+    net.move_to(2_160, most=0.04)
+    return net
+
+
+@pytest.mark.parametrize("part", [1, 0.25])
+def test_a_leaver_gets_its_fraction_of_a_stale_token_at_once_and_can_withdraw(part):
+    net = with_stale_token()
+    net.must(LARGE, "House", "leave", 0, int(part * PPM), sender="leaver")
+    net.wait(4)
+    assert coins(net, "leaver") == pytest.approx(part * POOL_COINS / 2, rel=1e-6)
+    assert net.tokens(net.id("leaver")) == pytest.approx(part * LENT, rel=1e-5)
+    net.ask(HUB, "leaver", 1_000 * USD)
+    net.wait(3)
+    assert net.cash("leaver") == 1_000
+
+
+def test_a_loan_beside_a_redemption_sells_no_stale_token_to_the_pool():
+    net = with_stale_token()
+    net.put("leaver", 4_000_000)
+    for who in ("trader", "long", "short"):
+        net.close(LARGE, who)
+    net.settle()
+    net.leave(LARGE, "leaver")
+    net.must(LARGE, "House", "lend", 0, 3_900_000 * USD, sender="leaver")
+    net.let_pass(3 * HOUR)
+    net.settle()
+    assert coins(net, "leaver") == pytest.approx(POOL_COINS / 2, rel=1e-6)
+    assert net.tokens(net.id("leaver")) == pytest.approx(LENT + 4_000_000, rel=1e-5)
+
+
+def test_a_deposit_waits_for_a_tokens_price_and_is_refunded_but_delays_no_leaver():
+    net = with_stale_token()
+    net.lend(LARGE, "newcomer", LENT)
+    net.wait()
+    net.leave(LARGE, "leaver")
+    net.wait(3)
+    assert last_request(net, "newcomer") == (RequestState.ACCEPTED, Refusal.STALE_PRICE)
+    assert not shares(net, "leaver")
+    net.wait(6)
+    assert (shares(net, "newcomer"), net.holds("newcomer")) == (0, LENT)
+
+
+def test_a_leader_that_omits_a_price_gets_no_deposit_refunded():
+    net = lent(NEWEST_RULE_SET, SMALL_USD)
+    net.give_token(POOL_COINS * net.token_price)
+    net.lend(LARGE, "newcomer", LENT)
+    net.wait()
+    net.omitted = {WETH}
+    net.let_pass(3 * HOUR)
+    net.resume()
+    net.wait(3)
+    assert shares(net, "newcomer")
+
+
+def test_a_lender_who_waits_under_rule_set_6_gets_the_token_after_the_change():
+    net = with_stale_token(rule_set=6)
+    net.leave(LARGE, "leaver")
+    net.wait(2)
+    assert shares(net, "leaver")
+    net.adopt(7)
+    net.wait(4)
+    assert coins(net, "leaver") == pytest.approx(POOL_COINS / 2, rel=1e-6)
+
+
+def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():
+    net = with_stopped_venue(LARGE_USD)
+    net.leave(LARGE, "leaver")
+    net.lend(LARGE, "newcomer", LENT)
+    net.wait(4)
+    for who in ("leaver", "newcomer"):
+        assert last_request(net, who) == (RequestState.WAITING, Refusal.STOPPED_FEED)
+    net.let_retire()
+    assert net.position(LARGE, "trader")
+    net.let_pass(1)
+    assert not net.position(LARGE, "trader")
+    net.wait(4)
+    assert (shares(net, "leaver"), bool(shares(net, "newcomer"))) == (0, True)
+
+
+def test_lenders_wait_for_a_wind_down_just_before_the_feed_resumes():
+    net = with_stopped_venue(LARGE_USD)
+    net.leave(LARGE, "leaver")
+    net.let_retire()
+    net.let_pass(1)
+    net.resume()
+    for _ in range(9):
+        net.let_pass(100)
+    net.leave(LARGE, "stayer")
+    net.settle()
+    net.settle()
+    assert net.holds("leaver") == pytest.approx(net.holds("stayer"), abs=1)
+
+
+def test_small_positions_delay_no_leaver_and_cost_it_little():
+    net = with_stopped_venue(SMALL_USD)
+    net.leave(LARGE, "leaver")
+    net.wait(4)
+    assert not shares(net, "leaver")
+    net.let_retire()
+    net.leave(LARGE, "stayer")
+    net.settle()
+    assert (1 - TOLERANCE) * net.holds("stayer") < net.holds("leaver") <= net.holds("stayer")
+
+
+def test_small_positions_delay_no_newcomer_and_give_it_no_gain():
+    net = with_stopped_venue(SMALL_USD)
+    net.lend(LARGE, "newcomer", LENT)
+    net.wait(4)
+    assert shares(net, "newcomer")
+    net.let_retire()
+    net.leave(LARGE, "newcomer")
+    net.settle()
+    assert (1 - TOLERANCE) * LENT < net.holds("newcomer") <= LENT
+
+
+def test_a_wrong_feed_that_still_publishes_makes_nobody_wait():
+    net = lent(NEWEST_RULE_SET, 100_000)
+    net.feed_prices[VENUE_FEED] = 2_160
+    net.leave(LARGE, "leaver")
+    net.wait(4)
+    assert net.snapshot.state.prices[ETH_USD].gaps
+    assert not shares(net, "leaver")
+
+
+def test_the_wait_ends_if_nobody_can_wind_the_positions_down():
+    net = with_stopped_venue(100_000)
+    net.does_upkeep = False
+    net.leave(LARGE, "leaver")
+    net.let_pass(MAX_WAIT_S - 2 * HOUR)
+    net.wait(2)
+    assert shares(net, "leaver")
+    net.let_pass(2 * HOUR)
+    net.wait(2)
+    assert not shares(net, "leaver")
