@@ -60,6 +60,8 @@ class WindDownNetwork(Journey):
         self.steps, self.price_usd = steps, PRICE_USD
         self.final_s = steps.lag_s + steps.step_s + BLOCK_S[HUB]
         self.tokens: dict[str, bytes] = {}
+        self.has_stopped_feed = False
+        """Whether the venue's feed of ether publishes nothing."""
         self.page, self.typed = page_commands(), set[str]()
         Path(f"{ADMIN}.key").touch(0o600)
         Path(f"{ADMIN}.key").write_text(anvils[HUB].key(ADMIN).hex())
@@ -175,6 +177,7 @@ class WindDownNetwork(Journey):
             prices = {
                 feed.address: 1 if feed.market.startswith(b"USDC") else self.price_usd
                 for feed in chain.feeds
+                if not (self.has_stopped_feed and (chain.id, feed.address) == self._venue_feed)
             }
             observed = int(clock.now()) - 1
             await self.wallets[chain.id].send(
@@ -183,6 +186,10 @@ class WindDownNetwork(Journey):
                     for feed, price in prices.items()
                 )
             )
+
+    @property
+    def _venue_feed(self) -> tuple[ChainId, bytes]:
+        return VENUE, self.ether_feed
 
     # the founding
 
@@ -243,9 +250,10 @@ class WindDownNetwork(Journey):
     # trades
 
     async def open(self, sizes: dict[int, int]) -> None:
-        """Let owners buy ether."""
+        """Let owners buy ether, or sell it short."""
         for owner, size in sizes.items():
-            await self.as_owner(owner, f"account order ETH-USD {size} --no-wait")
+            side = " --short" if size < 0 else ""
+            await self.as_owner(owner, f"account order ETH-USD {abs(size)}{side} --no-wait")
         await self._fill(sizes)
 
     async def close(self, sizes: dict[int, int]) -> None:

@@ -2,6 +2,8 @@
 
     python -m scripts.benches._wind_down_stories STORY MEMBERS SECONDS_TO_FINALITY LENT_DOLLARS
 
+A further argument selects an earlier rule set.
+
 Run this module as its own process: it replaces the clocks.
 """
 
@@ -28,7 +30,9 @@ from keeper.contracts.records.positions import SystemAccount
 from keeper.devnet import launch
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.network.epoch.resume_request import OPTION
+from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches._resource_usage import progress
+from scripts.benches._retired_feed import TwoFeedNetwork, retired_feed
 from scripts.benches._trader_waits import HUB, LATENCY_S, VENUE
 from scripts.benches._wind_down_network import BLOCK_S, DAY_S, HOUR_S, LENDER, WindDownNetwork
 from tests.support.anvil import pinned_anvil
@@ -360,7 +364,7 @@ async def distance(net: WindDownNetwork, lent_usd: int) -> Results:
     }
 
 
-STORIES = {story.__name__: story for story in (end, forgotten, old_backups, distance)}
+STORIES = {story.__name__: story for story in (end, forgotten, old_backups, distance, retired_feed)}
 
 
 async def main(story: str, members: int, steps: FinalitySteps, lent_usd: int) -> Results:
@@ -370,7 +374,7 @@ async def main(story: str, members: int, steps: FinalitySteps, lent_usd: int) ->
         for chain in (HUB, VENUE):
             spec = AnvilSpec(chain, block_time_s=BLOCK_S[chain])
             anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
-        net = WindDownNetwork(anvils, steps)
+        net = (TwoFeedNetwork if story == "retired_feed" else WindDownNetwork)(anvils, steps)
         await net.deploy(members)
         stack.push_async_callback(launch.stop_keepers, net.cluster)
         if story == "distance":
@@ -378,7 +382,9 @@ async def main(story: str, members: int, steps: FinalitySteps, lent_usd: int) ->
         return await STORIES[story](net, lent_usd)
 
 
-def play(story: str, members: int, final_s: int, lent_usd: int) -> Results:
+def play(
+    story: str, members: int, final_s: int, lent_usd: int, rule_set: int = NEWEST_RULE_SET
+) -> Results:
     """Run a story on virtual time, in a temporary directory. `final_s` is the mean finality."""
     steps = FinalitySteps(final_s * 4 // 5, final_s * 2 // 5)
     virtual = clock.go_virtual(clock.now() // steps.step_s * steps.step_s, SocketClock())
@@ -390,6 +396,8 @@ def play(story: str, members: int, final_s: int, lent_usd: int) -> Results:
         locked_homes(),
         instant_policies(),
         patch("keeper.devnet.cluster.POLL_S", 2.0),
+        # A deployment founds its network with the last rule set that it knows.
+        patch("keeper.network.deploy.descriptor.RULE_SETS", range(1, rule_set + 1)),
     ):
         os.environ |= {"XDG_STATE_HOME": folder, "KEEPER_PASSWORD": launch.PASSWORD}
         return trio.run(main, story, members, steps, lent_usd, clock=virtual)

@@ -9,16 +9,21 @@ import subprocess
 import sys
 from typing import Any
 
+from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches.trader import AFTER_FINAL_S
+from tests.support.campaign_equal_lenders import Fault, Story, gains_in, hedge_gain
 
 FINAL_S, LENT_USD = 960, 3_000_000
 HOUR_S, MONTH_S = 3_600, 30 * 86_400
+BASELINE_RULE_SET = 6
+POSITION_USD, MOVE = 2_400_000, 0.08
+"""Those of the story `retired_feed`."""
 
 
-def play(story: str, members: int) -> Any:
+def play(story: str, members: int, rule_set: int = NEWEST_RULE_SET) -> Any:
     """Return the results of a story, which runs in its own process."""
-    arguments = map(str, (story, members, FINAL_S, LENT_USD))
+    arguments = map(str, (story, members, FINAL_S, LENT_USD, rule_set))
     command = [sys.executable, "-m", "scripts.benches._wind_down_stories", *arguments]
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
@@ -74,7 +79,37 @@ def distance(members: int) -> None:
     )
 
 
-PARTS = {part.__name__: part for part in (end, old_backups, forgotten, distance)}
+def stale_token(members: int) -> None:
+    """A lender leaves a pool with 13 % in a token that has no price. Members are modelled."""
+    stories = {
+        "a stale token": Story(Fault.STALE_TOKEN, 0.08, 0.15, resumes_after_s=4 * HOUR_S),
+        "a lying leader": Story(Fault.LYING_LEADER, 0, 0.0099, resumes_after_s=3 * HOUR_S // 2),
+    }
+    for cause, story in stories.items():
+        name = f"a leaver's value per share against a stayer's, with {cause}"
+        before, now = (gains_in(story, at) for at in (BASELINE_RULE_SET, NEWEST_RULE_SET))
+        figure(f"{name}, rule set {BASELINE_RULE_SET}", 100 * before.leaver / before.stayer, "%")
+        at_most(name, 100 * abs(now.leaver) / now.stayer, "%", 0.1)
+
+
+def retired_feed(members: int) -> None:
+    """Ether rises by 8 % after the venue's feed has stopped. It resumes soon after three days."""
+    for rule_set in (BASELINE_RULE_SET, NEWEST_RULE_SET):
+        seen, suffix = play("retired_feed", members, rule_set), f", rule set {rule_set}"
+        if rule_set == BASELINE_RULE_SET:
+            figure(f"gain of a late lender{suffix}", seen["newcomer_usd"], "USD")
+        else:
+            at_most(f"gain of a late lender{suffix}", seen["newcomer_usd"], "USD", 0)
+        at_most(f"gain of a hedged owner{suffix}", seen["owner_usd"], "USD", 0)
+        figure(f"from its wind-down to the members' last{suffix}", seen["lag_s"], "s")
+    gain = hedge_gain(NEWEST_RULE_SET, POSITION_USD, MOVE)
+    figure("gain of a hedged owner if the feed resumes in that time", gain, "USD")
+
+
+PARTS = {
+    part.__name__: part
+    for part in (end, old_backups, forgotten, distance, stale_token, retired_feed)
+}
 
 
 def main() -> None:
