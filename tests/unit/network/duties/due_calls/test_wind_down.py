@@ -3,12 +3,17 @@
 from itertools import accumulate
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from keeper.chain.index.observation import SeenPrice
+from keeper.chain.index.table import IndexedLog
 from keeper.contracts.records.perps import FEED_RETIRED_S, POSITION_TOPIC
+from keeper.network.duties.due_calls.call import first_for
 from keeper.network.duties.due_calls.wind_down import MAX_LISTED, WindDowns, balanced
 from keeper.network.duties.venue_head import VenueHead
-from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, address, trader
+from tests.support.due_calls import StubChain, run_member
 
 NOW = 1_800_000_000
 
@@ -71,3 +76,26 @@ def test_a_hedge_that_is_split_over_many_accounts_is_closed_on_both_sides():
     assert sorted(order) == sorted(sizes)
     assert order[0] == b"short"
     assert list(accumulate(map(sizes.get, order)))[10:12] == [0, -50]
+
+
+def sent_within(seconds, age_s, me):
+    """Return the accounts that a member winds down on a chain without Multicall3."""
+    sizes, venue = [1, -2, 3], address(B, "Perps")
+    env = with_positions(sizes)
+    logs = [
+        IndexedLog(venue, (POSITION_TOPIC, trader(n), ETH), size.to_bytes(32, signed=True) * 3)
+        for n, size in enumerate(sizes, 1)
+    ]
+    prices = (SeenPrice(ETH, 2_000 * 10**8, NOW - age_s),)
+    chain = StubChain(logs, len(logs), NOW, mines=False, prices=prices)
+    clock = MockClock(autojump_threshold=0)
+    requests = trio.run(run_member, env.setting, chain, seconds, env.snapshot, me, clock=clock)
+    return sorted(request.data[4:36] for request in requests)
+
+
+def test_one_member_sends_both_sides_at_once_and_the_others_follow_in_turn():
+    everyone, first = sorted(map(trader, (1, 2, 3))), first_for(ETH) % 4
+    assert sent_within(1, FEED_RETIRED_S + 1, first) == everyone
+    assert sent_within(1, FEED_RETIRED_S + 1, (first + 1) % 4) == []
+    assert sent_within(7, FEED_RETIRED_S + 1, (first + 1) % 4) == everyone
+    assert sent_within(60, 3_600, first) == []
