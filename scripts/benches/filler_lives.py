@@ -17,17 +17,14 @@ clock.install()
 import argparse
 import json
 import resource
-import select
 import tempfile
 import traceback
-from collections.abc import Iterator
 from dataclasses import asdict
-from multiprocessing import get_context
-from multiprocessing.connection import Connection
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 from scripts.benches._figure import at_most, figure
+from scripts.benches._forked_lives import run_lives
 from tests.support.filler_lives.checker import GOAL_S, LifeOutcome
 from tests.support.filler_lives.life import Life, set_up_of
 from tests.support.filler_lives.plan import Plan
@@ -61,29 +58,6 @@ def live(seed: int, cut_s: int | None) -> LifeOutcome:
     return outcome
 
 
-def send_life(seed: int, cut_s: int | None, parent: Connection) -> None:
-    """Send the outcome of one life."""
-    parent.send(live(seed, cut_s))
-
-
-def run(seeds: list[int], workers: int, cut_s: int | None) -> Iterator[LifeOutcome]:
-    """Run each life in a copy of this process, and yield the outcomes as they come."""
-    context, running = get_context("fork"), dict[Any, tuple[int, Any]]()
-    while seeds or running:
-        while seeds and len(running) < workers:
-            seed, (here, there) = seeds.pop(0), context.Pipe()
-            running[here] = seed, context.Process(target=send_life, args=(seed, cut_s, there))
-            running[here][1].start()
-            there.close()
-        for here in select.select(list(running), [], [])[0]:
-            seed, process = running.pop(here)
-            try:
-                yield here.recv()
-            except EOFError:
-                yield LifeOutcome(seed, ["Recovery: the life's process was killed"])
-            process.join()
-
-
 def record(outcome: LifeOutcome, options: argparse.Namespace) -> None:
     """Store a life's outcome, and show its events if it has failed."""
     if options.results:
@@ -103,7 +77,8 @@ def main() -> bool:
         rows = map(json.loads, options.results.read_text().splitlines())
         done = {row["seed"]: LifeOutcome(**row) for row in rows}
     due = [seed for seed in seeds if seed not in done or (options.retry and done[seed].violations)]
-    for outcome in run(due, options.workers, options.minutes and 60 * options.minutes):
+    one_life = partial(live, cut_s=options.minutes and 60 * options.minutes)
+    for outcome in run_lives(due, options.workers, one_life, LifeOutcome):
         record(outcome, options)
         done[outcome.seed] = outcome
     lives = [done[seed] for seed in seeds]

@@ -17,11 +17,10 @@ import resource
 import traceback
 from dataclasses import asdict
 from functools import partial
-from multiprocessing import get_context
-from multiprocessing.connection import Connection
 from pathlib import Path
 
 from scripts.benches._figure import at_least, at_most, figure
+from scripts.benches._forked_lives import run_lives
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
 from tests.support.trader_lives.life import Life, Start
 from tests.support.trader_lives.owner import Owner
@@ -35,22 +34,24 @@ def parse() -> argparse.Namespace:
     add("--seeds", default="0:20", help="FIRST:END, or seeds with commas")
     add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
     add("--retry", action="store_true", help="run the failed lives of that file again")
-    add("--actions", type=int, help="cash out after so many of a life's eleven actions")
-    add("--first", default="", help="the action to begin with, such as stops")
+    add("--workers", type=int, default=1, help="the lives that run at once")
+    add("--actions", type=int, help="cash out after so many of a life's fourteen actions")
+    add("--first", default="", help="the actions to begin with, such as stops,freeze")
+    add("--tidy", action="store_true", help="one market, one price, and an owner who waits")
     add("--verbose", action="store_true", help="show the events and the client's progress")
     return parser.parse_args()
 
 
-def live(seed: int, options: argparse.Namespace, parent: Connection) -> None:
-    """Send the outcome of one life. An unexpected error counts as a violation."""
-    outcome, start = LifeOutcome(seed), Start.of(seed)
+def live(seed: int, options: argparse.Namespace) -> LifeOutcome:
+    """Return the outcome of one life. An unexpected error counts as a violation."""
+    outcome, start = LifeOutcome(seed), Start.of(seed, is_tidy=options.tidy)
 
     async def story(world: World) -> None:
         life = Life(start, world, outcome, Owner(world))
         if options.verbose:
             life.owner.progress = lambda line: life.checker.note(f"    {line}")
         await life.fund()
-        await life.run(options.actions, options.first)
+        await life.run(options.actions, options.first.replace(",", " ").split())
 
     try:
         run_in_world(start.setting, story)
@@ -58,28 +59,17 @@ def live(seed: int, options: argparse.Namespace, parent: Connection) -> None:
         outcome.violations.append(f"Recovery: the life ended early: {traceback.format_exc()}")
     usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     outcome.cpu_s = sum(usage.ru_utime + usage.ru_stime for usage in usages)
-    parent.send(outcome)
+    return outcome
 
 
-def run(seed: int, options: argparse.Namespace) -> LifeOutcome:
-    """Run a life in a copy of this process, and record it."""
-    context = get_context("fork")
-    here, there = context.Pipe()
-    process = context.Process(target=partial(live, seed, options, there))
-    process.start()
-    there.close()
-    try:
-        outcome: LifeOutcome = here.recv()
-    except EOFError:
-        outcome = LifeOutcome(seed, ["Recovery: the life's process was killed"])
-    process.join()
+def record(outcome: LifeOutcome, options: argparse.Namespace) -> None:
+    """Store a life's outcome, and show its events if it has failed."""
     if options.results:
         with options.results.open("a") as file:
             file.write(json.dumps(asdict(outcome)) + "\n")
     if outcome.violations or options.verbose:
-        replay = f"scripts/bench trader_lives --seeds {seed} --verbose"
+        replay = f"scripts/bench trader_lives --seeds {outcome.seed} --verbose"
         sys.stderr.write("\n  ".join([replay, *outcome.events, *outcome.violations]) + "\n")
-    return outcome
 
 
 def main() -> bool:
@@ -90,9 +80,10 @@ def main() -> bool:
     if options.results and options.results.exists():
         rows = map(json.loads, options.results.read_text().splitlines())
         done = {row["seed"]: LifeOutcome(**row) for row in rows}
-    for seed in seeds:
-        if seed not in done or (options.retry and done[seed].violations):
-            done[seed] = run(seed, options)
+    due = [seed for seed in seeds if seed not in done or (options.retry and done[seed].violations)]
+    for outcome in run_lives(due, options.workers, partial(live, options=options), LifeOutcome):
+        record(outcome, options)
+        done[outcome.seed] = outcome
     lives = [done[seed] for seed in seeds]
     figure("trader_lives_run", len(lives), "lives")
     figure("trader_lives_cpu", sum(life.cpu_s for life in lives) / len(lives), "s per life")

@@ -66,7 +66,7 @@ def test_a_short_life_of_a_trader_ends_in_cash_and_adds_up():
 
 @pytest.mark.long
 def test_a_gain_below_the_smallest_transfer_stays_in_the_profit_of_an_emptied_account():
-    rows = harness("--seeds=1798883964", bench="trader_lives")
+    rows = harness("--seeds=1798883964", "--tidy", bench="trader_lives")
     assert {row["name"]: row["value"] for row in rows}["trader_lives_violations"] == 0
 
 

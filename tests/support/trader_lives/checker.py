@@ -1,8 +1,9 @@
 """Judge what the client says by the chains and the member. It uses no arithmetic of the client.
 
 Truth      `show`, a preview and `protect` agree with the member's health, or name what is unknown
-Safety     `completed` implies the effect, no healthy position is reduced, and a reached trigger
-           closes its own position once (stops.py)
+           (watcher.py), and the owner is told of a position that it would not expect
+Safety     `completed` implies the effect, no healthy position is reduced, no order is sent that its
+           credit cannot cover, and a reached trigger closes its own position once (stops.py)
 Recovery   deposits and closes work without keepers, and the life ends in cash
 Advice     every request ends in its effect, or in a stated reason
 Sum        the history adds up to the wallet, and its borrowing fee is the ledger's
@@ -19,9 +20,9 @@ from unittest.mock import patch
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.contracts.records.events import GIVEN_TOPIC
+from keeper.contracts.records.events import GIVEN_TOPIC, signed
 from keeper.contracts.records.ledger import LossLedger
-from keeper.contracts.records.perps import POSITION_TOPIC
+from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.devnet.results import EXECUTED_TOPIC
 from keeper.snapshot.clearing import pool_credit
@@ -30,7 +31,7 @@ from keeper.snapshot.decisions import Context
 from tests.support.faults import clock
 from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.owner import Attempt, Owner
-from tests.support.trader_lives.world import DECIMALS, MARKET, VENUES, World
+from tests.support.trader_lives.world import DECIMALS, MARKET, SECOND_MARKET, VENUES, World
 
 HEALTH_TOLERANCE = 0.01
 SUM_TOLERANCE_UUSD = PPM
@@ -105,14 +106,35 @@ class Checker:
     def _contract(self, chain: ChainId, name: str) -> bytes:
         return self._world.spec.chain(chain).contract(name) or b""
 
-    def position(self, venue: ChainId) -> int:
+    def position(self, venue: ChainId, market: str = MARKET) -> int:
         """Return the signed size at a venue."""
-        chain, arguments = self._world.chains[venue], (self._owner.account, symbol(MARKET))
+        chain, arguments = self._world.chains[venue], (self._owner.account, symbol(market))
         return chain.read(self._contract(venue, "Perps"), "position(bytes32,bytes32)", *arguments)
 
     def positions(self) -> dict[ChainId, int]:
-        """Return the open positions."""
+        """Return the open positions in ether."""
         return {venue: size for venue in VENUES if (size := self.position(venue))}
+
+    def sizes(self) -> dict[tuple[ChainId, str], int]:
+        """Return the open positions in all markets."""
+        markets = (MARKET, SECOND_MARKET)[: 1 + self._world.setting.has_second_market]
+        places = ((venue, market) for venue in VENUES for market in markets)
+        return {place: size for place in places if (size := self.position(*place))}
+
+    def lost_fees(self) -> int:
+        """Return the µUSD that the account has paid for cancelled orders."""
+        lost = 0
+        for venue in VENUES:
+            chain, total, paid = self._world.chains[venue], 0, Counter[str]()
+            for log in chain.logs(self._contract(venue, "Perps"), None, self._owner.account):
+                event, data = log["topics"][0], bytes.fromhex(log["data"][2:])
+                if event == hex_of(REALISED_TOPIC):
+                    paid[log["transactionHash"]] += total - signed(data, 0)
+                    total = signed(data, 0)
+                elif event == hex_of(FILLED_TOPIC):
+                    fee = paid.pop(log["transactionHash"], 0)
+                    lost += 0 if signed(data, 2) else fee
+        return lost
 
     def funding(self, sizes: Mapping[ChainId, int]) -> int:
         """Return the µUSD of funding that positions would have paid since their markets began."""

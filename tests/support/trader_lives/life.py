@@ -1,4 +1,4 @@
-"""One owner deposits, takes eleven actions that a seed chooses, and withdraws everything."""
+"""One owner deposits, takes the actions that a seed chooses, and withdraws everything."""
 
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -7,13 +7,18 @@ from dataclasses import dataclass
 
 import trio
 
+from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
+from tests.support.trader_lives.feeds import differing_feeds
 from tests.support.trader_lives.keeper_urls import Conduct
 from tests.support.trader_lives.owner import Attempt, Owner
 from tests.support.trader_lives.stops import Stops
+from tests.support.trader_lives.untidy import Untidy
+from tests.support.trader_lives.watcher import Watcher
 from tests.support.trader_lives.world import (
     BITCOIN_USD,
     BUSY_ROUND_S,
@@ -23,16 +28,19 @@ from tests.support.trader_lives.world import (
     HUB,
     MARKET,
     QUIET_ROUND_S,
+    SECOND_MARKET,
     TICK_S,
     VENUES,
     Setting,
     World,
 )
 
-RULE_SETS = (6, 4, 5)
+RULE_SETS = (NEWEST_RULE_SET, 4, 5, NEWEST_RULE_SET, 6, NEWEST_RULE_SET, 6)
+TIDY_RULE_SETS = (6, 4, 5)
 COLLATERALS = (("USDC",), ("WETH",), ("BTC",), ("USDC", "WETH"))
 SIZES_USD = (10_000, 2_000_000, 100, 300_000, 1_500)
-"""The three lengths have no common divisor, so 60 seeds in a row have every combination."""
+"""The three lengths have no common divisor, so seeds in a row have every combination."""
+UNTIDY_ACTIONS = 3
 SMALL_USD = 200
 """A position needs $100 of collateral after its haircut."""
 LEFT_OVER_USD = 11
@@ -49,24 +57,35 @@ CREDIT_S = 60
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The choices of a seed that come before its actions."""
+    """The choices of a seed that come before its actions.
+
+    A tidy life has one market and one price on all chains, and its owner awaits each fill.
+    """
 
     seed: int
     rule_set: int
     collateral: tuple[str, ...]
     size_usd: int
+    is_tidy: bool = True
 
     @classmethod
-    def of(cls, seed: int) -> "Start":
+    def of(cls, seed: int, *, is_tidy: bool = False) -> "Start":
         """Return a seed's choices."""
-        rule_set = RULE_SETS[seed % len(RULE_SETS)]
+        rule_sets = TIDY_RULE_SETS if is_tidy else RULE_SETS
+        rule_set = rule_sets[seed % len(rule_sets)]
         collateral = COLLATERALS[seed % len(COLLATERALS)]
-        return cls(seed, rule_set, collateral, SIZES_USD[seed % len(SIZES_USD)])
+        return cls(seed, rule_set, collateral, SIZES_USD[seed % len(SIZES_USD)], is_tidy)
 
     @property
     def setting(self) -> Setting:
         """A network whose pools the owner can use to about a half."""
-        return Setting(self.rule_set, max(20_000, 5 * self.size_usd), "BTC" in self.collateral)
+        return Setting(
+            self.rule_set,
+            max(20_000, 5 * self.size_usd),
+            has_bitcoin="BTC" in self.collateral,
+            feeds=() if self.is_tidy else differing_feeds(self.seed),
+            has_second_market=not self.is_tidy,
+        )
 
 
 class Life:
@@ -78,7 +97,9 @@ class Life:
         self.start, self.world, self.owner = start, world, owner
         self.random = random.Random(start.seed)
         self.checker = Checker(world, self.owner, outcome)
-        self._stops = Stops(world, owner, self.checker, start.seed, self.trade)
+        self.triggers = Stops(world, owner, self.checker, start.seed, self.trade)
+        self.watcher = Watcher(world, owner, self.checker)
+        self.untidy = Untidy(self)
         self.home = self.random.choice((HUB, *VENUES))
         """The chain of the first deposits."""
         self._open_requests = 0
@@ -88,23 +109,31 @@ class Life:
         """The healths that the client gave for the last trade, until that is final."""
         self._promised_at: tuple[int, float] = 0, 0.0
 
-    def actions(self) -> Sequence[Callable[[], Awaitable[None]]]:
-        """Return the life's actions in their order."""
+    def actions(self, first: Sequence[str] = ()) -> Sequence[Callable[[], Awaitable[None]]]:
+        """Return the life's actions in their order, which begins with some names."""
         usual = [self.open, self.hedge, self.lend, self.withdraw, self.hold, self.trim]
         faults = [self.crash, self.late_feed, self.sleep, self.outage, self.lie]
         chosen = usual + self.random.sample(faults, 4)
         self.random.shuffle(chosen)
-        chosen.insert(self._stops.random.randint(1, len(chosen)), self.stops)
-        return chosen
+        chosen.insert(self.triggers.random.randint(1, len(chosen)), self.stops)
+        untidy, choices = self.untidy.actions(), self.untidy.random
+        for action in choices.sample(untidy, 0 if self.start.is_tidy else UNTIDY_ACTIONS):
+            chosen.insert(choices.randint(0, len(chosen)), action)
+        named = {action.__name__: action for action in (*chosen, *faults, *untidy)}
+        return [
+            *(named[name] for name in first),
+            *(at for at in chosen if at.__name__ not in first),
+        ]
 
-    async def run(self, actions: int | None = None, first: str = "") -> None:
+    async def run(self, actions: int | None = None, first: Sequence[str] = ()) -> None:
         """Take all actions or only the first ones, and cash out. Call `fund` before.
 
-        The action with the name `first` comes before the others.
+        The actions with the names `first` come before the others.
         """
-        ordered = sorted(self.actions(), key=lambda action: action.__name__ != first)
+        ordered = self.actions(first)
         with self.checker.watching_fees():
             async with trio.open_nursery() as self._requests:
+                self._requests.start_soon(self.watcher.run)
                 for action in ordered[:actions]:
                     self.checker.note(f"-- {action.__name__}")
                     await action()
@@ -144,12 +173,12 @@ class Life:
         for size in ["max"] * (self.random.random() < 0.25) + sizes:
             if (await self.trade(venue, "long" if is_long else "short", size)).intent:
                 return
-        is_free = not held and is_alone and equity > 2 * SMALL_USD
+        is_free = not self.checker.sizes() and is_alone and equity > 2 * SMALL_USD
         self.checker.require(not is_free, "Truth", f"${equity:,.0f} are free, but nothing opens")
 
     async def hedge(self) -> None:
         """Take the opposite of most of a position at the other venue."""
-        if len(held := await self._some_position()) == 1:
+        if len(held := await self.some_position()) == 1:
             ((venue, size),) = held.items()
             (other,) = set(VENUES) - {venue}
             for part in (self.random.choice((0.6, 1.0)), 0.25):
@@ -159,15 +188,15 @@ class Life:
 
     async def trim(self) -> None:
         """Close a part of a position, and deposit some dollars on another chain."""
-        if held := await self._some_position():
+        if held := await self.some_position():
             await self.trade(self.random.choice(sorted(held)), "close", "30%")
         if self.random.random() < 0.5:
             await self._deposit(self.random.choice(VENUES), "USDC", self.start.size_usd / 10)
 
     async def stops(self) -> None:
         """Leave a position to its stop loss and take profit."""
-        if held := await self._some_position():
-            await self._stops.run(held)
+        if held := await self.some_position():
+            await self.triggers.run(held)
 
     async def lend(self) -> None:
         """Lend what the page offers, or half of it."""
@@ -198,8 +227,8 @@ class Life:
 
     async def hold(self) -> None:
         """Keep the positions for weeks, in which governance may raise the margins."""
-        await self._some_position()
-        await self._settle()
+        await self.some_position()
+        await self.settle()
         if self.random.random() < 0.6:
             self.world.propose_higher_margins()
             await self.world.skip(self.world.cluster.parameters.breakers.step_delay_s + HOUR_S)
@@ -208,17 +237,22 @@ class Life:
         is_raised = "parameters" in await self.checker.sealed()
         self.checker.note(f"{days} days later, with {'raised' if is_raised else 'equal'} margins")
         await self.compare()
+        await self.check_borrowing_fee()
+
+    async def check_borrowing_fee(self) -> None:
+        """Require that the history's borrowing fee is the ledger's. A liquidation may hide it."""
         if self._has_lent or self._open_requests or "BTC" in self.start.collateral:
             return
         if "totals" in (history := await self.owner.history()):
             fee = (history["totals"] or {}).get("borrowing_fee_uusd")
             truth, in_ether = self.checker.borrowing_fees, (await self.checker.profit())[1]
-            self.checker.check_amount("the history's borrowing fee", fee, truth, in_ether)
+            if fee is not None or not self.checker.liquidations():
+                self.checker.check_amount("the history's borrowing fee", fee, truth, in_ether)
 
     async def crash(self) -> None:
         """Protect the account while the price moves against it by 6 %."""
-        held = await self._some_position()
-        if (health := await self._settle()) is None or health < 1.1:
+        held = await self.some_position()
+        if (health := await self.settle()) is None or health < 1.1:
             return
         level = round(max(1.05, health * self.random.choice((0.5, 0.93))), 4)
         step = 0.99 if sum(held.values()) >= 0 else 1.01
@@ -230,21 +264,21 @@ class Life:
                 self.world.move_price(step if round_ < 6 else 1)
                 healths.append(await self.checker.health() or 0)
 
-        before = self.checker.positions()
+        before = self.checker.sizes()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(move)
             attempt = await self._protect(level, reduce="on", duration="2m")
         lowest = min(healths)
-        is_due = lowest < level * (1 + HEALTH_TOLERANCE) or self.checker.positions() == before
+        is_due = lowest < level * (1 + HEALTH_TOLERANCE) or self.checker.sizes() == before
         self.checker.require(is_due, "Safety", f"reduced at a health of {lowest:.2f}: {attempt}")
-        if lowest < level / (1 + HEALTH_TOLERANCE) and self.checker.positions() == before:
+        if lowest < level / (1 + HEALTH_TOLERANCE) and self.checker.sizes() == before:
             evidence = f"nothing was done at a health of {lowest:.2f}: {attempt}"
             self.checker.require(not attempt.is_plain_success, "Truth", evidence)
 
     async def late_feed(self) -> None:
         """Let the price move by 3 % while only one venue's feed publishes."""
-        held = await self._some_position()
-        if (health := await self._settle()) is None or health < 1.3:
+        held = await self.some_position()
+        if (health := await self.settle()) is None or health < 1.3:
             return
         self.world.late_feeds = self.world.chains.keys() - {min(held, default=VENUES[0])}
         for _ in range(2):
@@ -258,9 +292,9 @@ class Life:
 
     async def sleep(self) -> None:
         """Let the price cross a stop loss and return, while the owner's laptop sleeps."""
-        if not (net := sum((held := await self._some_position()).values())) or len(held) > 1:
+        if not (net := sum((held := await self.some_position()).values())) or len(held) > 1:
             return
-        await self._settle()
+        await self.settle()
         step = 0.985 if net > 0 else 1.015
         stop = f"{self.world.price * (1 + step) / 2:.2f}"
 
@@ -280,8 +314,8 @@ class Life:
 
     async def outage(self) -> None:
         """Read, deposit and close while no keeper runs."""
-        await self._some_position()
-        health = await self._settle()
+        await self.some_position()
+        health = await self.settle()
         await self.world.member.stop()
         if health is not None:
             await self._probe(health)
@@ -295,8 +329,8 @@ class Life:
 
     async def lie(self) -> None:
         """Let the first keeper lie in both directions, also while the other one is absent."""
-        await self._some_position()
-        if await self._settle() is None:
+        await self.some_position()
+        if await self.settle() is None:
             return
         pairs: tuple[tuple[Conduct, Conduct], ...] = (
             ("understates", "honest"),
@@ -315,11 +349,16 @@ class Life:
     async def cash_out(self) -> None:
         """Leave the pools, close the positions, withdraw everything, and add up."""
         checker = self.checker
-        await self._finish_requests()
+        await self.finish_requests()
         for venue in await checker.lent() | await checker.lent("joining_uusd"):
             await self._leave(venue)
-        await self._finish_requests()
-        await self._settle()
+        await self.finish_requests()
+        for venue in [venue for venue, market in checker.sizes() if market == SECOND_MARKET]:
+            async with self.trading():
+                fields = {"market": SECOND_MARKET, "chain": venue, "side": "close", "size": "100%"}
+                attempt = await self.owner.press("trade", **fields)
+            checker.check_effect(attempt, not checker.position(venue, SECOND_MARKET))
+        await self.settle()
         shown = shown_profit(await self.owner.show(), await self.owner.history())
         sizes, fees = checker.positions(), checker.borrowing_fees
         funding = checker.funding(sizes)
@@ -333,7 +372,7 @@ class Life:
         left = await self._left_usd()
         checker.require(left <= LEFT_OVER_USD, "Recovery", f"${left:,.2f} did not become cash")
         history = await self.owner.history()
-        await self._stops.check_fills()
+        await self.triggers.check_fills()
         if "movements" in history:
             checker.check_movements(history)
         if "BTC" not in self.start.collateral:  # no EVM chain shows a payment in coins
@@ -373,7 +412,7 @@ class Life:
             if amount >= NETWORK.min_deposit:
                 await self.owner.withdraw_bitcoin(amount)
             await self.world.skip()
-        await self._finish_requests()
+        await self.finish_requests()
 
     async def _left_usd(self) -> float:
         """Return the account's value, without coins that are too few for a withdrawal."""
@@ -414,7 +453,7 @@ class Life:
         before, is_alone = self.checker.position(venue), not self._open_requests
         self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
         liquidations = self.checker.liquidations()
-        triggers = self._stops.distant(side)
+        triggers = self.triggers.distant(side)
         async with self._skipping_waits():
             fields = {"market": MARKET, "chain": venue, "side": side, "size": size}
             attempt = await self.owner.press("trade", **fields, **triggers)
@@ -425,12 +464,25 @@ class Life:
             self.checker.note("keepers have liquidated a part meanwhile")
             preview = None
         self.checker.check_effect(attempt, change == preview["size"] if preview else change)
-        self._stops.require_set(attempt, venue, triggers)
+        self.triggers.require_set(attempt, venue, triggers)
         if preview and change and is_alone and not is_quiet and self.world.member.process:
             shown = (await self.owner.show())["health_ppm"]
             self._promised = {"a preview": preview["health_ppm"], "show after a fill": shown}
             self._promised_at = self.checker.changes(), self.world.price
         return attempt
+
+    @asynccontextmanager
+    async def trading(self) -> AsyncIterator[None]:
+        """Let the feeds of ether publish, and skip the waits of the orders inside the context."""
+        self.world.round_s, refusal = BUSY_ROUND_S, None
+        async with self._skipping_waits():
+            try:
+                yield
+            except FlowkeeperError as error:  # a nursery would wrap it
+                refusal = error
+        self.world.round_s = QUIET_ROUND_S
+        if refusal:
+            raise refusal
 
     @asynccontextmanager
     async def _skipping_waits(self) -> AsyncIterator[None]:
@@ -449,7 +501,7 @@ class Life:
                 pending_s = pending_s + CREDIT_S if self.checker.has_order() else 0
                 if pending_s > 2 * CREDIT_S:
                     self.checker.note("the order waits for a round")
-                    self.world.publish()
+                    self.world.publish(is_due=True)
                     self._has_needed_round = True
                 is_idle = changes == self.checker.changes() and not pending_s
                 if is_idle and self.world.member.process and not has_returned.is_set():
@@ -460,7 +512,7 @@ class Life:
             yield
             has_returned.set()
 
-    async def _some_position(self) -> dict[ChainId, int]:
+    async def some_position(self) -> dict[ChainId, int]:
         if not self.checker.positions():
             await self.open()
         return self.checker.positions()
@@ -512,7 +564,7 @@ class Life:
         with trio.move_on_after(SENT_S):
             await returned.wait()
 
-    async def _finish_requests(self) -> None:
+    async def finish_requests(self) -> None:
         idle_rounds = 0
         while idle_rounds < MAX_ROUNDS:
             if not self._open_requests:
@@ -530,7 +582,7 @@ class Life:
 
     # ------------------------------------------------------------------ comparisons
 
-    async def _settle(self) -> float | None:
+    async def settle(self) -> float | None:
         """Wait until the owner's changes are final, and return the member's health."""
         promised, self._promised = self._promised, {}
         for _ in range(3):
@@ -538,6 +590,8 @@ class Life:
                 break
             await self.world.skip()
         health = await self.checker.health()
+        if health is not None:
+            self.watcher.compare_final(health)
         if health is not None and self._promised_at == (self.checker.changes(), self.world.price):
             for source, health_ppm in promised.items():
                 self.checker.compare_health(source, health_ppm, health)
@@ -567,10 +621,10 @@ class Life:
             return
         evidence = f"the member sees a health of {health:.4f}, but {above}"
         checker.require(not above.is_plain_success or known[1] > health, "Truth", evidence)
-        positions = checker.positions()
+        positions = checker.sizes()
         below = await self._protect(health / (1 + HEALTH_TOLERANCE), reduce="on")
         later = await checker.health() if self.world.member.process else health
-        is_safe = checker.positions() == positions or (later or 0) < health / 1.005
+        is_safe = checker.sizes() == positions or (later or 0) < health / 1.005
         checker.require(is_safe, "Safety", f"reduced at a health of {health:.4f}: {below}")
 
     async def _protect(self, level: float, duration: str = "1s", **allowed: str) -> Attempt:

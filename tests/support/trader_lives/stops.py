@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import (
     FILLED_TOPIC,
@@ -14,6 +14,7 @@ from keeper.contracts.records.perps import (
     POSITION_TOPIC,
     TRIGGER_SET_TOPIC,
 )
+from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.checker import Checker
 from tests.support.trader_lives.owner import Attempt, Owner
 from tests.support.trader_lives.world import (
@@ -91,6 +92,38 @@ class Stops:
         await self._check_closed()
         await self._open_later_position(venue, sign, abs(held[venue]))
 
+    async def touch(self, held: Mapping[ChainId, int]) -> None:
+        """Set a level on both sides of a hedge, and let the price turn between the two feeds."""
+        world, checker = self._world, self._checker
+        if len(held) < len(VENUES) or min(held.values()) * max(held.values()) > 0:
+            return
+        venue, direction = self.random.choice(VENUES), self.random.choice((1, -1))
+        kind = "take" if direction * held[venue] > 0 else "stop"
+        for one in VENUES:  # a trigger at another price would stay
+            await self._press(one, stop="none", take="none")
+        price, level = world.price, self._away(0.01 * direction)
+        attempt = await self._press(venue, **{kind: level})
+        if not attempt.intent or attempt.state != "completed":
+            return
+        middle = sum(world.ether_feeds[one].answer(price) for one in VENUES) / len(VENUES)
+        world.move_price(float(level) / middle)
+        world.round_s = BUSY_ROUND_S
+        await trio.sleep(FILL_S * 2 / 3)
+        world.move_price(price / world.price)
+        await trio.sleep(FILL_S / 3)
+        world.round_s = QUIET_ROUND_S
+        left = checker.positions()
+        checker.note(f"the price has touched {level}, and {left} is left of {held}")
+        if len(left) == 1:
+            cautions, warnings = attempt.intent.cautions, (await self._owner.show())["warnings"]
+            is_cautioned = any("CAN CLOSE ALONE" in text for text in cautions)
+            checker.require(is_cautioned, "Truth", f"one side closed alone, after {cautions}")
+            is_told = any(text.startswith("UNHEDGED") for text in warnings)
+            checker.require(is_told, "Truth", f"one side closed alone, and show says {warnings}")
+        await self.check_fills()
+        for one in left:
+            await self._press(one, stop="none", take="none")
+
     def _away(self, share: float) -> str:
         return f"{self._world.price * (1 + share):.2f}"
 
@@ -150,6 +183,7 @@ class Stops:
         for _ in range(rounds):
             world.move_price(1 + 0.01 * direction / rounds)
             await trio.sleep(BUSY_ROUND_S)
+        await trio.sleep(BUSY_ROUND_S if world.setting.feeds else 0)  # the slowest feed follows
         world.round_s = BUSY_ROUND_S
         if is_down:
             await trio.sleep(3 * BUSY_ROUND_S)
@@ -164,11 +198,11 @@ class Stops:
 
     def _reached(self) -> list[ChainId]:
         """Return the venues with a trigger that the price has reached."""
-        price = _e8(f"{self._world.price:.2f}")
+        prices = {at: _e8(f"{answer:.2f}") for at, answer in self._world.answers.items()}
         return [
             venue
             for (venue, side), limit in self._stored().items()
-            if (price >= limit if side else price <= limit)
+            if (prices[venue] >= limit if side else prices[venue] <= limit)
         ]
 
     async def _check_closed(self) -> None:
@@ -224,7 +258,7 @@ class Stops:
                     is_closed = False
                 if event == TRIGGER_SET_TOPIC and any(data):
                     armed.add(int(log["topics"][2], 16))
-                elif event == POSITION_TOPIC:
+                elif event == POSITION_TOPIC and log["topics"][2] == hex_of(symbol(MARKET)):
                     is_closed = not signed(data, 0)
                 elif event == ORDERED_TOPIC and unsigned(data, 4) // 2 == TRIGGER_LIMIT // 2:
                     sides[unsigned(data, 0)] = unsigned(data, 4) % 2

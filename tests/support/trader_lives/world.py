@@ -13,16 +13,20 @@ from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, chdir
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
+from statistics import median
 from typing import Any, TypeVar
 from unittest.mock import patch
 
 import trio
 
+from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
@@ -42,6 +46,7 @@ from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.trader_lives.bitcoin import LazyDaemon
 from tests.support.trader_lives.chains import FINAL_S, LazyChain, hex_of
 from tests.support.trader_lives.commands import commands_in_loop, keeper
+from tests.support.trader_lives.feeds import MAX_DELAY_S, Feed
 from tests.support.trader_lives.keeper_urls import KeeperUrl
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
@@ -52,7 +57,7 @@ T = TypeVar("T")
 HUB, FIRST_VENUE, SECOND_VENUE = map(ChainId, (31_501, 31_502, 31_503))
 VENUES = FIRST_VENUE, SECOND_VENUE
 BITCOIN = ChainId(900)
-MARKET = "ETH-USD"
+MARKET, SECOND_MARKET = "ETH-USD", "BTC-USD"
 DECIMALS = {"USDC": 6, "WETH": 18}
 BITCOIN_USD = 60_000
 HOUR_S, DAY_S = 3_600, 86_400
@@ -60,20 +65,25 @@ BITCOIN_FINAL_S = 80 * 60
 HUB_BLOCK_S, TICK_S, LATENCY_S = 12, 8, 0.02
 STATES = 20
 """They span as much time as a rollup's 128, and include the final block only after a jump."""
-THRESHOLD_PPM = 1_500
 BUSY_ROUND_S, QUIET_ROUND_S = 16, HOUR_S
 """The time between two rounds of a feed whose price does not change."""
+FEED_POLL_S = 4
 MAX_START_S = 300
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A network. It has the contract version that was released with its rule set."""
+    """A network. It has the contract version that was released with its rule set.
+
+    `feeds` are those of ether on the hub and at the venues. Without them, all publish at once.
+    """
 
     rule_set: int
     pool_usd: int
     has_bitcoin: bool = False
     venue_block_s: int = HUB_BLOCK_S
+    feeds: tuple[Feed, ...] = ()
+    has_second_market: bool = False
 
 
 class World:
@@ -94,6 +104,11 @@ class World:
         self.round_s = QUIET_ROUND_S
         self.late_feeds: Collection[ChainId] = ()
         """The chains whose feeds publish nothing."""
+        self.frozen_feeds: Collection[ChainId] = ()
+        """The chains whose feed of ether publishes nothing."""
+        self.ether_feeds = dict(zip(chains, setting.feeds or [Feed()] * len(chains), strict=True))
+        self.answers = dict.fromkeys(chains, self.price)
+        """The price of ether that each chain's feed has published last."""
 
     @property
     def spec(self) -> network.NetworkSpec:
@@ -110,25 +125,45 @@ class World:
         return self._prices[bisect_right(self._prices, (moment,)) - 1][1]
 
     def move_price(self, factor: float) -> None:
-        """Change the price of ether, and publish it."""
+        """Change the price of ether. Feeds that differ publish it in their own time."""
         self._prices.append((clock.now(), round(self.price * factor, 2)))
-        self.publish()
+        if not self.setting.feeds:
+            self.publish()
 
-    def publish(self) -> None:
-        """Publish a round of each feed that is not late."""
-        answers = {"USDC": 1, "ETH": self.price, "BTC": BITCOIN_USD}
-        is_due = clock.now() > self._published_at + QUIET_ROUND_S / 2
+    def median_answer(self) -> float:
+        """Return the median of the feeds' prices of ether."""
+        return median(self.answers.values())
+
+    def _seen(self, chain: ChainId) -> float:
+        feed = self.ether_feeds[chain]
+        return feed.answer(self.price_at(clock.now() - feed.delay_s + 0.001))
+
+    def _report(self, chain: ChainId, name: str, dollars: float) -> None:
+        if chain in self.late_feeds or (name == "ETH" and chain in self.frozen_feeds):
+            return
+        if name == "ETH":
+            self.answers[chain] = dollars
+        answer = round(dollars * 10**8), int(clock.now()) - 1
+        self.chains[chain].send(self._feeds[name], calldata("report(int256,uint256)", *answer))
+
+    def publish(self, *, is_due: bool = False) -> None:
+        """Publish ether where its feed is not late, and the other prices when they are due."""
+        is_due |= clock.now() > self._published_at + QUIET_ROUND_S / 2
         self._published_at = clock.now() if is_due else self._published_at
-        for chain in self.chains.values():
+        for chain in self.chains:
+            answers = {"USDC": 1, "ETH": self._seen(chain), "BTC": BITCOIN_USD}
             for name, dollars in answers.items():
-                if chain.id not in self.late_feeds and (is_due or name == "ETH"):
-                    answer = round(dollars * 10**8), int(clock.now()) - 1
-                    chain.send(self._feeds[name], calldata("report(int256,uint256)", *answer))
+                if is_due or name == "ETH":
+                    self._report(chain, name, dollars)
 
     async def run_feeds(self) -> None:
-        """Publish every `BUSY_ROUND_S` while `round_s` asks for it."""
+        """Publish at each feed's threshold, and every `BUSY_ROUND_S` while `round_s` asks."""
         while True:
-            await trio.sleep(BUSY_ROUND_S)
+            for _ in range(BUSY_ROUND_S // FEED_POLL_S):
+                await trio.sleep(FEED_POLL_S)
+                for chain, feed in self.ether_feeds.items() if self.setting.feeds else ():
+                    if feed.is_due(self.answers[chain], answer := self._seen(chain)):
+                        self._report(chain, "ETH", answer)
             if self.round_s == BUSY_ROUND_S:
                 self.publish()
 
@@ -179,11 +214,13 @@ class World:
         end = clock.now() + seconds
         for chain in self.chains.values():
             chain.catch_up()
-        for moment, factor in ((end - FINAL_S, price_factor), (end, 1)):
+        moved_at = max(clock.now(), end - FINAL_S - MAX_DELAY_S)
+        self._prices.append((moved_at, round(self.price * price_factor, 2)))
+        for moment in (end - FINAL_S, end):
             clock.skip_to(moment)
             for chain in self.chains.values():
                 chain.mine_skipped()
-            self.move_price(factor)
+            self.publish()
             if seconds >= DAY_S and moment < end:
                 self._record_funding()
 
@@ -245,9 +282,12 @@ class World:
         )
         tables = {f"[chains.{chain}.tokens]\n": tokens for chain in self.chains}
         for index, venue in enumerate(VENUES):  # equal venues would have one address
-            terms = f"threshold_ppm = {THRESHOLD_PPM}, gap_ppm = {500_000 - index}"
-            row = f'{MARKET} = {{ feed = "{feeds["ETH"]}", {terms} }}\n'
-            tables[f"[chains.{venue}.markets]\n"] = row
+            threshold = self.ether_feeds.get(venue, Feed()).threshold_ppm
+            terms = f"threshold_ppm = {threshold}, gap_ppm = {500_000 - index}"
+            tables[f"[chains.{venue}.markets]\n"] = "".join(
+                f'{market} = {{ feed = "{feeds[market[:3]]}", {terms} }}\n'
+                for market in (MARKET, SECOND_MARKET)[: 1 + self.setting.has_second_market]
+            )
         for head, rows in tables.items():
             plan = plan.replace(head, head + rows)
         if self.setting.has_bitcoin:
@@ -267,8 +307,9 @@ class World:
         def founding(plan: NetworkPlan, timings: Any, _: int) -> Parameters:
             return parameters(plan, timings, rule_set)
 
+        version = min(rule_set, CURRENT_VERSION)
         with (
-            patch("keeper.network.deploy.deployment.CURRENT_VERSION", rule_set),
+            patch("keeper.network.deploy.deployment.CURRENT_VERSION", version),
             patch.object(plan_parameters, "parameters", founding),
         ):
             consent = "--quorum-can-take-bitcoin" * self.setting.has_bitcoin
@@ -343,6 +384,7 @@ def run_in_world(setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
         patch("keeper.chain.bitcoin.client.POLL_S", TICK_S),
         patch("keeper.node.dashboard.overview.POLL_S", 2 * TICK_S),
         patch("keeper.network.status.risk.REPORT_INTERVAL_S", 60),
+        patch("keeper.trader.connection.reader.call_data", cache(call_data)),
         virtual_anvils(),
         keepers_as_tasks(),
         inline_policies(),

@@ -1,0 +1,276 @@
+"""The actions of an owner who does not wait, and of feeds that freeze or end."""
+
+import json
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING
+
+import trio
+
+from keeper.common.errors import FlowkeeperError
+from keeper.common.units import PPM, ChainId, symbol
+from keeper.contracts import encode_call
+from tests.support.trader_lives.chains import hex_of
+from tests.support.trader_lives.commands import keeper
+from tests.support.trader_lives.owner import Attempt
+from tests.support.trader_lives.world import (
+    BUSY_ROUND_S,
+    DAY_S,
+    HOUR_S,
+    MARKET,
+    QUIET_ROUND_S,
+    SECOND_MARKET,
+    TICK_S,
+    VENUES,
+    write_private,
+)
+
+if TYPE_CHECKING:
+    from tests.support.trader_lives.life import Life
+
+Order = tuple[ChainId, str, str, str]
+"""The venue, the market, the side and the size of the page's form."""
+HASTE_S = 24
+"""The longest time between two orders in a row. A fill takes about a minute."""
+WAIT_S = 180
+"""Keepers act within this time."""
+RETIRED_S = 3 * DAY_S + HOUR_S
+MAX_STEPS = 40
+
+
+class Untidy:
+    """Further actions of a life, with random numbers of their own."""
+
+    def __init__(self, life: "Life") -> None:
+        self._life, self._world, self._owner = life, life.world, life.owner
+        self._checker = life.checker
+        self.random = random.Random(f"untidy {life.start.seed}")
+
+    def actions(self) -> Sequence[Callable[[], Awaitable[None]]]:
+        """Return all of them."""
+        return self.rush, self.move, self.freeze, self.retire, self.touch, self.waver
+
+    # ------------------------------------------------------------------ orders that overlap
+
+    async def rush(self) -> None:
+        """Send several orders in two markets, and then a close, without awaiting any fill."""
+        checker, venue = self._checker, self.random.choice(VENUES)
+        await self._life.settle()
+        free = (await checker.sealed()).get("free_collateral_uusd", 0) / PPM
+        sides = {name: self._side(venue, name) for name in (MARKET, SECOND_MARKET)}
+        markets = self.random.choices(list(sides), k=self.random.randint(2, 4))
+        size = f"${max(1, free * self.random.choice((0.1, 0.4))):.0f}"
+        await self.in_a_row([(venue, market, sides[market], size) for market in markets])
+        market = self.random.choice(markets)
+        last = self.random.choice(("addition", "addition", "close", "reverse"))
+        if last == "reverse":
+            await self._reverse(venue, market)
+        elif checker.position(venue, market):
+            first = (sides[market], size) if last == "addition" else ("close", "100%")
+            await self._close_behind((venue, market, *first))
+
+    def _side(self, venue: ChainId, market: str) -> str:
+        held = self._checker.position(venue, market) or self.random.choice((1, -1))
+        return "long" if held > 0 else "short"
+
+    async def _press(self, order: Order) -> Attempt:
+        fields = dict(zip(("chain", "market", "side", "size"), order, strict=True))
+        attempt = await self._owner.press("trade", **fields)
+        self._checker.check_end(attempt)
+        return attempt
+
+    async def in_a_row(self, orders: Sequence[Order]) -> int:
+        """Confirm openings at a steady price, and return the µUSD that cancelled ones have cost."""
+        checker, attempts = self._checker, list[Attempt]()
+        before, lost = checker.sizes(), checker.lost_fees()
+
+        async def press(order: Order) -> None:
+            attempts.append(await self._press(order))
+
+        async with self._life.trading(), trio.open_nursery() as nursery:
+            for order in orders:
+                nursery.start_soon(press, order)
+                await trio.sleep(self.random.uniform(2, HASTE_S))
+        lost = checker.lost_fees() - lost
+        checker.require(not lost, "Safety", f"orders in a row have lost ${lost / PPM:,.2f} in fees")
+        for one in attempts:
+            if one.preview and one.state == "completed":
+                place = one.preview["chain"], one.preview["market"]
+                before[place] = before.get(place, 0) + one.preview["size"]
+        evidence = f"the completed orders give {before}, but the venues hold {checker.sizes()}"
+        checker.require(before == checker.sizes(), "Safety", evidence)
+        return lost
+
+    async def _close_behind(self, order: Order) -> None:
+        """Close a whole position while an order for it is pending."""
+        checker, (venue, market, _, _) = self._checker, order
+        is_over = trio.Event()
+
+        async def press() -> None:
+            await self._press(order)
+            is_over.set()
+
+        async with self._life.trading(), trio.open_nursery() as nursery:
+            nursery.start_soon(press)
+            while not (checker.has_order() or is_over.is_set()):  # noqa: ASYNC110
+                await trio.sleep(TICK_S / 2)
+            close = await self._press((venue, market, "close", "100%"))
+        checker.check_effect(close, not checker.position(venue, market))
+
+    async def _reverse(self, venue: ChainId, market: str) -> None:
+        """Reverse a position while the price of ether falls or rises by 1.7 % a minute."""
+        checker = self._checker
+        if not (held := checker.position(venue, market)):
+            return
+        step = 0.9967 if held > 0 else 1.0033
+
+        async def move() -> None:
+            for _ in range(12):
+                await trio.sleep(12)
+                self._world.move_price(step)
+
+        async with self._life.trading(), trio.open_nursery() as nursery:
+            nursery.start_soon(move)
+            attempt = await self._press((venue, market, "reverse", "100%"))
+        size = checker.position(venue, market)
+        checker.check_effect(attempt, size * held < 0)
+        is_told = size or "no position" in attempt.reason
+        checker.require(is_told, "Truth", f"the owner holds nothing, but reads: {attempt}")
+
+    # ------------------------------------------------------------------ a flow
+
+    async def move(self) -> None:
+        """Move a position to the other venue by a flow, and mostly close it meanwhile."""
+        checker = self._checker
+        if len(held := await self._life.some_position()) != 1:
+            return
+        await self._life.settle()
+        ((venue, size),) = held.items()
+        (other,) = set(VENUES) - {venue}
+        size = int(size / 2)
+        try:
+            await self._lock_flow(venue, other, size)
+        except FlowkeeperError as error:
+            checker.note(f"the flow is refused: {error}")
+            return
+        texts: list[object] = [(await self._owner.show())["warnings"]]
+        if self.random.random() < 0.7:
+            close = await self._life.trade(venue, "close", "100%")
+            if close.intent and close.state == "completed":
+                texts = [
+                    close.intent.cautions,
+                    close.reason,
+                    (await self._owner.show())["warnings"],
+                ]
+        await self._world.skip()
+        await self._until(lambda: checker.position(other) and not checker.has_order())
+        checker.require(checker.position(other) == size, "Recovery", "the flow has not opened")
+        is_told = all("flow" in str(text) for text in texts)
+        checker.require(is_told, "Truth", f"a flow has opened a position, after {texts}")
+
+    async def _lock_flow(self, venue: ChainId, other: ChainId, size: int) -> None:
+        dollars = round(abs(size) / 10**8 * self._world.price / 4, 2)
+        async with self._life.trading():
+            await self._owner.use(lambda client: client.credit(f"{dollars:.2f}", chain=other))
+        leg = {"payer": hex_of(self._owner.address), "market": MARKET, "amount": abs(size)}
+        opening = {"chain": other, "opens": "long" if size > 0 else "short"}
+        write_private("legs.json", json.dumps([leg | {"chain": venue}, leg | opening]))
+        await keeper("trade flow draft legs.json --out flow.json --network net.json")
+        await keeper("trade flow open flow.json --key owner.key --network net.json --force")
+
+    async def _until(self, holds: Callable[[], object]) -> None:
+        self._world.round_s = BUSY_ROUND_S
+        with trio.move_on_after(WAIT_S):
+            while not holds():  # noqa: ASYNC110  a chain has no event to wait for
+                await trio.sleep(TICK_S)
+        self._world.round_s = QUIET_ROUND_S
+
+    # ------------------------------------------------------------------ feeds
+
+    async def freeze(self) -> None:
+        """Let the owner be liquidated at a venue whose feed has stopped, and the price return."""
+        if len(held := await self._life.some_position()) != 1:
+            return
+        ((venue, size),) = held.items()
+        if (await self._life.settle() or 0) > 3:
+            await self._life.trade(venue, "long" if size > 0 else "short", "max")
+        if (await self._life.settle() or 9) > 3:
+            return
+        price = self._world.price
+        await self.liquidation_at_frozen_feed(venue)
+        await self._life.check_borrowing_fee()
+        await self._world.skip(HOUR_S, price / self._world.price)
+
+    async def liquidation_at_frozen_feed(self, venue: ChainId) -> list[float]:
+        """Return the errors of the healths that were shown until the liquidation was final."""
+        checker, world = self._checker, self._world
+        step = 0.988 if checker.position(venue) > 0 else 1.012
+        before = checker.liquidations()
+        world.frozen_feeds = {venue}
+        for _ in range(MAX_STEPS):
+            if (await checker.health() or 0) < 1 or checker.liquidations() > before:
+                break
+            world.move_price(step ** (3 if (await checker.health() or 0) > 1.8 else 1))
+            await trio.sleep(2 * TICK_S)
+        await self._until(lambda: checker.liquidations() > before)
+        checker.note(f"{checker.liquidations() - before} liquidations at the frozen feed")
+        for frozen in (world.frozen_feeds, ()):
+            world.frozen_feeds = frozen
+            for _ in range(4):
+                world.publish()
+                await trio.sleep(BUSY_ROUND_S)
+        await world.skip()
+        health = await checker.health()
+        readings = self._life.watcher.compare_final(health) if health else []
+        return [0 if one.is_marked and error < 0 else error for one, error in readings]
+
+    async def retire(self) -> None:
+        """Stop a venue's feed for days, until its positions are wound down."""
+        checker, world = self._checker, self._world
+        if not (held := await self._life.some_position()):
+            return
+        await self._life.settle()
+        venue = self.random.choice(sorted(held))
+        world.frozen_feeds = {venue}
+        await world.skip(RETIRED_S, self.random.uniform(0.98, 1.02))
+        opening = await self._press((venue, MARKET, self._side(venue, MARKET), "$100"))
+        checker.require(opening.state != "completed", "Safety", f"a stale price: {opening}")
+        if checker.position(venue):  # anyone may call, if members have not
+            call = encode_call("Perps", "wind_down", self._owner.account, symbol(MARKET))
+            world.chains[venue].send(world.spec.chain(venue).contract("Perps"), call)
+        await trio.sleep(6 * TICK_S)
+        checker.require(not checker.position(venue), "Recovery", "a retired feed locks a position")
+        world.frozen_feeds = ()
+        await world.skip(HOUR_S)
+        await self._life.settle()
+
+    async def touch(self) -> None:
+        """Give a hedge triggers on both sides, at a level that only one feed reaches."""
+        if self._life.triggers.are_supported:
+            await self._life.hedge()
+            await self._life.triggers.touch(self._checker.positions())
+
+    # ------------------------------------------------------------------ second thoughts
+
+    async def waver(self) -> None:
+        """Order with a limit that fails, and take back a withdrawal and an exit."""
+        checker, world, owner = self._checker, self._world, self._owner
+        for venue, size in list(checker.positions().items())[:1]:
+            fields = {"market": MARKET, "chain": venue, "side": "close", "size": "50%"}
+            attempt = await owner.press("trade", **fields, slippage="0.01")  # below the spread
+            checker.check_effect(attempt, checker.position(venue) != size)
+        await self._life.finish_requests()
+        for chain, token in [one for one in checker.places() if checker.balance(*one)][:1]:
+            paid = checker.withdrawn(chain, token)
+            try:
+                await owner.use(lambda one: one.withdraw("0.02", token, chain=chain, wait=False))  # noqa: B023
+                await owner.use(lambda one: one.cancel_withdrawal(token, chain=chain))  # noqa: B023
+            except FlowkeeperError as error:
+                checker.note(f"the withdrawal: {error}")
+                continue
+            checker.check_end(await owner.press("exit"))
+            await world.skip()  # keepers challenge the exit of an account with a position
+            checker.check_end(await owner.press("exit", step="cancel"))
+            is_kept = checker.withdrawn(chain, token) == paid
+            checker.require(is_kept, "Safety", "a cancelled withdrawal was paid")
+            await world.skip()
