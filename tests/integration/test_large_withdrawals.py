@@ -354,7 +354,9 @@ def test_an_expired_exit_and_a_later_deposit_get_a_new_exit(net):
     net.client.exit()
     net.skip(2 * EXIT_S + 5)
     assert net.client.exit_status().state == "expired"
-    assert net.client.exit().state == "waiting"
+    (restarted,) = net.client.exit().vaults
+    assert restarted.state == "waiting"
+    assert "had expired, so a new one waits the whole delay again" in restarted.reason
     net.client.deposit(7, chain=HUB)
     (result,) = net.client.exit(to=PAYEE, wait=True).vaults
     assert (result.state, [it.amount for it in result.paid]) == ("paid", [100 * USD, 7 * USD])

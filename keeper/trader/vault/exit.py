@@ -248,7 +248,8 @@ class Exits:
                 raise UnreachableError("the endpoint has not seen the exit's start yet")
             return replace(unstarted, state="challenged", reason=_CHALLENGED)
         if expires and now > ready + delay:
-            return replace(unstarted, state="expired", reason="it must be started again")
+            reason = f"it must be started again, and then takes {wait_text(seconds(delay))}"
+            return replace(unstarted, state="expired", reason=reason)
         if now < ready:
             reason = f"finish it in {wait_text(seconds(ready - now))}"
             reason += f", and then within {wait_text(delay)}" if expires else ""
@@ -266,7 +267,11 @@ class Exits:
                 raise RefusedError("the queued withdrawal could not be taken back")
             if one.state == "ready":
                 return self._finish(one, to)
-            if one.state in ("not started", "expired") or (one.state == "challenged" and restart):
+            if one.state == "expired":
+                started = self._start(chain, address)
+                reason = "the last exit had expired, so a new one waits the whole delay again"
+                return replace(started, reason=f"{reason}; {started.reason}")
+            if one.state == "not started" or (one.state == "challenged" and restart):
                 return self._start(chain, address)
             if one.state == "challenged":
                 self._forget(chain, address)
