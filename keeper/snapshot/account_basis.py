@@ -1,11 +1,14 @@
 """Give a trader's client what it needs to continue an account from the cut to the chains' heads."""
 
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 
 from keeper.common.json_object import Json
 from keeper.common.legs import Leg, LegKind
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import PPM, ChainId, symbol_text
-from keeper.contracts.records import perps
+from keeper.contracts.records import escrow, perps
 from keeper.contracts.records.ledger import LossLedger, decode
 from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled
@@ -17,15 +20,23 @@ from keeper.snapshot.clearing.balances import available_balances
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import reserved_tokens
+from keeper.snapshot.competition import state as award_state
+from keeper.snapshot.competition.outvoted import expected_advantage
+from keeper.snapshot.competition.task import final_size
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.objects import (
     AccountBasis,
     AccountLoan,
+    AwardCharge,
     CoinPayment,
     CutBalance,
     CutChain,
+    LockedLeg,
 )
 from keeper.snapshot.outcomes import RecentOutcomes
+
+MAX_FLOW_LEGS = 16
+"""Listed for one account, the openings first. They keep the answer small."""
 
 
 def account_basis(
@@ -87,7 +98,49 @@ def account_basis(
         loans=[loan.json() for loan in loans],
         requests=[request.json() for request in requests],
         coin_payments=[row.json() for row in coin_payments(context.network, states, account)],
+        charges=[row.json() for row in _charges(context, states.get("award", b""), account)],
+        flow_legs=[row.json() for row in _locked_trades(context).get(account, ())],
     ).json()
+
+
+def _charges(context: Context, state: bytes, account: bytes) -> Iterator[AwardCharge]:
+    """Yield an account's open awards whose venue's feed was outvoted in its favour."""
+    for award in _awards(state):
+        task, prices = award.task, award.prices
+        if task.target.account == account and prices and prices.was_outvoted:
+            yield AwardCharge(
+                task.target.chain,
+                symbol_text(task.target.market),
+                position=task.seen_size or final_size(context, task.target),
+                size=task.size,
+                charge_uusd=expected_advantage(context, task, prices),
+                is_counted=not prices.may_have_worked,
+            )
+
+
+@partial(memoize_by_identity, maxsize=1)
+def _awards(state: bytes) -> Sequence[award_state.OpenAward]:
+    return award_state.decode(state).awards if state else ()
+
+
+@partial(memoize_by_identity, maxsize=1)
+def _locked_trades(context: Context) -> Mapping[bytes, Sequence[LockedLeg]]:
+    """Return each account's locked legs at the venues."""
+    rows = defaultdict[bytes, list[LockedLeg]](list)
+    for spec, records in context.chains_at_cut():
+        for lock in escrow.escrowed_legs(spec, records):
+            leg = lock.leg
+            is_locked = lock.stage == escrow.STAGE_LOCKED and not lock.paid_out
+            if is_locked and leg.trades and leg.vault == spec.contract("Perps"):
+                topics = lock.flow, leg.index.to_bytes(32)
+                data = records.get(leg.escrow, escrow.PREPARED_TOPIC, *topics)
+                row = LockedLeg(
+                    spec.id, f"0x{lock.flow.hex()}", leg.index, f"0x{(data or b'').hex()}"
+                )
+                own = rows[context.network.account(leg.payer, leg.account)]
+                own.insert(0 if leg.opens else len(own), row)
+                del own[MAX_FLOW_LEGS:]
+    return rows
 
 
 def lender_share(shares: PoolShares, account: bytes, pool_uusd: int) -> dict[str, int]:

@@ -138,6 +138,26 @@ class CoinPayment(ApiObject):
     raise_at: int | None  # the final block at which keepers next try to raise the rate
 
 
+class AwardCharge(ApiObject):
+    """An open award at an outvoted feed, for whose execution the account will owe a charge."""
+
+    chain: int  # the venue's chain ID
+    market: str  # the market's symbol
+    position: int  # the signed size from which the award closes
+    size: int  # the size that it closes
+    charge_uusd: int  # the expected charge for all of that size
+    is_counted: bool  # whether liquidations count it before it is final
+
+
+class LockedLeg(ApiObject):
+    """A flow's leg that is locked at the cut, and would change a position of the account."""
+
+    chain: int  # the chain ID
+    flow: str  # the flow's ID
+    index: int  # the leg's place in the flow
+    event: str  # the data of its `Prepared` event, by which the escrow can confirm it
+
+
 class AccountBasis(ApiObject):
     """The further keys of a `SealedAccount` with `full=1`, which a trader's client builds on."""
 
@@ -150,6 +170,8 @@ class AccountBasis(ApiObject):
     loans: list[Json[AccountLoan]]  # from rule set 4 on
     requests: list[Json[AccountRequest]]  # those at the cut, and reported requests for credit
     coin_payments: list[Json[CoinPayment]]  # by chain
+    charges: list[Json[AwardCharge]]  # oldest first, from rule set 6 on
+    flow_legs: list[Json[LockedLeg]]  # at most 16
 
 
 class AccountDuties(ApiObject):

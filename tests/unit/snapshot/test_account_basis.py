@@ -17,7 +17,7 @@ from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.outcomes import PoolOutcome, RecentOutcomes
-from tests.support.clearing_model import UNIT, USD, WETH, trader
+from tests.support.clearing_model import ETH, UNIT, USD, WETH, address, trader
 from tests.support.clearing_scene import ALICE, BOB, ETHER, NOW, Scene
 
 WORTH = 10_000 * USD
@@ -65,6 +65,28 @@ def test_a_result_is_given_with_the_cut_only_if_the_legs_omit_it(scene):
     cut = account_basis(scene.context(legs={}), {}, ALICE, scene.memory)["cut"]
     omitted = {row["chain"]: row["omitted_uusd"] for row in cut if row["omitted_uusd"]}
     assert omitted == {scene.here: 2 * USD}
+
+
+@pytest.mark.parametrize(("stage", "is_paid", "count"), [(1, 0, 0), (2, 0, 1), (2, 1, 0)])
+def test_a_locked_trade_is_listed_for_its_account_until_it_is_paid(scene, stage, is_paid, count):
+    payer, flow, venue = b"\x07" * 20, b"\x09" * 32, scene.spec.contract("Perps")
+    contracts = sorted((*scene.spec.contracts, ("Escrow", address(scene.here, "Escrow"))))
+    spec = replace(scene.spec, contracts=tuple(contracts))
+    chains = tuple(spec if one.id == spec.id else one for one in scene.network.chains)
+    scene.network = replace(scene.network, chains=chains)
+    scene.log(
+        "Escrow.Prepared(bytes32,uint256,address,address,uint256,uint256,bytes32,address,bytes32,"
+        "uint32,uint32,uint64,uint64,uint8)",
+        [flow, b"\x01"],
+        *(payer, bytes(20), UNIT, 0, b"\x01" + bytes(31), venue, ETH, 1, 1, 0, NOW, stage),
+    )
+    if is_paid:
+        paid = "Escrow.Paid(bytes32,uint256,bytes32,address,uint256)"
+        scene.log(paid, [flow, b"\x01"], bytes(32), bytes(20), UNIT)
+    context = scene.context()
+    own = account_basis(context, {}, context.network.account(payer, 0), scene.memory)
+    assert [(row["chain"], row["index"]) for row in own["flow_legs"]] == [(scene.here, 1)] * count
+    assert basis(scene)["flow_legs"] == []
 
 
 def test_a_loan_waits_is_accepted_and_gets_shares(scene):

@@ -6,11 +6,13 @@ import pytest
 
 from keeper.contracts.records.awards import Execution
 from keeper.margin.feeds import FeedGap
+from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.clearing.outvoted_charges import chargeable_accounts
 from keeper.snapshot.competition.open_awards import with_prices
 from keeper.snapshot.competition.outvoted import advantage, first_prices
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.task_size import TaskSizer
+from keeper.snapshot.outcomes import RecentOutcomes
 from tests.support.auction_cases import (
     NETWORK,
     NOW,
@@ -135,3 +137,13 @@ def test_a_reported_execution_counts_without_a_certain_advantage(later_answer, e
     context = view(answer=110, unfinalized=reported(perp(1_000, gain=89)))
     judged = TaskSizer(context, AwardState(awards=(award,))).judged
     assert judged.book.equity(OWNER) == usd(equity)
+
+
+@pytest.mark.parametrize(("later_answer", "is_counted"), [(110, True), (None, False)])
+def test_keepers_tell_the_owner_alone_what_its_award_will_cost(later_answer, is_counted):
+    award = followed(view(answer=110), view(answer=later_answer))
+    states = {"award": AwardState(awards=(award,)).encode()}
+    (row,) = account_basis(view(), states, OWNER, RecentOutcomes())["charges"]
+    assert (row["position"], row["size"]) == (usd(2_000), TASK.size)
+    assert (row["charge_uusd"], row["is_counted"]) == (usd(99), is_counted)
+    assert account_basis(view(), states, bytes(32), RecentOutcomes())["charges"] == []
