@@ -23,7 +23,9 @@ another chain. The client plans the steps and runs them.
 
 from keeper.trader.account.rates import TradeQuote
 from keeper.trader.account.state import (
+    ExpectedCharge,
     MarginAccountState,
+    PendingTrade,
     PerpPosition,
     UnfinalEvent,
     UnpaidWithdrawal,
@@ -49,12 +51,14 @@ __all__ = [
     "BalanceMovement",
     "Client",
     "Credit",
+    "ExpectedCharge",
     "HistoryEntry",
     "IntentStep",
     "LockedOrder",
     "MarginAccountState",
     "OrderPreview",
     "OutcomeUnknownError",
+    "PendingTrade",
     "PerpPosition",
     "PositionTrigger",
     "ProfitTotals",

@@ -119,6 +119,7 @@ class Client:
             progress or (lambda _: None),
             arguments.seconds(timeout),
             api=api or descriptor.listed_api(network_file(network)),
+            state_dir=folder,
         )
         if secret is not None:
             self.connection.signer, self.connection.wallet = Signer(secret), None

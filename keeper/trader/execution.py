@@ -5,6 +5,7 @@ funds.
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
@@ -12,11 +13,15 @@ from pathlib import Path
 from eth_utils.address import to_checksum_address
 
 from keeper.common.amounts import dollars
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
+from keeper.trader.account.markets import Market
+from keeper.trader.account.order_queue import wait_for_orders
+from keeper.trader.account.pending import read_position
+from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import TriggerPrices
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
@@ -37,6 +42,7 @@ from keeper.trader.intents.steps import (
     TransferStep,
     TriggerStep,
     TypedStep,
+    Units,
     UnwindStep,
     WithdrawalStep,
     read_step,
@@ -52,6 +58,7 @@ from keeper.trader.vault import settler
 from keeper.trader.vault.exit import run_exit
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import release_after_close
+from keeper.trader.venue.holdings import FLOW_OPENS, flow_warnings, holding_text
 from keeper.trader.venue.order_outcomes import follow_order
 
 
@@ -143,6 +150,8 @@ class IntentExecution:
         detail = f"{error}; {done} of {len(self._steps)} steps were done"
         if isinstance(step, WithdrawalStep) and (paid := progress_text(self.connection, step)):
             detail += f", and {paid}"
+        if isinstance(step, TradeStep) and (held := self._holding(step)):
+            detail += f", and {held}"
         self._save("failed", detail, self.intent.condition or "refused")
 
     def _conclude(self) -> None:
@@ -256,11 +265,10 @@ class IntentExecution:
         terms = step.terms
         step.progress.request = None
         market = perps.read_market(connection, connection.chain(step.record.chain), terms.market)
-        order = connection, market, int(terms.size)
+        order = connection, market, int(step.progress.sent_size or terms.size)
+        worst_e8 = step.progress.sent_worst_e8 or terms.worst_e8
         triggers = TriggerPrices(terms.stop_e8, terms.take_e8)
-        call = perps.order_call(
-            *order, close=terms.close, worst_e8=terms.worst_e8, triggers=triggers
-        )
+        call = perps.order_call(*order, close=terms.close, worst_e8=worst_e8, triggers=triggers)
         # A venue without a fill fee is of the first release, and trades at once.
         event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
         if receipt := self._earlier_attempt(step, [call], event):
@@ -269,20 +277,58 @@ class IntentExecution:
             trade = perps.place_order(
                 *order,
                 close=terms.close,
-                worst_e8=terms.worst_e8,
+                worst_e8=worst_e8,
                 check=self.check,
                 triggers=triggers,
                 keeps_triggers=bool(terms.keeps_triggers),
+                limit_at=None if terms.slippage_ppm is None else partial(self._new_limit, step),
             )
         step.progress.request = trade
         self._sent(step)
         return trade
 
+    def _new_limit(self, step: TradeStep, market: Market) -> int:
+        """Return an opening's limit, which is saved so that a resumed intent finds the order."""
+        limit = market.worst_price(step.terms.slippage_ppm or 0, buys=step.terms.size > 0)
+        step.progress.sent_worst_e8 = limit
+        self._save("running", step.record.text)
+        return limit
+
+    def _size_left(self, step: TradeStep) -> int:
+        """Return the size of a close that follows pending orders, any of which can be cancelled."""
+        connection, chain = self.connection, self.connection.chain(step.record.chain)
+        if step.progress.sent_size is None:
+            wait_for_orders(connection, chain)
+            market = perps.read_market(connection, chain, step.terms.market)
+            held = abs(read_position(connection, market).filled)
+            step.progress.sent_size = Units(min(int(step.terms.size), held))
+        return step.progress.sent_size
+
+    def _holding(self, step: TradeStep) -> str:
+        """Say what the account holds at a step's venue, and what a flow is still to open."""
+        connection = self.connection
+        texts = [holding_text(connection, connection.chain(step.record.chain), step.terms.market)]
+        if any(caution.startswith(FLOW_OPENS) for caution in self.intent.cautions):
+            with suppress(FlowkeeperError):
+                texts += flow_warnings(read_statement(connection).state.pending)
+        return "; ".join(filter(None, texts))
+
     def _trade(self, step: TradeStep) -> None:
+        chain = self.connection.chain(step.record.chain)
+        is_empty = step.terms.follows_orders and not self._size_left(step)
+        texts = ["the earlier orders left nothing to close"] if is_empty else self._fill(step)
+        later = self._steps[self._steps.index(step) + 1 :]
+        if not any(other.record.chain == chain.id for other in later):
+            texts.append(self._holding(step))
+            if step.terms.close:
+                release_after_close(self.connection, chain)
+        step.progress.outcome = "; ".join(filter(None, texts))
+
+    def _fill(self, step: TradeStep) -> list[str]:
+        """See a step's order filled, and return the parts of its outcome."""
         connection = self.connection
         terms = step.terms
         progress = step.progress
-        chain = connection.chain(step.record.chain)
         place = partial(self._place, step)
         trade, warning = follow_order(
             connection,
@@ -293,13 +339,9 @@ class IntentExecution:
         )
         progress.request = trade
         price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
-        progress.outcome = f"traded on chain {chain.id}{price}"
         if warning:
-            progress.outcome += f"; {warning}"
             self.intent.condition = "unprotected"
-        later = self._steps[self._steps.index(step) + 1 :]
-        if terms.close and not any(other.record.chain == chain.id for other in later):
-            release_after_close(connection, chain)
+        return [f"traded on chain {trade.chain}{price}", warning]
 
     def _order(self, step: DeliveryStep, *, wait: bool) -> None:
         connection = self.connection

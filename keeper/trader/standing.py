@@ -42,6 +42,7 @@ from keeper.trader.history.triggers import TriggerEvents
 from keeper.trader.vault.balances import amount_text
 from keeper.trader.vault.unpaid_withdrawals import unpaid_withdrawals
 from keeper.trader.venue.feed_checks import doubt_text
+from keeper.trader.venue.holdings import flow_warnings
 
 
 def standing(history: HistoryReader, statement: Statement) -> MarginAccountState:
@@ -53,6 +54,10 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
         state = replace(state, warnings=(warning, *state.warnings))
     if doubt := doubt_text(statement):
         state = replace(state, warnings=(f"{doubt}; these figures may be wrong", *state.warnings))
+    charges = (f"{charge}; the equity counts it already" for charge in state.charges)
+    closes = (str(trade) for trade in state.pending if trade.flow and trade.closes)
+    texts = (*charges, *flow_warnings(state.pending), *closes)
+    state = replace(state, warnings=(*texts, *state.warnings))
     if isinstance(margin := statement.keepers_margin(), str):
         state = replace(state, keepers_health_unknown=margin if statement.traded else "")
     elif margin.requirement:

@@ -1,11 +1,11 @@
 """Compute an account's health, and what is free, lendable and withdrawable. Nothing is read."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
+from keeper.common.units import PPM, ChainId, ceil_div, symbol, symbol_text
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Engine
 from keeper.margin.feeds import FeedComparison
 from keeper.margin.marks import Unpriced
@@ -18,7 +18,7 @@ from keeper.snapshot.reports.answers import is_priced
 from keeper.trader.account.keepers_view import KeepersView
 from keeper.trader.account.recent import Events
 from keeper.trader.account.sealed import Missing, SealedState, balance_key, positions_among
-from keeper.trader.account.state import MarginAccountState, Newest
+from keeper.trader.account.state import MarginAccountState, Newest, PendingTrade
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import hex_of
 
@@ -196,6 +196,41 @@ class Statement:
             for leg in self.legs
         ]
         return replace(self, legs=tuple(legs))
+
+    def position(self, chain: ChainId, market: str) -> Leg:
+        """Return the position at a chain's venue, with its funding so far. Its size can be 0."""
+        venue, name = dict(self.newest.venues)[chain], symbol(market)
+        index = self.engine.marks.funding.get((chain, venue, name), 0)
+        empty = Leg(chain, venue, name, LegKind.PERP, 0, funding=index)
+        held = next((leg for leg in self.legs if leg.key == empty.key), empty)
+        return self.engine.with_funding(held) if held.size and self.margin() else held
+
+    def after_fill(self, chain: ChainId, market: str, change: int, cost_uusd: int) -> "Statement":
+        """Return the statement after a signed change of a position, which costs a signed sum."""
+        held = self.position(chain, market)
+        filled = replace(held, size=held.size + change, quote=held.quote - cost_uusd)
+        return replace(self, legs=(*(leg for leg in self.legs if leg.key != held.key), filled))
+
+    def after_pending(self, is_chosen: Callable[[PendingTrade], bool] = bool) -> "Statement":
+        """Return the statement once pending trades are filled at their venues' present prices."""
+        trades = self.state.pending
+        if not any(map(is_chosen, trades)):
+            return self
+        after = replace(
+            self,
+            state=replace(self.state, pending=tuple(one for one in trades if not is_chosen(one))),
+            readings=tuple(reading.after_pending(is_chosen) for reading in self.readings),
+        )
+        for trade in filter(is_chosen, trades):
+            if change := trade.change_of(after.position(trade.chain, trade.market).size):
+                cost = trade.notional_uusd * change + trade.fees_uusd * abs(change)
+                cost = ceil_div(cost, abs(trade.size))
+                after = after.after_fill(trade.chain, trade.market, change, cost)
+        return after
+
+    def after_openings(self) -> "Statement":
+        """Return the statement with its pending openings, by which a later close is sized."""
+        return self.after_pending(lambda trade: not (trade.closes or trade.flow))
 
     def after_requests(self, kinds: Collection[RequestKind] = ALL_KINDS) -> "Statement":
         """Return the statement once keepers have served the open requests that can be served."""

@@ -26,12 +26,21 @@ from keeper.snapshot.objects import (
     AccountLoan,
     AccountPool,
     AccountRequest,
+    AwardCharge,
     CoinPayment,
     CutBalance,
     CutChain,
+    LockedLeg,
     QueuePlace,
 )
-from keeper.trader.account.sealed import BalanceKey, Missing, SealedState, balance_key
+from keeper.trader.account.sealed import (
+    BalanceKey,
+    Missing,
+    SealedState,
+    balance_key,
+    checked_charges,
+    locked_legs,
+)
 from keeper.trader.account.state import Newest, parameters
 from keeper.trader.connection.session import Connection, hex_of
 from keeper.web.client import request, run_sync
@@ -90,6 +99,8 @@ class _Answer(msgspec.Struct):
     loans: tuple[AccountLoan, ...] = ()
     requests: tuple[AccountRequest, ...] = ()
     coin_payments: tuple[CoinPayment, ...] = ()
+    charges: tuple[AwardCharge, ...] = ()
+    flow_legs: tuple[LockedLeg, ...] | None = None
     watches_triggers: frozenset[int] = frozenset()
 
 
@@ -276,6 +287,8 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         requests=tuple(row for row in answer.requests if row.chain in blocks),
         loans=answer.loans,
         coin_payments=answer.coin_payments,
+        charges=checked_charges(connection.spec, answer.charges),
+        flow_legs=locked_legs(connection.spec, answer.flow_legs),
         trigger_chains=answer.watches_triggers,
     )
 

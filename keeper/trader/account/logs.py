@@ -8,6 +8,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 import msgspec
@@ -19,6 +20,7 @@ from keeper.chain.port import Log
 from keeper.common.errors import LocalError
 from keeper.common.files import replace_file
 from keeper.common.units import ChainId
+from keeper.contracts.records.escrow import PREPARED_TOPIC
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import ORDERED_TOPIC
 from keeper.settings.network import ChainSpec
@@ -66,16 +68,24 @@ class AccountLogs:
         self._caches: dict[ChainId, _ChainCache] = {}
         self._lock = threading.Lock()
 
+    @cached_property
+    def flow_locks(self) -> "AccountLogs":
+        """Reads the `Prepared` events of all payers instead, which an escrow does not index."""
+        return _FlowLocks(self.connection)
+
+    def _query(self, chain: ChainSpec) -> dict[str, object]:
+        contracts = [*vaults(self.connection, chain), *map(chain.contract, ("Perps", "House"))]
+        return {
+            "address": [hex_of(contract) for contract in contracts if contract],
+            "topics": [None, hex_of(self.connection.account)],
+        }
+
     def read(self, chain: ChainSpec, first: int | None = None) -> ChainLogs:
         """Read back to block `first`, or else to the account's first order."""
         with self._lock:
             cache, head = self._load(chain.id), self.connection.head(chain.id)
             ranges, logs = list(cache.ranges), list(cache.logs)
-            contracts = [*vaults(self.connection, chain), *map(chain.contract, ("Perps", "House"))]
-            query = {
-                "address": [hex_of(contract) for contract in contracts if contract],
-                "topics": [None, hex_of(self.connection.account)],
-            }
+            query = self._query(chain)
 
             def newest_gap() -> tuple[int, int] | None:
                 orders = (log for log in logs if log.topics[0] == ORDERED_TOPIC)
@@ -134,6 +144,12 @@ class AccountLogs:
         return self.connection.request(
             chain, "eth_getBlockByNumber", hex(block), False, decode=codec.claimed_hash
         )
+
+
+class _FlowLocks(AccountLogs):
+    def _query(self, chain: ChainSpec) -> dict[str, object]:
+        escrow = self.connection.address(chain, "Escrow")
+        return {"address": [hex_of(escrow)], "topics": [hex_of(PREPARED_TOPIC)]}
 
 
 def _merged(ranges: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from keeper.common.amounts import format_units
-from keeper.common.units import ceil_div, ppm_ceil, symbol_text
+from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.state import read_venue
 from keeper.trader.connection.errors import RefusedError
@@ -48,6 +48,10 @@ class Market:
     def fees(self, size: int) -> int:
         """Return the trading and fill fees of an order in µUSD."""
         return ppm_ceil(self.notional(size), self.fee_ppm) + (self.fill_fee or 0)
+
+    def worst_price(self, slippage_ppm: int, *, buys: bool) -> int:
+        """Return the limit that accepts a price so much worse than the latest."""
+        return self.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
 
     def describe(self, size: int, close: bool) -> str:
         """Return an order in words."""

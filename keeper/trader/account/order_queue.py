@@ -21,6 +21,10 @@ from keeper.trader.connection.waits import fill_s
 
 SELF_FILL_S = 90.0
 """After this time the client fills its own order, because keepers may be absent."""
+_HOLDS_UP = (
+    "until then, you can neither open a position at that venue nor change any stop loss or take"
+    " profit there"
+)
 _CANCELLING = "the venue cancels the order, so the position is unchanged; remove the order"
 
 
@@ -38,7 +42,7 @@ class OrderQueue:
         markets = ", ".join(map(symbol_text, dict.fromkeys(self.stalled)))
         return markets and (
             f"an order in {markets} on chain {self.chain} waits for its feed's next round, because"
-            " keepers stopped the market or the sequencer was down"
+            f" keepers stopped the market or the sequencer was down; {_HOLDS_UP}"
         )
 
     @property
@@ -75,7 +79,7 @@ def stop_warning(connection: Connection, chain: ChainSpec, market: str) -> str:
         if level >= BreakerLevel.STOP and not 0 < until < connection.clock(chain.id):
             return (
                 f"keepers have stopped {market} on chain {chain.id}, so a close gets the price of"
-                " the feed's next round, however long that takes"
+                f" the feed's next round, however long that takes; {_HOLDS_UP}"
             )
     return ""
 

@@ -7,20 +7,28 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from keeper.common.hex_input import read_bytes
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, symbol
+from keeper.contracts.records.escrow import EscrowedLeg, decoded
+from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.account_basis import MAX_FLOW_LEGS
 from keeper.snapshot.clearing.outstanding import Place
+from keeper.snapshot.holdings import MAX_LEG
 from keeper.snapshot.objects import (
     AccountLoan,
     AccountPool,
     AccountRequest,
+    AwardCharge,
     CoinPayment,
+    LockedLeg,
     QueuePlace,
 )
 
 BalanceKey = tuple[int, bytes, bytes]
 """(chain, vault, asset)."""
+PREPARED_BYTES = 12 * 32
 
 
 class Missing(StrEnum):
@@ -38,6 +46,8 @@ class Missing(StrEnum):
     """The account at a chain's final block, and so its results since."""
     REQUESTS = "requests"
     """Loans, and the keepers' answers to requests."""
+    PENDING = "pending"
+    """Pending orders, and locked legs of flows."""
     CONFIRMATION = "confirmation"
     """A second keeper's agreement with the figures."""
 
@@ -49,6 +59,7 @@ _NAMES = {
     Missing.DEBTS: "unsettled results",
     Missing.FINAL_STATE: "the final state",
     Missing.REQUESTS: "loans and requests",
+    Missing.PENDING: "pending orders and flows",
     Missing.CONFIRMATION: "whether a second keeper agrees",
 }
 
@@ -71,6 +82,8 @@ class SealedState:
         unreliable: the part of each balance that secures no new credit.
         omitted: the unsettled result at each venue, if the account is too small to have `legs`.
         requests: None if the source does not list them.
+        charges: the open awards whose execution keepers will charge for.
+        flow_legs: the account's locked legs of flows; None if the source does not list them.
         trigger_chains: the chains whose triggers this keeper says that it fires.
     """
 
@@ -92,6 +105,8 @@ class SealedState:
     pools: tuple[AccountPool, ...] = ()
     deleveraging: tuple[QueuePlace, ...] = ()
     warnings: tuple[str, ...] = ()
+    charges: tuple[AwardCharge, ...] = ()
+    flow_legs: tuple[EscrowedLeg, ...] | None = None
     trigger_chains: frozenset[int] = field(default=frozenset(), compare=False)
 
     @property
@@ -103,6 +118,36 @@ class SealedState:
 def positions_among(legs: Iterable[Leg]) -> frozenset[Leg]:
     """Return the legs that are open positions."""
     return frozenset(leg for leg in legs if leg.kind is LegKind.PERP and leg.size)
+
+
+def checked_charges(spec: NetworkSpec, rows: Iterable[AwardCharge]) -> tuple[AwardCharge, ...]:
+    """Return a keeper's charges, or raise `ValueError` or `FlowkeeperError` for a wrong one."""
+    charges = tuple(rows)
+    for row in charges:
+        is_listed = spec.chain(ChainId(row.chain)).contract("Perps") and symbol(row.market)
+        if not (is_listed and 0 < row.size <= MAX_LEG and 0 <= row.charge_uusd <= MAX_LEG):
+            raise ValueError("a charge is impossible")
+    return charges
+
+
+def locked_legs(
+    spec: NetworkSpec, rows: tuple[LockedLeg, ...] | None
+) -> tuple[EscrowedLeg, ...] | None:
+    """Return a keeper's legs of flows, and raise as `checked_charges` does."""
+    if rows is None:
+        return None
+    if len(rows) > MAX_FLOW_LEGS or not all(0 <= at.index < 256 for at in rows):
+        raise ValueError("its legs of flows are impossible")
+    return tuple(
+        decoded(
+            ChainId(row.chain),
+            spec.chain(ChainId(row.chain)).contract("Escrow") or b"",
+            read_bytes(row.flow, 32),
+            row.index.to_bytes(32),
+            read_bytes(row.event, PREPARED_BYTES),
+        )
+        for row in rows
+    )
 
 
 def balance_key(leg: Leg) -> BalanceKey:

@@ -4,10 +4,11 @@ A `Leg` here is one collateral balance or position. An upgrade replaces a vault 
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any
+from typing import Any, Literal
 
-from keeper.common.amounts import format_units
+from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
@@ -71,6 +72,7 @@ class PerpPosition:
             borrowing fee and the discount on tokens that pay a loss. Positions share the account's
             borrowing fee by their value and time. It is None if that fee is not known apart.
         triggers: its stop losses and take profits, with who watches each.
+        venue_price_e8: the answer of its venue's feed, or 0. `price_e8` is the feeds' median.
     """
 
     chain: ChainId
@@ -87,6 +89,7 @@ class PerpPosition:
     net_profit_uusd: int | None = None
     total_profit_uusd: int | None = None
     triggers: tuple[PositionTrigger, ...] = ()
+    venue_price_e8: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +127,60 @@ class UnpaidWithdrawal:
 
 
 @dataclass(frozen=True, slots=True)
+class PendingTrade:
+    """An order in a venue's queue, or a flow's locked leg. The amounts are at the venue's price.
+
+    Args:
+        size: the signed size to open, or the positive size to close.
+        margin_uusd: the initial margin of that size.
+        flow: the ID of the flow that has locked it; empty once it is an order.
+    """
+
+    chain: ChainId
+    market: str
+    decimals: int
+    size: int
+    closes: bool
+    notional_uusd: int
+    margin_uusd: int
+    fees_uusd: int
+    placed_by: Literal["owner", "trigger", "flow"] = "owner"
+    flow: str = ""
+
+    def change_of(self, held: int) -> int:
+        """Return the signed change that the venue would make to a position."""
+        if self.closes:
+            return min(self.size, abs(held)) * (-1 if held > 0 else 1)
+        return self.size if self.size * held >= 0 else 0
+
+    def __str__(self) -> str:
+        action = "close" if self.closes else f"open a {'long' if self.size > 0 else 'short'} of"
+        source = "a" if self.placed_by == "owner" else f"a {self.placed_by}'s"
+        kind = "locked leg" if self.flow else "pending order"
+        amount = format_units(abs(self.size), self.decimals)
+        return f"{source} {kind} to {action} {amount} {self.market} on chain {self.chain}"
+
+
+@dataclass(frozen=True, slots=True)
+class ExpectedCharge:
+    """What the account will owe once a liquidation at an outvoted feed is final.
+
+    With `is_counted`, it is also a part of the health by which keepers liquidate now.
+    """
+
+    chain: ChainId
+    market: str
+    amount_uusd: int
+    is_counted: bool
+
+    def __str__(self) -> str:
+        return (
+            f"keepers are expected to charge {dollars(self.amount_uusd)} for the liquidation of"
+            f" {self.market} on chain {self.chain}, because the other feeds outvoted its price"
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class VenueState:
     """An account's unexpired credit and pending orders at one venue."""
 
@@ -143,8 +200,10 @@ class MarginAccountState:
     `withdrawals` are the unpaid ones, and a delayed one is also among the `warnings`.
 
     `unknown` gives the cause of each part that the figures lack: "coins", "cover" (also in
-    `cover_unknown`), "parameters", "debts", "requests", "confirmation" by a second keeper, or the
-    "final_state" of the `unread_chains`.
+    `cover_unknown`), "parameters", "debts", "requests", "pending", "confirmation" by a second
+    keeper, or the "final_state" of the `unread_chains`.
+
+    The figures count the expected `charges`. The `pending` trades are not among the `positions`.
 
     Keepers liquidate by `keepers_health_ppm`, which differs from `health_ppm` while events are
     `in_flight`. `keepers_health_unknown` and `in_flight_unknown` say why either could not be read.
@@ -179,6 +238,8 @@ class MarginAccountState:
     withdrawals: tuple[UnpaidWithdrawal, ...] = ()
     total_profit_uusd: int | None = None
     total_profit_unknown: str = ""
+    pending: tuple[PendingTrade, ...] = ()
+    charges: tuple[ExpectedCharge, ...] = ()
 
     def json(self) -> dict[str, Any]:
         """Return the values of `keeper trade account show --json`, apart from its history."""
@@ -195,10 +256,12 @@ class Newest:
         feeds: the comparison of each market's and token's feeds.
         heads: each chain's newest block before the account was read.
         ages: the usual age of each chain's final block, with which the margin of a credit grows.
-        credits, needed_credits: the unexpired limits in µUSD, and the parts that positions need.
+        credits, needed_credits: the unexpired limits in µUSD, and the parts that positions and
+            pending trades need.
         credit_nonces: the last request for credit that each venue shows as answered.
         realised: the sum of the account's results at each venue.
         fees_ppm: the trading fee of each position's market, by chain and market.
+        pending_unknown: why the state may lack some pending trades, or an empty text.
     """
 
     state: MarginAccountState
@@ -216,6 +279,7 @@ class Newest:
     credit_nonces: dict[ChainId, int] = field(default_factory=dict)
     realised: dict[ChainId, int] = field(default_factory=dict)
     fees_ppm: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
+    pending_unknown: str = ""
 
     @property
     def traded(self) -> frozenset[ChainId]:
@@ -322,6 +386,7 @@ def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None
     account = connection.account
     head = newest.heads[chain.id]
     newest.venues.append(place := (chain.id, connection.address(chain, "Perps")))
+    queued = pending_orders(connection, chain)  # before the positions, so that no fill is missed
     ((limit, nonce, expiry, held_markets),) = read_venue(connection, chain, "credit", account)
     newest.credit_nonces[chain.id] = nonce
     if not limit or connection.spec.clock(head.number, head.timestamp) > expiry:
@@ -333,7 +398,7 @@ def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None
             newest.needed_credits[place] = min(limit, needed_credit(connection, chain))
         except RefusedError:  # the feed is stale
             newest.needed_credits[place] = limit
-    venue = VenueState(chain.id, limit, expiry, pending_orders(connection, chain))
+    venue = VenueState(chain.id, limit, expiry, queued)
     (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
     markets = read_venue(connection, chain, "markets")[0] if held_markets else []
     positions = [
@@ -352,7 +417,7 @@ def _add_position(
 ) -> PerpPosition:
     # `quote` is the position's µUSD balance, and `index` its last funding index.
     ((size, quote, index),) = read_venue(connection, chain, "position", connection.account, market)
-    ((_, _, _, decimals, _, _, fee_ppm, *_),) = read_venue(connection, chain, "market", market)
+    ((_, feed, _, decimals, _, _, fee_ppm, *_),) = read_venue(connection, chain, "market", market)
     try:
         (current,) = read_venue(connection, chain, "funding_index", market)
     except RefusedError:  # the feed is stale
@@ -365,7 +430,12 @@ def _add_position(
     newest.fees_ppm[chain.id, market] = fee_ppm
     name = symbol_text(market)
     triggers = tuple(read_triggers(connection, chain, connection.account, name, place, size))
-    return PerpPosition(chain.id, name, decimals, size, price, profit, triggers=triggers)
+    own = 0
+    with suppress(RefusedError):  # the feed is switched off
+        own = connection.feed_round(chain.id, bytes.fromhex(feed[2:]))[0]
+    return PerpPosition(
+        chain.id, name, decimals, size, price, profit, triggers=triggers, venue_price_e8=own
+    )
 
 
 def credit_in_use(connection: Connection, chain: ChainSpec) -> int:

@@ -2,7 +2,7 @@
 
     keepers' answers, or else the final blocks ─▶ SealedState ─┐
     the chains' heads ──────────────────────────▶ Newest ──────┼─▶ one reading for each source
-    the account's events above the cut ────────────────────────┘
+    events above the cut, with pending trades ─────────────────┘
 
 The keepers' own functions judge each reading, under the rule set in force. Two keepers that agree
 decide. Otherwise the chains' own reading is compared too, and `unknown` says so. A sale needs the
@@ -26,6 +26,7 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import RequestState
 from keeper.snapshot.reports.agreement import reported_chains
+from keeper.trader.account.charges import expected_charges
 from keeper.trader.account.coin_owners import may_hold_coins
 from keeper.trader.account.figures import Statement as Statement
 from keeper.trader.account.figures import with_result
@@ -33,6 +34,7 @@ from keeper.trader.account.final_state import read_final
 from keeper.trader.account.keeper_answers import ask_keepers, sealed_by
 from keeper.trader.account.keepers_view import KeepersView, venue_change
 from keeper.trader.account.logs import AccountLogs, ChainLogs
+from keeper.trader.account.pending import add_pending
 from keeper.trader.account.recent import (
     Events,
     balance_changes,
@@ -63,7 +65,7 @@ def read_statement(
         connection: the account, and the keepers' URLs.
         logs: the account's events, for a caller that reads repeatedly.
         ask: without it, the keepers' last answers are used while they are fresh.
-        with_requests: without it, requests are not read, which saves queries for events.
+        with_requests: without it, requests and pending trades are not read, which saves queries.
     """
     replies, newest = ask_keepers(connection, ask=ask), read_newest(connection)
     final = cache(partial(read_final, connection, newest))
@@ -72,6 +74,8 @@ def read_statement(
     cause = "; ".join(dict.fromkeys(answer for answer in answers if isinstance(answer, str)))
     logs = logs or AccountLogs(connection)
     events = _read_events(logs, newest, sources or [final()], with_requests=with_requests)
+    if with_requests:
+        add_pending(logs, newest, sources or [final()])
     reading = partial(continued, connection, newest, events=events, with_requests=with_requests)
     readings = list(map(reading, sources))
     agreeing = max(
@@ -168,6 +172,10 @@ def continued(
     unlisted.update(sealed.omitted)
     debts, unpaid = unsettled(newest, sealed, changes, unlisted, shows_deposits=shows_deposits)
     legs = [*newest.legs, *coins, *debts]
+    charges = tuple(expected_charges(sealed.charges, newest.legs))
+    for charge in (charge for charge in charges if charge.chain in results):
+        unpaid[charge.chain] -= charge.amount_uusd
+        results[charge.chain] -= charge.amount_uusd * charge.is_counted
     for chain, result in unpaid.items():
         legs = list(with_result(engine, legs, newest.vaults, chain, result))
     reported = reported_chains(connection.spec, newest.rules)
@@ -183,8 +191,10 @@ def continued(
         unknown[Missing.REQUESTS] = (
             f"the newest events of chain {', '.join(unread)} are not all read"
         )
+    if newest.pending_unknown:
+        unknown[Missing.PENDING] = newest.pending_unknown
     return Statement(
-        newest.state,
+        replace(newest.state, charges=charges),
         newest,
         sealed,
         legs=tuple(sorted(legs, key=lambda leg: leg.key)),

@@ -46,7 +46,7 @@ _CAUSES = {
     ),
     "perps: beyond the price limit": (
         "the price was worse than the order's limit",
-        "the position is unchanged; order again with a wider limit, or close without one",
+        "this order traded nothing; order again with a wider limit, or close without one",
     ),
     "perps: the position changed": (
         "another trade or a liquidation changed the position before the fill",

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Any, TypeVar
 
 from eth_utils.address import to_checksum_address
@@ -112,6 +113,7 @@ class Connection(NetworkReader):
         timeout_s: the limit of each wait.
         signer: the owner's key.
         pending: the transactions that `signer` has sent and that were not seen mined.
+        state_dir: the folder that the owner's commands on this computer share.
     """
 
     wallet: Wallet | None
@@ -120,6 +122,7 @@ class Connection(NetworkReader):
     timeout_s: float = TIMEOUT_S
     signer: Signer | None = None
     pending: PendingTransactions | None = None
+    state_dir: Path | None = None
     _session: BlockingSession | None = None
 
     @property

@@ -83,12 +83,14 @@ class ProfitTotals:
     Args:
         trades_uusd: the realised results with funding, after trading fees.
         discount_uusd: the cost of paying with other tokens than dollars.
-        borrowing_fee_uusd: None for an account that has lent. It includes the keepers' corrections
-            of a liquidation, such as the debt from an outvoted feed.
+        borrowing_fee_uusd: None for an account that has lent, or has been liquidated.
         pools_uusd: a lender's result from its loans, after that fee; None for other accounts.
         lent_uusd: the present value of the loans.
-        profit_uusd: the trades and the pools' result, less the discount and the borrowing fee.
+        profit_uusd: the trades and the pools' result, less the discount, the fee and the charges.
         spread_uusd: the cost of fills at quiet feeds, which `trades_uusd` includes; None if unread.
+        fee_and_charges_uusd: after a liquidation, the borrowing fee with the keepers' charge for an
+            outvoted feed, less any refund or write-off. Keepers book these as one sum.
+        expected_charges_uusd: such charges for liquidations that are not final.
     """
 
     trades_uusd: int
@@ -98,6 +100,8 @@ class ProfitTotals:
     lent_uusd: int
     profit_uusd: int
     spread_uusd: int | None = None
+    fee_and_charges_uusd: int | None = None
+    expected_charges_uusd: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +188,16 @@ def _changes(run: Sequence[Log], *, is_from_start: bool) -> Iterator[_VenueChang
             total, index = signed(rest[0].data, 0), index + len(rest)
             yield _VenueChange(rest[-1], before, log, paid, result, is_from_start)
         earlier = total
+
+
+def has_liquidation(logs: ChainLogs, last: int) -> bool:
+    """Return whether a position has changed without an order, up to a block."""
+    has_orders = any(log.topics[0] == FILLED_TOPIC for log in logs.since(0))  # not in version 1
+    return has_orders and any(
+        change.last.topics[0] != FILLED_TOPIC and change.last.block.number <= last
+        for run in logs.runs
+        for change in _changes(run, is_from_start=logs.is_from_start)
+    )
 
 
 def _with_triggers(entry: HistoryEntry, events: TriggerEvents) -> HistoryEntry:

@@ -8,7 +8,8 @@ No contract knows the borrowing fee. Keepers book it like a loss, so it is the r
     booked = realised results − unsettled results − (payouts − payments, as they settled)
 
 A loan is booked in the same way, so a lender's fee merges with the result of its loans. So do the
-keepers' corrections of a liquidation: the debt from an outvoted feed, a refund or a write-off.
+keepers' corrections of a liquidation: the debt from an outvoted feed, a refund or a write-off. The
+remainder is then not called a borrowing fee.
 """
 
 import time
@@ -19,6 +20,7 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.port import Log
+from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.legs import LegKind
@@ -33,16 +35,18 @@ from keeper.trader.account.discount import discount_on, discount_ppm
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.past_values import PastValues, PastValueStore
 from keeper.trader.account.queued_releases import polled_releases
-from keeper.trader.account.state import MarginAccountState, PerpPosition
+from keeper.trader.account.state import ExpectedCharge, MarginAccountState, PerpPosition
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.session import hex_of
-from keeper.trader.history.fills import HistoryReader, ProfitTotals, TradeHistory
+from keeper.trader.history.fills import HistoryReader, ProfitTotals, TradeHistory, has_liquidation
 from keeper.trader.history.movements import BalanceChange, BalanceMovement, balance_changes
 
 SHOW_REQUESTS, HISTORY_REQUESTS = 30, 200
 """The look-ups of one call. A page repeats `show` every few seconds."""
 REUSE_S = 20
 """The history uses the statement of a `show` for this long. It reads only the sealed part."""
+MAX_GAP_PPM = 20_000
+"""A venue's feed that is further from the others will have followed them by the time of a fill."""
 
 _Logs = Mapping[ChainSpec, ChainLogs]
 _PositionKey = tuple[ChainId, bytes]
@@ -109,6 +113,7 @@ class ProfitReader:
             with self._reading(HISTORY_REQUESTS) as past:
                 statement, logs = self._recent_statement(), self._logs()
                 history = replace(history, movements=self._movements(statement, logs, past, limit))
+                history = _with_charges(history, statement.state.charges)
                 _require_sealed(statement)
                 totals = _totals(statement, logs, past)
                 with suppress(FlowkeeperError):  # no other figure depends on the spread
@@ -137,7 +142,8 @@ class ProfitReader:
         """Read nothing while neither the account nor the keepers' figures for it change."""
         _require_sealed(statement)
         sealed, newest = statement.sealed, statement.newest
-        key = newest.legs, newest.realised, sealed.legs, sealed.realised, sealed.omitted
+        final = sealed.legs, sealed.realised, sealed.omitted
+        key = newest.legs, newest.realised, statement.state.charges, final
         if self._past is None or self._past.key != key:
             with self._reading(SHOW_REQUESTS) as past:
                 logs = self._logs()
@@ -156,11 +162,14 @@ class ProfitReader:
         """Return the result of closing a position at a feed that publishes no new price."""
         chain = self._connection.chain(position.chain)
         market = self._history.market(chain, symbol(position.market))[0]
-        spread_e8 = ppm_ceil(position.price_e8, market.threshold_ppm)
-        price_e8 = position.price_e8 + (spread_e8 if position.size < 0 else -spread_e8)
-        spread = replace(market, price_e8=spread_e8).notional(position.size)
+        feed_e8 = position.venue_price_e8
+        if abs(feed_e8 - position.price_e8) * PPM > position.price_e8 * MAX_GAP_PPM:
+            feed_e8 = position.price_e8
+        spread_e8 = ppm_ceil(feed_e8, market.threshold_ppm)
+        price_e8 = feed_e8 + (spread_e8 if position.size < 0 else -spread_e8)
+        change = position.size * (price_e8 - position.price_e8) // 10 ** (position.decimals + 2)
         fees = replace(market, price_e8=price_e8).fees(position.size)
-        return position.profit_uusd + position.funding_uusd - spread - fees
+        return int(position.profit_uusd + position.funding_uusd + change - fees)
 
     def _with_costs(
         self, position: PerpPosition, statement: Statement, past: _Past
@@ -230,6 +239,19 @@ class ProfitReader:
                             yield replace(market, price_e8=spread_e8).notional(size)
 
 
+def _with_charges(history: TradeHistory, charges: Sequence[ExpectedCharge]) -> TradeHistory:
+    """Note each position's expected charges at its newest liquidation."""
+    owed = Counter[tuple[ChainId, str]]()
+    for charge in charges:
+        owed[charge.chain, charge.market] += charge.amount_uusd
+    entries = list(history.entries)
+    for at, entry in enumerate(entries):
+        if entry.kind == "liquidation" and (uusd := owed.pop((entry.chain, entry.market), 0)):
+            note = f"keepers are expected to charge {dollars(uusd)} for its outvoted feed"
+            entries[at] = replace(entry, note="; ".join(filter(None, (entry.note, note))))
+    return replace(history, entries=tuple(entries))
+
+
 def _require_sealed(statement: Statement) -> None:
     """Raise `UnreachableError` unless a keeper has given the account's debts at a known cut."""
     for part in (Missing.DEBTS, Missing.FINAL_STATE):
@@ -262,13 +284,17 @@ def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals
                 if change.log.block.number <= sealed.cut[chain.id]:
                     booked -= value + discount
     lent = _lent(statement)
+    expected = sum(charge.amount_uusd for charge in statement.state.charges)
+    is_liquidated = any(has_liquidation(logs[chain], sealed.cut[chain.id]) for chain in logs)
     return ProfitTotals(
         trades_uusd=trades,
         discount_uusd=discounts,
-        borrowing_fee_uusd=None if is_lender else booked,
+        borrowing_fee_uusd=None if is_lender or is_liquidated else booked,
+        fee_and_charges_uusd=booked if is_liquidated and not is_lender else None,
         pools_uusd=lent - booked if is_lender else None,
         lent_uusd=lent,
-        profit_uusd=trades - discounts - booked + lent,
+        profit_uusd=trades - discounts - booked - expected + lent,
+        expected_charges_uusd=expected,
     )
 
 

@@ -126,7 +126,11 @@ class WithdrawalProgress(CallProgress, kw_only=True):
 
 
 class TradeTerms(StepTerms, frozen=True, kw_only=True):
-    """The arguments of `perps.place_order`."""
+    """The arguments of `perps.place_order`.
+
+    A close that `follows_orders` waits for the pending ones, and closes at most what they leave.
+    With `slippage_ppm`, an opening's limit is measured from the price at which it is sent.
+    """
 
     market: str
     size: Units
@@ -135,12 +139,19 @@ class TradeTerms(StepTerms, frozen=True, kw_only=True):
     stop_e8: int | None = None
     take_e8: int | None = None
     keeps_triggers: bool | None = None
+    follows_orders: bool | None = None
+    slippage_ppm: int | None = None
 
 
 class TradeProgress(CallProgress, kw_only=True):
-    """The fields of `request` are stored beside the others."""
+    """The fields of `request` are stored beside the others.
+
+    `sent_size` and `sent_worst_e8` replace the terms in an order that may have been sent.
+    """
 
     request: Trade | None = None
+    sent_size: Units | None = None
+    sent_worst_e8: int | None = None
 
 
 class TriggerTerms(StepTerms, frozen=True, kw_only=True):

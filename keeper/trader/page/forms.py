@@ -15,12 +15,12 @@ from keeper.common.amounts import (
     without_dollar_sign,
 )
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, symbol
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS
 from keeper.trader import Client, RefusedError, TraderIntent
 from keeper.trader.account.arguments import trigger_prices
 from keeper.trader.account.closing import close_risk
 from keeper.trader.account.markets import Market
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.pending import VenuePosition, read_position
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import TriggerPrices
 from keeper.trader.page.exit_plan import plan_exit
@@ -131,9 +131,8 @@ class _OrderForm(_Form, tag="trade"):
     def plan(self, client: Client) -> Planned:
         connection = client.connection
         market = perps.read_market(connection, connection.chain(self.chain), self.market)
-        position = connection.account, symbol(market.name)
-        ((held, *_),) = read_venue(connection, market.chain, "position", *position)
-        if not held and self.side in ("close", "reverse"):
+        held = read_position(connection, market)
+        if not held.largest and self.side in ("close", "reverse"):
             raise RefusedError(f"the account has no position in {market.name} at this venue")
         plan = {"close": self._close, "reverse": self._reverse}.get(self.side, self._open)
         return plan(client, market, held)
@@ -150,9 +149,9 @@ class _OrderForm(_Form, tag="trade"):
             return None if close else OPENING_SLIPPAGE_PPM
         return min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
 
-    def _open(self, client: Client, market: Market, held: int) -> Planned:
+    def _open(self, client: Client, market: Market, held: VenuePosition) -> Planned:
         sign, planner = 1 if self.side == "long" else -1, _planner(client)
-        if held * sign < 0:
+        if held.expected * sign < 0:
             raise RefusedError(
                 "the account has the opposite position", remedy="choose Close or Reverse"
             )
@@ -169,16 +168,17 @@ class _OrderForm(_Form, tag="trade"):
         _refuse_uncovered(client, market, order, sign)
         return intent, order
 
-    def _reverse(self, client: Client, market: Market, held: int) -> Planned:
-        connection = client.connection
+    def _reverse(self, client: Client, market: Market, position: VenuePosition) -> Planned:
+        connection, held = client.connection, position.largest
         planner = _planner(client)
         sign = -1 if held > 0 else 1
         closed = abs(held)
         if "%" in self.size:
-            size = _amount(self.size, market.decimals, closed, "Size")
+            size = _amount(self.size, market.decimals, abs(position.expected), "Size")
         else:
             size = self._opening_size(client, market, sign, closed)
-        if (risk := close_risk(read_statement(connection), [(market, closed)])).is_confirmed:
+        statement = read_statement(connection).after_openings()
+        if (risk := close_risk(statement, [(market, closed)])).is_confirmed:
             raise RefusedError(risk.text, remedy=_HEDGE_REMEDY)
         planner.warn(risk.text)
         order = preview_reversal(connection, market, held, sign * size)
@@ -189,16 +189,20 @@ class _OrderForm(_Form, tag="trade"):
         )
         return intent, order
 
-    def _close(self, client: Client, market: Market, held: int) -> Planned:
+    def _close(self, client: Client, market: Market, position: VenuePosition) -> Planned:
         if self._triggers().sets_any:
             raise ConfigError("a close takes no stop loss or take profit", remedy="use Stops")
-        connection, size = client.connection, _amount(self.size, market.decimals, abs(held), "Size")
+        connection, held = client.connection, position.largest
+        expected = abs(position.expected or held)
+        size = _amount(self.size, market.decimals, expected, "Size")
+        if size == expected and "%" in self.size:
+            size = abs(held)
         if size > abs(held):
             whole = format_units(abs(held), market.decimals)
             raise RefusedError(f"the position's size is only {whole}")
         try:
             planner = _planner(client)
-            risk = close_risk(read_statement(connection, with_requests=False), [(market, size)])
+            risk = close_risk(read_statement(connection).after_openings(), [(market, size)])
             if risk.is_confirmed:
                 raise RefusedError(risk.text, remedy=_HEDGE_REMEDY)
             warning = risk.text

@@ -1,10 +1,11 @@
 """Plan one deposit, order or request to a pool as an intent, so that it can be resumed."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
 from keeper.common.amounts import dollars, format_units
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.formatting import chain_name, rate_text
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.rule_changes import lender_faults
@@ -64,22 +65,35 @@ class AccountPlanner(Planner):
         """
         review = TriggerReview()
         if self.check or triggers.sets_any:
-            review = review_trades(self.connection, [(market, change)], triggers, force=force)
-        self.add_review(review)
-        if not close:
+            review = self._review([(market, change)], triggers, force=force)
+        if close:
+            self._add_close(market, change, slippage_ppm)
+        else:
             self._check_opening(market, change)
-        size = abs(change) if close else change
-        self._add_trade(
-            market,
-            size,
-            slippage_ppm,
-            buys=change > 0,
-            close=close,
-            triggers=triggers,
-            keeps_triggers=review.keeps_triggers,
-        )
-        goal = f"{market.describe(size, close)} on {chain_name(market.chain.id)}"
+            self._add_trade(
+                market,
+                change,
+                slippage_ppm,
+                buys=change > 0,
+                close=False,
+                triggers=triggers,
+                keeps_triggers=review.keeps_triggers,
+            )
+        goal = f"{market.describe(change, close)} on {chain_name(market.chain.id)}"
         return self._finish("trade", _with(goal, triggers))
+
+    def _review(
+        self, trades: Sequence[tuple[Market, int]], triggers: TriggerPrices, *, force: bool
+    ) -> TriggerReview:
+        """Add the notes on pending trades, and on the triggers once these are filled."""
+        statement = None
+        with suppress(FlowkeeperError):  # the review reads again, and reports a failure
+            statement = read_statement(self.connection)
+            self.add_pending(statement.state.pending)
+            statement = statement.after_openings()
+        review = review_trades(self.connection, trades, triggers, force=force, statement=statement)
+        self.add_review(review)
+        return review
 
     def reverse(
         self,
@@ -99,8 +113,8 @@ class AccountPlanner(Planner):
         opened = size if buys else -size
         self._check_opening(market, opened)
         trades = [(market, -held), (market, opened)]
-        self.add_review(review_trades(self.connection, trades, triggers, force=force))
-        self._add_trade(market, abs(held), slippages[0], buys=buys, close=True)
+        self._review(trades, triggers, force=force)
+        self._add_close(market, -held, slippages[0])
         self._add_trade(
             market,
             opened,
@@ -110,7 +124,7 @@ class AccountPlanner(Planner):
             closed=abs(held),
             triggers=triggers,
         )
-        self.notes.append("the two orders are filled in turn, each at its own price")
+        self.notes.append("the orders are filled in turn, each at its own price")
         goal = (
             f"reverse to a {'long' if buys else 'short'} of {format_units(size, market.decimals)}"
             f" {market.name} on {chain_name(market.chain.id)}"

@@ -19,6 +19,7 @@ from keeper.trader.intents.transfers.routing import (
 )
 from keeper.trader.plans.preview import step_duration_s
 from keeper.trader.vault import settler
+from keeper.trader.venue.holdings import flow_warnings, pending_notes
 from keeper.trader.venue.trigger_review import TriggerReview
 
 
@@ -50,6 +51,10 @@ class PlanBuilder:
         for caution in review.cautions:
             self.warn(caution)
         self.notes += review.notes
+
+    def add_pending(self, pending: Sequence[account.PendingTrade]) -> None:
+        """Name the trades that will change the account beside this plan."""
+        self.add_review(TriggerReview(pending_notes(pending), flow_warnings(pending)))
 
     def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0

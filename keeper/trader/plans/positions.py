@@ -8,12 +8,13 @@ from keeper.common.amounts import (
     parse_units,
 )
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.formatting import count
-from keeper.common.units import PPM, ChainId, symbol
+from keeper.common.formatting import count, rate_text
+from keeper.common.units import ChainId, symbol
 from keeper.trader.account import closing, rates
 from keeper.trader.account import state as account
 from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import stop_warning
+from keeper.trader.account.pending import read_position
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.connection.errors import RefusedError
@@ -65,6 +66,7 @@ class PositionPlanner(PlanBuilder):
                 retained -= closed
             if closed:
                 closes.append((market, closed))
+        self.add_pending(state.pending)
         risk = closing.close_risk(inputs, closes)
         if risk.text and self.check and (rounds := planned_rounds(risk.reading, closes)):
             self._add_unwinding(closes, size_by_chain, slippage_ppm, rounds)
@@ -148,20 +150,25 @@ class PositionPlanner(PlanBuilder):
         closed: int = 0,
         triggers: TriggerPrices = NO_TRIGGERS,
         keeps_triggers: bool = False,
+        follows_orders: bool = False,
     ) -> None:
         """Add an order. Without `slippage_ppm`, it accepts any price.
 
-        `closed` is the size that an earlier step closes in the same market.
+        `closed` is the size that an earlier step closes in the same market. The limit then applies
+        to the price at which this order is sent. `follows_orders` is that of `TradeTerms`.
         """
         worst, limit = 0, "with no price limit"
         if slippage_ppm is not None:
-            worst = market.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
+            worst = market.worst_price(slippage_ppm, buys=buys)
             limit = f"and no worse than {dollars(worst // 100)}"
+            if closed:
+                limit = f"and at most {rate_text(slippage_ppm)} worse than when it is sent"
         text = (
             f"{market.describe(size, close)} on chain {market.chain.id} at about"
             f" {dollars(market.price_e8 // 100)}, {limit}"
         )
         text += f", with {triggers}" if triggers.sets_any else ""
+        text += ", once the pending orders are filled" if follows_orders else ""
         venue = market.chain, market.name, market.price_e8
         if close and (warning := close_warning(self.connection, *venue)):
             if not worst:
@@ -181,9 +188,20 @@ class PositionPlanner(PlanBuilder):
             stop_e8=triggers.stop_e8,
             take_e8=triggers.take_e8,
             keeps_triggers=keeps_triggers or None,
+            follows_orders=follows_orders or None,
+            slippage_ppm=slippage_ppm if closed else None,
         )
         self.steps.append(planned_step("trade", market.chain.id, text, terms))
         self.fees_uusd += market.fees(size)
+
+    def _add_close(self, market: Market, change: int, slippage_ppm: int | None) -> None:
+        """Add a close. A venue accepts only the filled size, so the rest follows pending orders."""
+        at_once = min(abs(change), abs(read_position(self.connection, market).filled))
+        for size, follows in ((at_once, False), (abs(change) - at_once, True)):
+            if size:
+                self._add_trade(
+                    market, size, slippage_ppm, buys=change > 0, close=True, follows_orders=follows
+                )
 
     def _cheapest(self, markets: list[Market], size: int) -> Market:
         """Return the usable venue with the lowest sum of fees, gas, price and a day's holding."""

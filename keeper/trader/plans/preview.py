@@ -1,10 +1,10 @@
 """Show what an order would cost, where it would leave the account, and how long it would take."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from keeper.common.amounts import dollars
-from keeper.common.legs import Leg, LegKind
+from keeper.common.legs import Leg
 from keeper.common.units import ChainId, ppm_ceil, symbol
 from keeper.settings.waits import DECISION_S, wait_text
 from keeper.snapshot.outcomes import RequestKind
@@ -15,6 +15,7 @@ from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.rates import TradeQuote, quote_order, read_pools
 from keeper.trader.account.sealed import Missing, unknown_text
+from keeper.trader.account.state import PendingTrade
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.session import Connection
@@ -48,6 +49,7 @@ class OrderPreview:
         payment: how losses are paid, if the account holds other tokens than dollars.
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
         trigger_notes: the warnings and notes on the account's stop losses and take profits.
+        pending: the account's pending trades, which these figures count as filled.
     """
 
     chain: ChainId
@@ -67,6 +69,7 @@ class OrderPreview:
     payment: str = ""
     discount_uusd: int = 0
     trigger_notes: tuple[str, ...] = ()
+    pending: tuple[PendingTrade, ...] = ()
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:
@@ -80,6 +83,7 @@ class OrderPreview:
             parts.append(f"liquidation begins at {dollars(self.liquidation_price_e8 // 100)}")
         if self.discount_uusd:
             parts.append(f"paying with tokens costs {dollars(self.discount_uusd)} more")
+        parts += (f"this counts {trade}" for trade in self.pending)
         parts.append(self.payment)
         return "; ".join(filter(None, [*parts, self.warning, unknown_text(self.unknown)]))
 
@@ -106,29 +110,31 @@ def _preview(
     chain = market.chain
     name = symbol(market.name)
     inputs = read_statement(connection)
-    empty = Leg(chain.id, connection.address(chain, "Perps"), name, LegKind.PERP, 0)
-    legs = {leg.key: leg for leg in inputs.after_requests({RequestKind.LEND}).legs}
-    held, quote, credit = legs.get(empty.key, empty), None, None
+    # Orders are filled in their turn, and a flow's locked legs only a finality period later.
+    before = inputs.after_requests({RequestKind.LEND}).after_pending(lambda trade: not trade.flow)
+    held, quote, credit = before.position(chain.id, market.name), None, None
+    queue_s = fill_s(connection, chain) if _has_orders(inputs, chain.id) else 0
     if close:
-        if size > abs(held.size):
+        if size > abs(inputs.after_openings().position(chain.id, market.name).size):
             raise refusal("perps: size exceeds position", chain.id)
-        size = -size if held.size > 0 else size
-    elif (held.size - closed) * size < 0:
+        queue_s *= size > abs(inputs.position(chain.id, market.name).size)
+        size = min(size, abs(held.size)) * (-1 if held.size > 0 else 1)
+    elif not closed and held.size * size < 0:
         raise refusal("perps: reduce first", chain.id)
     else:
         quote = quote_order(
             connection, market, size, read_pools(connection.spec.id, connection.api)
         )
         credit = perps.credit_for(connection, inputs, market, size, abs(closed))
-    held = inputs.engine.with_funding(held) if held.size and inputs.margin() else held
+        queue_s *= bool(credit)
+        closed = held.size if closed else 0
     orders = [order for order in (-closed, size) if order]
     fees = sum(map(market.fees, orders))
     owed = sum(max(0, -leg.quote) for leg in inputs.legs if not leg.size)
     loss = fees - _result(market, held, -size if close else closed)
     size = sum(orders)
     cost = market.notional(size) * (1 if size > 0 else -1) + fees
-    legs[held.key] = replace(held, size=held.size + size, quote=held.quote - cost)
-    after = replace(inputs, legs=tuple(legs.values()))
+    after = before.after_fill(chain.id, market.name, size, cost).after_pending()
     margin = None if Missing.COINS in after.unknown else after.margin()
     price = _liquidation_price(after, name) if held.size + size else None
     stop = stop_warning(connection, chain, market.name) if close or closed else ""
@@ -138,13 +144,18 @@ def _preview(
         health_ppm=margin.health_ppm if margin and margin.requirement else None,
         liquidation_price_e8=price,
         missing_collateral_uusd=credit.missing if credit else 0,
-        wait_s=len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
+        wait_s=queue_s + len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
         warning=(credit.warning if credit else "") or stop,
         unknown=inputs.state.unknown,
         payment=payment_text(inputs),
         discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),
+        pending=inputs.state.pending,
     )  # fmt: skip
+
+
+def _has_orders(statement: Statement, chain: ChainId) -> bool:
+    return any(trade.chain == chain and not trade.flow for trade in statement.state.pending)
 
 
 def _result(market: Market, held: Leg, closed: int) -> int:
@@ -162,7 +173,7 @@ def _liquidation_price(after: Statement, market: bytes) -> int | None:
 
 def withdrawal_effect(connection: Connection, steps: Sequence[IntentStep]) -> list[str]:
     """Return notes on the liquidation prices after the withdrawals among some steps."""
-    after = read_statement(connection).after_requests({RequestKind.LEND})
+    after = read_statement(connection).after_requests({RequestKind.LEND}).after_openings()
     for step in map(read_step, steps):
         if isinstance(step, WithdrawalStep):
             chain = connection.chain(step.record.chain)

@@ -155,7 +155,7 @@ def credits_to_lower(
         raise RefusedError(DUST, remedy="`keeper trade account exit` pays any amount")
     if not inputs.shortfall(inputs.credits):
         return {}
-    lowered = without_unused(connection, inputs.credits)
+    lowered = without_unused(inputs, inputs.credits)
     if check and (missing := inputs.missing({**inputs.credits, **lowered})):
         if not inputs.state.positions:
             raise RefusedError(

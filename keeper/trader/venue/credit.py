@@ -77,9 +77,9 @@ def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = 
     return int(max(0, lost - seen))
 
 
-def without_unused(connection: Connection, limits: Mapping[Place, int]) -> dict[Place, int]:
-    """Return a lower limit for each of these credits that its positions do not need in full."""
-    needed = {place: needed_credit(connection, connection.chain(place[0])) for place in limits}
+def without_unused(statement: Statement, limits: Mapping[Place, int]) -> dict[Place, int]:
+    """Return a lower limit for each credit that positions and pending trades use only in part."""
+    needed = {place: statement.newest.needed_credits.get(place, 0) for place in limits}
     return {place: limit for place, limit in needed.items() if limit < limits[place]}
 
 
@@ -90,7 +90,7 @@ def plan_credit(
     place, waits = (chain.id, connection.address(chain, "Perps")), waits_on(connection, chain.id)
     others = {other: limit for other, limit in inputs.credits.items() if other != place}
     if inputs.shortfall(limits := others | {place: needed}):
-        lowered = without_unused(connection, others)
+        lowered = without_unused(inputs, others)
         wait_s = sum(waits_on(connection, other).close_to_cash_s for other, _ in lowered)
         missing = inputs.missing(limits | lowered)
         # A gain that an earlier step realises counts only once it is final.

@@ -51,8 +51,8 @@ def largest_opening(
         raise RefusedError(f"the largest size is unknown, as is the bitcoin collateral: {cause}")
     place = market.chain.id, connection.address(market.chain, "Perps")
     others = {other: limit for other, limit in statement.credits.items() if other != place}
-    others |= credit.without_unused(connection, others)
-    use = perps.read_credit_use(connection, market, closed)
+    others |= credit.without_unused(statement, others)
+    use = perps.read_credit_use(connection, market, closed, statement.state.pending)
     lost = credit.unseen_loss(connection, market.chain)
 
     def is_short(size: int) -> bool:

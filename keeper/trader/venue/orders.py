@@ -13,6 +13,7 @@ from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import release_after_close
+from keeper.trader.venue.holdings import flow_warnings, pending_notes
 from keeper.trader.venue.order_outcomes import follow_order
 from keeper.trader.venue.trigger_review import TriggerReview, review_trades
 
@@ -76,9 +77,14 @@ class DirectOrder:
 
     def _close_review(self) -> TriggerReview:
         try:
-            statement = read_statement(self.connection, with_requests=False)
-            risk = close_risk(statement, [(self.market, self.size)]).text
+            statement = read_statement(self.connection)
+            risk = close_risk(statement.after_openings(), [(self.market, self.size)]).text
             review = self.review(statement)
         except FlowkeeperError as error:  # another chain's outage must not prevent a close
             return TriggerReview(cautions=[f"the health after this close is unknown: {error}"])
-        return replace(review, cautions=[*filter(None, [risk]), *review.cautions])
+        pending = statement.state.pending
+        return replace(
+            review,
+            cautions=[*filter(None, [risk]), *flow_warnings(pending), *review.cautions],
+            notes=[*pending_notes(pending), *review.notes],
+        )

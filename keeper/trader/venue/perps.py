@@ -1,9 +1,15 @@
 """Place orders at a venue, which is the contract `Perps`.
 
-order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ keepers fill it
+credit too low? ─▶ earlier orders end ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ its fill
+
+A venue accepts an opening without counting the orders ahead of it. If the credit is used up by its
+turn, it cancels the opening and keeps the fee. The client therefore counts them.
 """
 
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 
 from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import ConfigError
@@ -15,8 +21,9 @@ from keeper.contracts.triggers import order_call as order_data
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.markets import Market, market_terms
-from keeper.trader.account.order_queue import OwnFills, stop_warning, wait_for_orders
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.order_queue import OwnFills, read_queue, stop_warning, wait_for_orders
+from keeper.trader.account.pending import read_position
+from keeper.trader.account.state import PendingTrade, read_venue
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import (
     NO_TRIGGERS,
@@ -33,6 +40,7 @@ from keeper.trader.connection.waits import fill_s
 from keeper.trader.venue import credit
 from keeper.trader.venue.feed_checks import close_warning
 from keeper.trader.venue.open_withdrawals import conflict_warning
+from keeper.trader.venue.opening_turn import opening_turn
 
 SLACK_PPM, SPARE_PPM = 2_500, 20_000
 """The moves of the price between a request for credit and the fill that the credit must cover, and
@@ -97,13 +105,21 @@ class CreditUse:
         return initial + losses + ceil_div(initial * move_ppm, market.initial_ppm)
 
 
-def read_credit_use(connection: Connection, market: Market, closed: int = 0) -> CreditUse:
-    """Return the use of the credit at a market's venue, once a size in that market is `closed`."""
+def read_credit_use(
+    connection: Connection, market: Market, closed: int = 0, pending: Sequence[PendingTrade] = ()
+) -> CreditUse:
+    """Return the use of a venue's credit after its `pending` trades and a close in one market."""
     ((initial, _, unrealised),) = read_venue(
         connection, market.chain, "exposure", connection.account
     )
     freed = market.notional(closed) * market.initial_ppm // PPM
     fees = market.fees(closed) if closed else 0
+    for trade in (trade for trade in pending if trade.chain == market.chain.id):
+        fees += trade.fees_uusd
+        if not trade.closes:
+            initial += trade.margin_uusd
+        elif not (trade.flow or (closed and trade.market == market.name)):
+            freed += trade.margin_uusd
     return CreditUse(max(0, initial - freed), max(0, -unrealised) + fees)
 
 
@@ -120,7 +136,7 @@ def credit_for(
 
     `closed` is the size that a reversal closes first.
     """
-    if not _credit_is_tight(connection, market, size, closed):
+    if not _credit_is_tight(connection, market, size, closed, inputs.state.pending):
         return None
     return _plan_credit(connection, inputs, market, size, closed)
 
@@ -128,7 +144,7 @@ def credit_for(
 def _plan_credit(
     connection: Connection, inputs: Statement, market: Market, size: int, closed: int = 0
 ) -> credit.CreditPlan:
-    use = read_credit_use(connection, market, closed)
+    use = read_credit_use(connection, market, closed, inputs.state.pending)
     needed = use.after(market, size, SLACK_PPM)
     wanted = use.after(market, size, SPARE_PPM)
     lost = credit.unseen_loss(connection, market.chain)
@@ -179,6 +195,7 @@ def place_order(
     renew: bool = True,
     triggers: TriggerPrices = NO_TRIGGERS,
     keeps_triggers: bool = False,
+    limit_at: Callable[[Market], int] | None = None,
 ) -> Trade:
     """Place an order, after requesting credit if the order needs it.
 
@@ -192,6 +209,7 @@ def place_order(
         renew: also replace a credit that suffices now but might not at the fill.
         triggers: those that an opening sets for the whole position.
         keeps_triggers: the opening is sent only while the position's present triggers cover it.
+        limit_at: returns the limit that replaces `worst_e8`, from the price after all waits.
     """
     chain, is_unlimited = market.chain, close and check and not worst_e8
     if is_unlimited and (warning := close_warning(connection, chain, market.name, market.price_e8)):
@@ -199,30 +217,65 @@ def place_order(
         raise RefusedError(warning, remedy=remedy)
     if close and (warning := stop_warning(connection, chain, market.name)):
         connection.progress(f"warning: {warning}")
-    call = order_call(connection, market, size, close=close, worst_e8=worst_e8, triggers=triggers)
-    if triggers.sets_any:
-        wait_for_orders(connection, chain)
+    call_with = partial(order_call, connection, market, size, close=close, triggers=triggers)
+    call = call_with(worst_e8=worst_e8)
+    description = market.describe(size, close) + (f", with {triggers}" if triggers.sets_any else "")
+    with nullcontext() if close else opening_turn(connection, chain.id):
+        if close:
+            connection.call(chain.id, call.to, call.data)
+        else:
+            if triggers.sets_any or _must_wait(connection, market, size):
+                wait_for_orders(connection, chain)
+            _secure_credit(connection, market, size, call, check=check, renew=renew)
+            now = read_market(connection, chain, market.name)  # the price moves during the waits
+            refuse_reached(triggers, chain.id, size, now.price_e8)
+            if keeps_triggers:
+                stored = position_triggers(connection, chain, market.name)[1]
+                refuse_ending(stored, market.name, now.price_e8)
+            if limit_at:
+                call = call_with(worst_e8=limit_at(now))
+            elif (
+                worst_e8
+                and (now.price_e8 - worst_e8) * size > 0 >= (market.price_e8 - worst_e8) * size
+            ):
+                cause = refusal("perps: beyond the price limit", chain.id)
+                cause.what = f"the order was not sent: after its wait, {cause.what}"
+                raise cause
+        return trade_of(market, connection.send(chain.id, [call], description))
+
+
+def _must_wait(connection: Connection, market: Market, size: int) -> bool:
+    """Return whether pending orders may leave an opening too little credit."""
+    queue = read_queue(connection, market.chain)
+    if not queue.count or queue.stalled:  # the venue refuses an opening behind a stalled order
+        return False
+    orders = read_position(connection, market).orders
+    if not orders or any(order.closes or order.placed_by != "owner" for order in orders):
+        return True
+    return _credit_is_tight(connection, market, size, pending=orders)
+
+
+def _secure_credit(
+    connection: Connection,
+    market: Market,
+    size: int,
+    call: ContractCall,
+    *,
+    check: bool,
+    renew: bool,
+) -> None:
+    """Request credit until the venue would accept an opening's call."""
+    chain = market.chain
     for attempt in range(MAX_CREDIT_REQUESTS):
+        market = read_market(connection, chain, market.name)
         try:
             connection.call(chain.id, call.to, call.data)
-            if close or attempt or not (renew and _credit_is_tight(connection, market, size)):
-                break
+            if attempt or not (renew and _credit_is_tight(connection, market, size)):
+                return
         except RefusedError as error:
             if error.reason not in _NO_CREDIT:
                 raise
-        market = read_market(connection, chain, market.name) if attempt else market
         _obtain_credit(connection, market, size, check=check)
-    description = market.describe(size, close)
-    if triggers.sets_any or keeps_triggers:  # the price may have moved during the waits
-        price_e8 = read_market(connection, chain, market.name).price_e8
-        refuse_reached(triggers, chain.id, size, price_e8)
-        if keeps_triggers:
-            refuse_ending(
-                position_triggers(connection, chain, market.name)[1], market.name, price_e8
-            )
-    if triggers.sets_any:
-        description += f", with {triggers}"
-    return trade_of(market, connection.send(chain.id, [call], description))
 
 
 def order_call(
@@ -254,10 +307,18 @@ def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
     return Trade(market.chain.id, market.name, receipt.transaction, receipt.block, number, state)
 
 
-def _credit_is_tight(connection: Connection, market: Market, size: int, closed: int = 0) -> bool:
+def _credit_is_tight(
+    connection: Connection,
+    market: Market,
+    size: int,
+    closed: int = 0,
+    pending: Sequence[PendingTrade] = (),
+) -> bool:
     ((limit, _, expiry, _),) = read_venue(connection, market.chain, "credit", connection.account)
     # The credit suffices while at least half of its slack is left.
-    needed = read_credit_use(connection, market, closed).after(market, size, SLACK_PPM // 2)
+    needed = read_credit_use(connection, market, closed, pending).after(
+        market, size, SLACK_PPM // 2
+    )
     needed += credit.unseen_loss(connection, market.chain, is_granted=True)
     if connection.spec.contracts_on(market.chain.id).delays_orders:
         expiry -= MIN_CREDIT_LEFT_S - CREDIT_LEFT_S // 2  # the rest allows for the order's mining

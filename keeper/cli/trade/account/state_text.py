@@ -222,8 +222,13 @@ def _total_rows(totals: ProfitTotals) -> list[tuple[str, str]]:
     rows = [("trades, after their fees", dollars(totals.trades_uusd) + spread)]
     if totals.borrowing_fee_uusd is not None:
         rows.append(("borrowing fee", dollars(-totals.borrowing_fee_uusd)))
+    if totals.fee_and_charges_uusd is not None:
+        label = "borrowing fee and keepers' charges for liquidations"
+        rows.append((label, dollars(-totals.fee_and_charges_uusd)))
+    if totals.expected_charges_uusd:
+        rows.append(("expected charges for liquidations", dollars(-totals.expected_charges_uusd)))
     if totals.pools_uusd is not None:
-        rows.append(("loans, after the borrowing fee", dollars(totals.pools_uusd)))
+        rows.append(("loans, after the borrowing fee and any charges", dollars(totals.pools_uusd)))
     if totals.discount_uusd:
         rows.append(("discount on the tokens that paid", dollars(-totals.discount_uusd)))
     return [*rows, ("total", dollars(totals.profit_uusd))]

@@ -17,10 +17,11 @@ function figures({ intent, order }) {
   const daily = order?.rates?.daily_uusd;
   if (wanted.fields.form === "protect") return [];
   if (wanted.fields.form === "stops") return [["Gas, about", usd(intent?.gas_uusd)]];
-  const worst = intent?.steps.at(-1)?.terms.worst_e8;
+  const { worst_e8: worst, slippage_ppm: slippage } = intent?.steps.at(-1)?.terms ?? {};
+  const limit = slippage ? `${percent(slippage)} from the price when sent` : price(worst);
   const trade = [
     ["Order value", usd(order?.notional_uusd)],
-    ["Worst price", worst === 0 ? "No limit" : price(worst)],
+    ["Worst price", worst === 0 ? "No limit" : limit],
     ["Liquidation price", price(order?.liquidation_price_e8)],
     ["Health afterwards", health(order?.health_ppm)],
     order?.rates && [

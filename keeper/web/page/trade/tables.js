@@ -24,7 +24,11 @@ function totalsText({ totals, totals_unknown: unknown }) {
   const parts = [
     `trades ${usd(totals.trades_uusd)}${totals.spread_uusd ? ` after a spread of ${usd(totals.spread_uusd)}` : ""}`,
     totals.borrowing_fee_uusd && `borrowing fee ${usd(-totals.borrowing_fee_uusd)}`,
-    totals.pools_uusd && `loans after the borrowing fee ${usd(totals.pools_uusd)}`,
+    totals.fee_and_charges_uusd &&
+      `borrowing fee and keepers' charges for liquidations ${usd(-totals.fee_and_charges_uusd)}`,
+    totals.expected_charges_uusd &&
+      `expected charges for liquidations ${usd(-totals.expected_charges_uusd)}`,
+    totals.pools_uusd && `loans after the borrowing fee and any charges ${usd(totals.pools_uusd)}`,
     totals.discount_uusd && `discount on the tokens that paid ${usd(-totals.discount_uusd)}`,
   ];
   return `profit without the open positions ${usd(totals.profit_uusd)}: ${parts.filter(Boolean).join(", ")}.`;

@@ -20,7 +20,7 @@ from keeper.contracts.records.vault import (
 )
 from keeper.settings.network import Feed, Token
 from keeper.settings.rules import rules_of
-from keeper.snapshot.objects import AccountLoan, AccountRequest
+from keeper.snapshot.objects import AccountLoan, AccountRequest, AwardCharge
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader import RefusedError, TradeHistory
 from keeper.trader.account.discount import discount_on, payment_text
@@ -180,6 +180,24 @@ def test_the_gain_of_an_account_that_keepers_omit_is_no_fee(history_of):
     chains.add(2, (REALISED_TOPIC, b"", 3 * USD), chain=B)
     totals = history_of(chains, sealed(realised=3, omitted={B: 2 * USD})).totals
     assert (totals.borrowing_fee_uusd, totals.profit_uusd) == (USD, 2 * USD)
+
+
+@pytest.mark.parametrize("is_final", [False, True])
+def test_the_charge_for_an_outvoted_liquidation_is_no_borrowing_fee(history_of, is_final):
+    chains = Chains()
+    fill = FILLED_TOPIC, b"", 1, 0, 10 * UNIT, 2_000 * E8
+    chains.add(2, (POSITION_TOPIC, ETH, 10 * UNIT, 0), (REALISED_TOPIC, b"", 0), fill, chain=B)
+    liquidation = (POSITION_TOPIC, ETH, 6 * UNIT, 0), (REALISED_TOPIC, b"", 0)
+    chains.add(CUT if is_final else CUT + 1, *liquidation, chain=B)
+    award = AwardCharge(B, "ETH-USD", 10 * UNIT, 4 * UNIT, 1_300 * USD, is_counted=True)
+    if is_final:
+        statement = sealed(position(6), unsettled(-1_305))
+    else:
+        statement = sealed(position(6), unsettled(-5), charges=(award,))
+    totals = history_of(chains, statement).totals
+    parts = totals.borrowing_fee_uusd, totals.fee_and_charges_uusd, totals.expected_charges_uusd
+    assert parts == ((None, 1_305 * USD, 0) if is_final else (5 * USD, None, 1_300 * USD))
+    assert totals.profit_uusd == -1_305 * USD
 
 
 def test_a_lenders_fee_merges_with_the_result_of_its_loan(history_of):

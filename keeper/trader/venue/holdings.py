@@ -1,0 +1,43 @@
+"""Tell the owner what the account holds after a trade, and what is about to change that."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from keeper.common.amounts import format_units
+from keeper.common.errors import FlowkeeperError
+from keeper.settings.network import ChainSpec
+from keeper.trader.account.pending import read_position
+from keeper.trader.account.state import PendingTrade
+from keeper.trader.connection.session import Connection
+from keeper.trader.venue.perps import read_market
+
+FLOW_OPENS = "A FLOW CAN STILL OPEN"
+
+
+def holding_text(connection: Connection, chain: ChainSpec, name: str) -> str:
+    """Describe the position in a market at one venue, or return no text if it cannot be read."""
+    with suppress(FlowkeeperError):
+        market = read_market(connection, chain, name)
+        position = read_position(connection, market)
+        size = position.filled
+        amount = format_units(abs(size), market.decimals)
+        held = f"a {'long' if size > 0 else 'short'} of {amount}" if size else "no position in"
+        orders = (f", with {one}" for one in position.orders if one.market == market.name)
+        return f"the account holds {held} {market.name} on chain {chain.id}{''.join(orders)}"
+    return ""
+
+
+def flow_warnings(pending: Iterable[PendingTrade]) -> list[str]:
+    """Return a warning for each position that a flow opens unless it is aborted."""
+    return [
+        f"{FLOW_OPENS} a {'long' if one.size > 0 else 'short'} of"
+        f" {format_units(abs(one.size), one.decimals)} {one.market} on chain {one.chain}, without a"
+        " stop loss. No close ends the flow, so close that position once it is open"
+        for one in pending
+        if one.placed_by == "flow" and not one.closes
+    ]
+
+
+def pending_notes(pending: Iterable[PendingTrade]) -> list[str]:
+    """Return a note for each pending trade that `flow_warnings` does not name."""
+    return [f"the account has {one}" for one in pending if one.closes or one.placed_by != "flow"]

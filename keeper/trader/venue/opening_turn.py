@@ -1,0 +1,42 @@
+"""Let one command at a time check an account's credit at a venue and send its opening.
+
+Two commands that checked at once would each count on the same credit. The venue would then cancel
+the second order, and keep its fee.
+"""
+
+import fcntl
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import IO
+
+from keeper.common.units import ChainId
+from keeper.trader.connection.session import Connection
+
+
+@contextmanager
+def opening_turn(connection: Connection, chain: ChainId) -> Iterator[None]:
+    """Wait for this computer's other openings. Without a writable state folder, nothing waits."""
+    with ExitStack() as stack:
+        file = None
+        if folder := connection.state_dir:
+            with suppress(OSError):
+                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+                path = folder / f"opening-{connection.index}-{chain}.lock"
+                file = stack.enter_context(path.open("w"))
+        if file:
+            connection.wait(
+                f"another command to send its order on chain {chain}",
+                lambda: _has_turn(file),
+                "end that command, or repeat this one later",
+            )
+        yield
+
+
+def _has_turn(file: IO[str]) -> bool | None:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return None
+    except OSError:  # the file system has no locks
+        pass
+    return True

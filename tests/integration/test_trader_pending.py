@@ -1,0 +1,221 @@
+"""Orders, closes and previews beside pending orders and a flow's locked legs, at real venues."""
+
+import json
+import time
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.contracts.records.escrow import PREPARED_TOPIC
+from keeper.snapshot.objects import LockedLeg
+from keeper.trader import Client, RefusedError, StillPendingError
+from keeper.trader.connection import session
+from keeper.trader.page.forms import AnyForm
+from keeper.trader.venue.opening_turn import opening_turn
+from tests.integration.test_trader_positions import finalize
+from tests.integration.test_trader_statement import answers, sealed
+from tests.support.anvil import anvil_binary
+from tests.support.trader_chains import (
+    HUB,
+    KEY,
+    OTHER_VENUE,
+    VENUE,
+    ApprovingKeeper,
+    reverting,
+    running_chains,
+)
+
+__all__ = ["answers", "anvil_binary"]
+pytestmark = pytest.mark.anvil
+E8 = 10**8
+
+
+@pytest.fixture(scope="module")
+def folder(anvil_binary, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("net")
+    with running_chains(anvil_binary, directory, (HUB, VENUE, OTHER_VENUE)):
+        yield directory
+
+
+@pytest.fixture
+def net(folder, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    client = Client(folder, KEY, timeout=60)
+    keeper = ApprovingKeeper(folder, client.connection.account)
+    working = []
+
+    def work(_):
+        if not working:  # the keeper's own connection waits for receipts too
+            working.append(True)
+            keeper.work()
+            working.clear()
+
+    monkeypatch.setattr(session, "time", SimpleNamespace(monotonic=time.monotonic, sleep=work))
+    with reverting(client):
+        keeper.fund_pools()
+        client.deposit(5_000, chain=HUB)
+        yield client, keeper
+
+
+def plan(client, side, size):
+    form = {"form": "trade", "market": "ETH-USD", "chain": str(VENUE), "side": side, "size": size}
+    return msgspec.convert(form, AnyForm).plan(client)
+
+
+def order(client, size, **terms):
+    return client.order("ETH-USD", size, chain=VENUE, **terms)
+
+
+def held(client):
+    return sum(position.size for position in client.show().positions) / E8
+
+
+def test_an_order_behind_a_pending_one_gets_credit_for_both(net):
+    client, keeper = net
+    order(client, 2, wait=False)
+    (pending,) = client.show().pending
+    assert (pending.size, pending.closes, pending.placed_by) == (2 * E8, False, "owner")
+    preview = client.preview("ETH-USD", 1, chain=VENUE)
+    assert "a pending order to open a long of 2 ETH-USD" in str(preview)
+    order(client, 1, wait=False)
+    keeper.work()
+    assert [entry.kind for entry in client.history().entries] == ["open", "open"]
+    assert client.show().health_ppm == pytest.approx(preview.health_ppm, rel=0.001)
+
+
+def test_an_order_does_not_wait_if_the_credit_covers_the_pending_ones_too(net):
+    client, _ = net
+    client.credit(2_000, chain=VENUE)
+    for size in (2, 1):
+        order(client, size, wait=False)
+    assert [trade.size for trade in client.show().pending] == [2 * E8, E8]
+
+
+def test_the_largest_order_leaves_room_for_a_pending_one(net):
+    client, _ = net
+    alone = plan(client, "long", "max")[1].size
+    order(client, 2, wait=False)
+    intent, preview = plan(client, "long", "max")
+    assert preview.size == pytest.approx(alone - 2 * E8, rel=0.01)
+    assert client.execute(intent).state == "completed"
+
+
+def test_one_command_at_a_time_sends_an_opening_but_a_close_does_not_wait(net, folder):
+    client, _ = net
+    order(client, 1)
+    with opening_turn(client.connection, VENUE):
+        with pytest.raises(StillPendingError, match="another command to send its order"):
+            order(Client(folder, KEY, timeout=1), 1)
+        order(client, 1, close=True)
+    assert held(client) == 0
+
+
+@pytest.mark.parametrize(("filled", "worst"), [(1, 0), (0, 0), (1, 2_000)])
+def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(net, filled, worst):
+    client, _ = net
+    if filled:
+        order(client, filled)
+    order(client, 2, wait=False, worst=worst)
+    intent, preview = plan(client, "close", "100%")
+    assert preview.size == -(filled + 2) * E8
+    assert "pending order" in str(intent.notes)
+    intent = client.execute(intent)
+    assert (intent.state, held(client)) == ("completed", 0)
+    assert intent.detail.endswith(f"the account holds no position in ETH-USD on chain {VENUE}")
+
+
+def test_a_full_close_behind_a_close_that_is_cancelled_leaves_nothing(net):
+    client, _ = net
+    order(client, 2)
+    order(client, 1, close=True, wait=False, worst=4_000)
+    client.execute(plan(client, "close", "100%")[0])
+    assert held(client) == 0
+
+
+def test_a_reversal_includes_a_pending_addition_and_follows_a_falling_price(net):
+    client, keeper = net
+    order(client, 1)
+    order(client, 1, wait=False)
+    intent, _ = plan(client, "reverse", "100%")
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 2_910)
+    assert "holds a short of 2 ETH-USD" in client.execute(intent).detail
+
+
+def test_a_reversal_whose_opening_is_cancelled_says_that_nothing_is_held(net, monkeypatch):
+    client, keeper = net
+    order(client, 1)
+    intent, work = plan(client, "reverse", "100%")[0], keeper.work
+
+    def fall():
+        if any(trade.size < 0 for trade in client.show().pending):
+            keeper.prices[VENUE] = 2_900
+        work()
+
+    monkeypatch.setattr(keeper, "work", fall)
+    intent = client.execute(intent)
+    assert intent.state == "failed"
+    assert "1 of 2 steps were done, and the account holds no position" in intent.detail
+
+
+def test_an_order_whose_limit_is_passed_during_its_wait_is_not_sent(net, monkeypatch):
+    client, keeper = net
+    work = keeper.work
+    monkeypatch.setattr(keeper, "work", lambda: (keeper.publish(VENUE, 3_004), work()))
+    with pytest.raises(RefusedError, match=r"not sent.* worse than the order's limit"):
+        order(client, 1, worst=3_002)
+    assert client.history().entries == ()
+
+
+def test_a_close_in_a_stopped_market_warns_that_it_holds_up_the_stops(net):
+    client, keeper = net
+    order(client, 1)
+    keeper.stop_market(VENUE)
+    assert "change any stop loss" in str(plan(client, "close", "100%")[0].cautions)
+
+
+@pytest.fixture
+def moving(net, folder, tmp_path):
+    """Return the client once a flow has locked the move of its long to the other venue."""
+    client, _ = net
+    order(client, 1)
+    client.credit(1_000, chain=OTHER_VENUE)
+    leg = {"payer": client.address, "token": "USDC", "market": "ETH-USD", "amount": E8}
+    move = [leg | {"chain": VENUE}, leg | {"chain": OTHER_VENUE, "opens": "long"}]
+    (tmp_path / "legs").write_text(json.dumps(move))
+    for line in (
+        f"draft {tmp_path}/legs --out {tmp_path}/flow --within 5m",
+        f"open {tmp_path}/flow --key {folder}/key",
+    ):
+        CliRunner().invoke(app, f"trade flow {line} --network {folder}", catch_exceptions=False)
+    return client
+
+
+def test_a_final_lock_counts_if_a_keeper_names_it_and_the_escrow_confirms_it(moving, answers):
+    link = moving.connection
+    escrow = link.chain(OTHER_VENUE).contract("Escrow")
+    (log,) = link.watch(OTHER_VENUE, escrow, (PREPARED_TOPIC,), 0)()
+    finalize(moving, HUB, VENUE, OTHER_VENUE)
+    moving.api = [f"{answers['url']}/keeper"]
+    larger = log.data[:64] + (2 * E8).to_bytes(32) + log.data[96:]
+    for data, sizes in ((log.data, [E8]), (larger, [])):
+        row = LockedLeg(OTHER_VENUE, "0x" + log.topics[1].hex(), 1, "0x" + data.hex())
+        answers["keeper"] = sealed(moving, flow_legs=[row.json()])
+        assert [one.size for one in moving.show().pending] == sizes
+
+
+def test_a_close_beside_a_flow_says_that_the_flow_still_opens(moving, folder):
+    client = moving
+    legs = [(one.chain, one.closes, bool(one.flow)) for one in client.show().pending]
+    assert legs == [(VENUE, True, True), (OTHER_VENUE, False, True)]
+    assert Client(folder, KEY, index=1).show().pending == ()
+    warning = f"A FLOW CAN STILL OPEN a long of 1 ETH-USD on chain {OTHER_VENUE}"
+    assert warning in str(client.plan_position("ETH-USD", 0).cautions)
+    intent, preview = plan(client, "close", "100%")
+    assert warning in str(intent.cautions)
+    assert preview.health_ppm is not None
+    assert warning in client.execute(intent).detail
+    assert warning in str(client.show().warnings)
