@@ -3,6 +3,8 @@
 profit     the shown profit after 28 days against the wallet, with USDC
 cover      the health of a hedge whose winning pool cannot pay all gains
 cancel     the time from a cancelled close's price until its trader is told
+rush       the fees lost by five orders in a row, each confirmed before the last is filled
+frozen     the shown health against the member's, from a liquidation at a frozen feed to finality
 releases   the dollars kept in a crash on rule sets 4 and 5, against that release's own client
 """
 
@@ -37,6 +39,7 @@ from tests.support.faults.transport import HttpRequest
 from tests.support.loopback_server import LoopbackServer, QuietHandler
 from tests.support.trader_lives.chains import LazyChain, hex_of
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
+from tests.support.trader_lives.feeds import differing_feeds
 from tests.support.trader_lives.life import Life, Start
 from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import (
@@ -44,6 +47,7 @@ from tests.support.trader_lives.world import (
     FIRST_VENUE,
     HUB_BLOCK_S,
     MARKET,
+    SECOND_MARKET,
     SECOND_VENUE,
     Setting,
     World,
@@ -55,6 +59,7 @@ T = TypeVar("T")
 
 PROTECTED = "3m"
 START = Start(0, 6, ("USDC",), 10_000)
+UNTIDY = Setting(6, 2_000_000, feeds=differing_feeds(0), has_second_market=True)
 RELEASES = {
     4: "e9c6f473fbe4036b9364de63a1d9d9ea3781dd7c",
     5: "217e123b9f175ac3db3fdaddba6da9e1e46b634b",
@@ -62,8 +67,8 @@ RELEASES = {
 """The revisions of 0.4.0 and 0.5.0, by their rule sets."""
 
 
-async def _trader(world: World) -> Life:
-    life = Life(START, world, LifeOutcome(0), Owner(world))
+async def _trader(world: World, size_usd: int = START.size_usd) -> Life:
+    life = Life(replace(START, size_usd=size_usd), world, LifeOutcome(0), Owner(world))
     await life.fund()
     return life
 
@@ -136,6 +141,47 @@ async def cancel(world: World) -> bool:
         assert attempt.state == "failed", attempt
         delays.append(clock.now() - known_at)
     return at_most("trader_cancellation_told", max(delays), "s", 10)
+
+
+async def rush(world: World) -> bool:
+    """Order $90,000 of ether and bitcoin five times in a row, with $150,000 of collateral."""
+    life = await _trader(world, 150_000)
+    markets = MARKET, SECOND_MARKET, MARKET, MARKET, SECOND_MARKET
+    orders = [
+        (FIRST_VENUE, market, "short", f"${90_000 - 100 * at}") for at, market in enumerate(markets)
+    ]
+    lost = await life.untidy.in_a_row(orders)
+    outcome = life.checker.outcome
+    progress("\n".join(outcome.events))
+    filled = sum("trade" in event and ": completed" in event for event in outcome.events)
+    goals = (
+        at_most("trader_rush_lost_fees", lost / PPM, "USD", 0),
+        at_least("trader_rush_filled", filled, "orders", len(orders)),
+    )
+    return all(goals)
+
+
+async def frozen(world: World) -> bool:
+    """Let a short of 45 ETH be liquidated in part while its venue's feed is frozen."""
+    life = await _trader(world, 35_000)
+    await _open(life, FIRST_VENUE, "short", "45")
+    await world.skip()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(life.watcher.run)
+        readings = await life.untidy.liquidation_at_frozen_feed(FIRST_VENUE)
+        nursery.cancel_scope.cancel()
+    outcome = life.checker.outcome
+    progress("\n".join(outcome.events))
+    figure("trader_frozen_final_health", await life.checker.health() or 0, "")
+    shown = [one.shown["health_ppm"] / PPM for one, _ in readings]
+    figure("trader_frozen_highest_shown_health", max(shown, default=0), "")
+    errors = [abs(error) for one, error in readings if error > 0 or not one.is_marked]
+    goals = (
+        at_least("trader_frozen_readings", len(readings), "readings", 1),
+        at_most("trader_frozen_error", 100 * max(errors, default=0), "%", 100 * HEALTH_TOLERANCE),
+        at_most("trader_frozen_violations", len(outcome.violations), "", 0),
+    )
+    return all(goals)
 
 
 @contextmanager
@@ -220,6 +266,8 @@ PARTS: dict[str, Callable[[], bool]] = {
     "profit": lambda: _run(Setting(6, 50_000), profit),
     "cover": lambda: _run(Setting(6, 5_000), cover),
     "cancel": lambda: _run(Setting(6, 50_000, venue_block_s=2), cancel),
+    "rush": lambda: _run(UNTIDY, rush),
+    "frozen": lambda: _run(UNTIDY, frozen),
     "releases": releases,
 }
 

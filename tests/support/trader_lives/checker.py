@@ -22,7 +22,12 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.records.events import GIVEN_TOPIC, signed
 from keeper.contracts.records.ledger import LossLedger
-from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.perps import (
+    FILLED_TOPIC,
+    ORDERED_TOPIC,
+    POSITION_TOPIC,
+    REALISED_TOPIC,
+)
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.devnet.results import EXECUTED_TOPIC
 from keeper.snapshot.clearing import pool_credit
@@ -149,6 +154,11 @@ class Checker:
         topics = EXECUTED_TOPIC, None, self._owner.account
         chains = self._world.chains
         return sum(len(chains[at].logs(self._contract(at, "Awards"), *topics)) for at in VENUES)
+
+    def orders(self) -> int:
+        """Return how many orders the account has placed."""
+        chains, topics = self._world.chains, (ORDERED_TOPIC, self._owner.account)
+        return sum(len(chains[at].logs(self._contract(at, "Perps"), *topics)) for at in VENUES)
 
     def has_order(self) -> bool:
         """Return whether an order waits for its price."""

@@ -149,9 +149,10 @@ class Stops:
         self._checker.require(is_set, "Safety", f"the venue has the triggers {stored}: {attempt}")
 
     def _stored(self) -> Slots:
+        slot = 2 * self._world.setting.has_second_market  # a venue sorts its markets
         prices = {
             (venue, side): self._world.chains[venue].read(
-                self._contract(venue), "triggers(bytes32,uint256)", self._owner.account, side
+                self._contract(venue), "triggers(bytes32,uint256)", self._owner.account, slot + side
             )
             % 2**64
             for venue in VENUES
@@ -257,7 +258,7 @@ class Stops:
                     armed.clear()
                     is_closed = False
                 if event == TRIGGER_SET_TOPIC and any(data):
-                    armed.add(int(log["topics"][2], 16))
+                    armed.add(int(log["topics"][2], 16) % 2)
                 elif event == POSITION_TOPIC and log["topics"][2] == hex_of(symbol(MARKET)):
                     is_closed = not signed(data, 0)
                 elif event == ORDERED_TOPIC and unsigned(data, 4) // 2 == TRIGGER_LIMIT // 2:

@@ -2,7 +2,7 @@
 
 import json
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import trio
@@ -13,6 +13,7 @@ from keeper.contracts import encode_call
 from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.commands import keeper
 from tests.support.trader_lives.owner import Attempt
+from tests.support.trader_lives.watcher import Reading
 from tests.support.trader_lives.world import (
     BUSY_ROUND_S,
     DAY_S,
@@ -59,14 +60,15 @@ class Untidy:
         free = (await checker.sealed()).get("free_collateral_uusd", 0) / PPM
         sides = {name: self._side(venue, name) for name in (MARKET, SECOND_MARKET)}
         markets = self.random.choices(list(sides), k=self.random.randint(2, 4))
-        size = f"${max(1, free * self.random.choice((0.1, 0.4))):.0f}"
-        await self.in_a_row([(venue, market, sides[market], size) for market in markets])
+        size, *sizes = (f"${max(1, free * self.random.uniform(0.1, 0.6)):.2f}" for _ in range(5))
+        orders = [(venue, at, sides[at], one) for at, one in zip(markets, sizes, strict=False)]
+        await self.in_a_row(orders, at_once=self.random.random() < 0.3)
         market = self.random.choice(markets)
         last = self.random.choice(("addition", "addition", "close", "reverse"))
         if last == "reverse":
             await self._reverse(venue, market)
         elif checker.position(venue, market):
-            first = (sides[market], size) if last == "addition" else ("close", "100%")
+            first = (sides[market], size) if last == "addition" else ("close", "50%")
             await self._close_behind((venue, market, *first))
 
     def _side(self, venue: ChainId, market: str) -> str:
@@ -79,8 +81,11 @@ class Untidy:
         self._checker.check_end(attempt)
         return attempt
 
-    async def in_a_row(self, orders: Sequence[Order]) -> int:
-        """Confirm openings at a steady price, and return the µUSD that cancelled ones have cost."""
+    async def in_a_row(self, orders: Sequence[Order], *, at_once: bool = False) -> int:
+        """Confirm openings at a steady price, and return the µUSD that cancelled ones have cost.
+
+        Each is confirmed once the venue has the last one, or `at_once` even before that.
+        """
         checker, attempts = self._checker, list[Attempt]()
         before, lost = checker.sizes(), checker.lost_fees()
 
@@ -89,7 +94,10 @@ class Untidy:
 
         async with self._life.trading(), trio.open_nursery() as nursery:
             for order in orders:
-                nursery.start_soon(press, order)
+                if at_once:
+                    nursery.start_soon(press, order)
+                else:
+                    await self._start(nursery, order, attempts)
                 await trio.sleep(self.random.uniform(2, HASTE_S))
         lost = checker.lost_fees() - lost
         checker.require(not lost, "Safety", f"orders in a row have lost ${lost / PPM:,.2f} in fees")
@@ -101,19 +109,23 @@ class Untidy:
         checker.require(before == checker.sizes(), "Safety", evidence)
         return lost
 
+    async def _start(self, nursery: trio.Nursery, order: Order, attempts: list[Attempt]) -> None:
+        """Confirm an order, and return once its venue has it or its command has ended."""
+        orders, is_over = self._checker.orders(), trio.Event()
+
+        async def press() -> None:
+            attempts.append(await self._press(order))
+            is_over.set()
+
+        nursery.start_soon(press)
+        while self._checker.orders() == orders and not is_over.is_set():  # noqa: ASYNC110
+            await trio.sleep(TICK_S / 2)
+
     async def _close_behind(self, order: Order) -> None:
         """Close a whole position while an order for it is pending."""
         checker, (venue, market, _, _) = self._checker, order
-        is_over = trio.Event()
-
-        async def press() -> None:
-            await self._press(order)
-            is_over.set()
-
         async with self._life.trading(), trio.open_nursery() as nursery:
-            nursery.start_soon(press)
-            while not (checker.has_order() or is_over.is_set()):  # noqa: ASYNC110
-                await trio.sleep(TICK_S / 2)
+            await self._start(nursery, order, [])
             close = await self._press((venue, market, "close", "100%"))
         checker.check_effect(close, not checker.position(venue, market))
 
@@ -144,10 +156,11 @@ class Untidy:
         checker = self._checker
         if len(held := await self._life.some_position()) != 1:
             return
-        await self._life.settle()
-        ((venue, size),) = held.items()
+        await self._make_room(held)
+        (venue,) = held
         (other,) = set(VENUES) - {venue}
-        size = int(size / 2)
+        if not (size := int(checker.position(venue) / 2)):
+            return
         try:
             await self._lock_flow(venue, other, size)
         except FlowkeeperError as error:
@@ -167,6 +180,12 @@ class Untidy:
         checker.require(checker.position(other) == size, "Recovery", "the flow has not opened")
         is_told = all("flow" in str(text) for text in texts)
         checker.require(is_told, "Truth", f"a flow has opened a position, after {texts}")
+
+    async def _make_room(self, held: Mapping[ChainId, int]) -> None:
+        """Reduce a large position, so that the collateral also covers one at the other venue."""
+        if (await self._life.settle() or 9) < 3 and len(held) == 1:
+            await self._life.trade(min(held), "close", "70%")
+            await self._life.settle()
 
     async def _lock_flow(self, venue: ChainId, other: ChainId, size: int) -> None:
         dollars = round(abs(size) / 10**8 * self._world.price / 4, 2)
@@ -201,8 +220,8 @@ class Untidy:
         await self._life.check_borrowing_fee()
         await self._world.skip(HOUR_S, price / self._world.price)
 
-    async def liquidation_at_frozen_feed(self, venue: ChainId) -> list[float]:
-        """Return the errors of the healths that were shown until the liquidation was final."""
+    async def liquidation_at_frozen_feed(self, venue: ChainId) -> list[tuple[Reading, float]]:
+        """Return the readings from the liquidation until it was final, each with its error."""
         checker, world = self._checker, self._world
         step = 0.988 if checker.position(venue) > 0 else 1.012
         before = checker.liquidations()
@@ -221,8 +240,7 @@ class Untidy:
                 await trio.sleep(BUSY_ROUND_S)
         await world.skip()
         health = await checker.health()
-        readings = self._life.watcher.compare_final(health) if health else []
-        return [0 if one.is_marked and error < 0 else error for one, error in readings]
+        return self._life.watcher.compare_final(health) if health else []
 
     async def retire(self) -> None:
         """Stop a venue's feed for days, until its positions are wound down."""
@@ -247,6 +265,7 @@ class Untidy:
     async def touch(self) -> None:
         """Give a hedge triggers on both sides, at a level that only one feed reaches."""
         if self._life.triggers.are_supported:
+            await self._make_room(await self._life.some_position())
             await self._life.hedge()
             await self._life.triggers.touch(self._checker.positions())
 

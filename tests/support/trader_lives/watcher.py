@@ -17,6 +17,7 @@ from keeper.common.units import PPM
 from keeper.snapshot.competition import task_size
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports import answers
+from keeper.snapshot.reports.agreement import ENDANGERED_PPM
 from keeper.trader import Client
 from tests.support.faults import clock
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, UNKNOWN_KEYS, Checker
@@ -24,7 +25,7 @@ from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import TICK_S, World
 
 PAUSE_S = 3 * TICK_S
-"""The page is read this often, if the account or the price has changed."""
+"""The page is read this often, if the account or a price has changed, or a feed is frozen."""
 GRACE_S = 5 * TICK_S
 """The member learns of an event after a block, a report and a sealed view."""
 SAME_PRICE = 0.0004
@@ -32,12 +33,13 @@ SAME_PRICE = 0.0004
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """The result of `show`, with the number of the account's changes and the feeds' median."""
+    """The result of `show`, with the counts of the account's changes, and the feeds' median."""
 
     time: float
     shown: Mapping[str, Any]
     changes: int
     price: float
+    unfinal: int
 
     @property
     def is_marked(self) -> bool:
@@ -77,7 +79,7 @@ class Watcher:
             if not (self._is_served() and self._checker.sizes()):
                 continue
             began, state = clock.now(), self._state()
-            if state == last:
+            if state == last and not self._world.frozen_feeds:
                 continue
             try:
                 shown = client.show().json()
@@ -88,17 +90,18 @@ class Watcher:
             is_known = not any(shown.get(key) for key in UNKNOWN_KEYS)
             if is_known and self._is_served() and state == self._state():
                 last = state
-                self._unjudged.append(reading := Reading(began, shown, *state[:2]))
-                self._unfinal += [reading] * bool(state[2])
+                self._unjudged.append(reading := Reading(began, shown, *state[:3]))
+                self._unfinal += [reading] * bool(reading.unfinal)
 
     def _is_served(self) -> bool:
         """Return whether honest keepers answer. `Life.compare` judges the other times."""
         is_honest = all(url.conduct == "honest" for url in self._world.urls)
         return is_honest and self._world.member.process is not None
 
-    def _state(self) -> tuple[int, float, int]:
-        checker = self._checker
-        return checker.changes(), self._world.median_answer(), checker.changes(unfinal=True)
+    def _state(self) -> tuple[int, float, int, int]:
+        checker, world = self._checker, self._world
+        unfinal = checker.changes(unfinal=True)
+        return checker.changes(), world.median_answer(), unfinal, len(world.frozen_feeds)
 
     def _compare_judged(self) -> None:
         while self._unjudged and self._unjudged[0].time + GRACE_S < clock.now():
@@ -108,12 +111,16 @@ class Watcher:
             shown = reading.shown["keepers_health_ppm"]
             # Without a later view, the member was stopped before it could learn the same.
             is_known = truths and near[-1][0] >= reading.time + GRACE_S - 2 * TICK_S
-            if is_known and (shown or len(truths) == len(near)):
+            if not is_known or not (shown or len(truths) == len(near)):
+                continue
+            # Members report no answers of an account that is far from liquidation.
+            is_unreported = reading.unfinal and max(truths) * PPM >= ENDANGERED_PPM
+            if not (is_unreported and (not shown or shown > max(truths) * PPM)):
                 self._compare("the page's keepers_health_ppm", reading, shown, *truths)
 
     def compare_final(self, health: float) -> list[tuple[Reading, float]]:
         """Judge the readings that promised the member's present health; return their errors."""
-        changes, price, unfinal = self._state()
+        changes, price, unfinal, _ = self._state()
         due = [
             one
             for one in self._unfinal
