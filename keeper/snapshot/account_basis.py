@@ -104,8 +104,14 @@ def account_basis(
 
 
 def _charges(context: Context, state: bytes, account: bytes) -> Iterator[AwardCharge]:
-    """Yield an account's open awards whose venue's feed was outvoted in its favour."""
-    for award in _awards(state):
+    """Yield an account's open awards whose venue's feed was outvoted in its favour.
+
+    An award that this view has seen executed is among them, because its debt reaches the legs only
+    in the next view.
+    """
+    executed = {decision.leaf for decision in context.executed}
+    earlier = _awards(context.previous_states.get("award", b""))
+    for award in (*(award for award in earlier if award.leaf in executed), *_awards(state)):
         task, prices = award.task, award.prices
         if task.target.account == account and prices and prices.was_outvoted:
             yield AwardCharge(
@@ -114,11 +120,11 @@ def _charges(context: Context, state: bytes, account: bytes) -> Iterator[AwardCh
                 position=task.seen_size or final_size(context, task.target),
                 size=task.size,
                 charge_uusd=expected_advantage(context, task, prices),
-                is_counted=not prices.may_have_worked,
+                is_counted=not prices.may_have_worked and award.leaf not in executed,
             )
 
 
-@partial(memoize_by_identity, maxsize=1)
+@partial(memoize_by_identity, maxsize=2)
 def _awards(state: bytes) -> Sequence[award_state.OpenAward]:
     return award_state.decode(state).awards if state else ()
 

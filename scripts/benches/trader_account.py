@@ -168,7 +168,7 @@ async def frozen(world: World) -> bool:
     await world.skip()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(life.watcher.run)
-        readings = await life.untidy.liquidation_at_frozen_feed(FIRST_VENUE)
+        readings = await life.untidy.liquidation_at_frozen_feed(FIRST_VENUE, is_skipping=False)
         nursery.cancel_scope.cancel()
     outcome = life.checker.outcome
     progress("\n".join(outcome.events))

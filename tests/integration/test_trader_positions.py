@@ -466,7 +466,8 @@ def test_hold_closes_a_hedge_in_rounds_that_keepers_see_as_healthy(net, monkeypa
     (step,) = client.execute(plan.id).steps
     assert (step.state, sizes(client)) == ("done", {})
     assert step.result["rounds"] == step.terms["rounds"] == len(healths) // 2 > 1
-    assert min(healths) > USD
+    assert min(healths[:-1]) > USD
+    assert healths[-1] is None  # the other side's last close is pending
 
 
 def test_a_credit_stays_while_positions_use_it_and_ends_with_the_last_close(net):

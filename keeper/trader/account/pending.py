@@ -98,7 +98,7 @@ def _orders(
     if not count:
         return []
     for first in (max(chain.start_block, head - LOG_SPAN // 2), None):
-        events = logs.read(chain, first).since(0)
+        *_, events = logs.read(chain, first).runs or [()]  # an older run can lack a fill
         ends = {unsigned(log.data, 0): log for log in events if log.topics[0] == FILLED_TOPIC}
         last = max((number for number, log in ends.items() if log.block.number <= head), default=0)
         # The words of an `Ordered` event are: number, market, size, whether it closes, price limit.

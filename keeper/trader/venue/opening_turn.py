@@ -26,16 +26,17 @@ def opening_turn(connection: Connection, chain: ChainId) -> Iterator[None]:
         if file:
             connection.wait(
                 f"another command to send its order on chain {chain}",
-                lambda: _has_turn(file),
+                lambda: _has_turn(connection, chain, file),
                 "end that command, or repeat this one later",
             )
         yield
 
 
-def _has_turn(file: IO[str]) -> bool | None:
+def _has_turn(connection: Connection, chain: ChainId, file: IO[str]) -> bool | None:
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
+        connection.head(chain)  # the page can stop a job only at a request
         return None
     except OSError:  # the file system has no locks
         pass

@@ -13,7 +13,7 @@ from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import release_after_close
-from keeper.trader.venue.holdings import flow_warnings, pending_notes
+from keeper.trader.venue.holdings import flow_warnings, holding_text, pending_notes
 from keeper.trader.venue.order_outcomes import follow_order
 from keeper.trader.venue.trigger_review import TriggerReview, review_trades
 
@@ -71,6 +71,8 @@ class DirectOrder:
             )
             if warning:
                 connection.progress(f"warning: {warning}")
+            if held := holding_text(connection, self.market.chain, self.market.name):
+                connection.progress(held)
             if self.close:
                 release_after_close(connection, self.market.chain)
         return trade

@@ -10,7 +10,7 @@ import trio
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
-from tests.support.trader_lives.chains import hex_of
+from tests.support.trader_lives.chains import FINAL_S, hex_of
 from tests.support.trader_lives.commands import keeper
 from tests.support.trader_lives.owner import Attempt
 from tests.support.trader_lives.watcher import Reading
@@ -220,7 +220,9 @@ class Untidy:
         await self._life.check_borrowing_fee()
         await self._world.skip(HOUR_S, price / self._world.price)
 
-    async def liquidation_at_frozen_feed(self, venue: ChainId) -> list[tuple[Reading, float]]:
+    async def liquidation_at_frozen_feed(
+        self, venue: ChainId, *, is_skipping: bool = True
+    ) -> list[tuple[Reading, float]]:
         """Return the readings from the liquidation until it was final, each with its error."""
         checker, world = self._checker, self._world
         step = 0.988 if checker.position(venue) > 0 else 1.012
@@ -233,12 +235,17 @@ class Untidy:
             await trio.sleep(2 * TICK_S)
         await self._until(lambda: checker.liquidations() > before)
         checker.note(f"{checker.liquidations() - before} liquidations at the frozen feed")
+        self._life.watcher.is_eager = True
         for frozen in (world.frozen_feeds, ()):
             world.frozen_feeds = frozen
             for _ in range(4):
                 world.publish()
                 await trio.sleep(BUSY_ROUND_S)
-        await world.skip()
+        if is_skipping:
+            await world.skip()
+        else:
+            await trio.sleep(FINAL_S)
+        self._life.watcher.is_eager = False
         health = await checker.health()
         return self._life.watcher.compare_final(health) if health else []
 

@@ -25,7 +25,7 @@ from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import TICK_S, World
 
 PAUSE_S = 3 * TICK_S
-"""The page is read this often, if the account or a price has changed, or a feed is frozen."""
+"""The page is read this often, if the account or the price has changed."""
 GRACE_S = 5 * TICK_S
 """The member learns of an event after a block, a report and a sealed view."""
 SAME_PRICE = 0.0004
@@ -54,6 +54,8 @@ class Watcher:
         self._world, self._owner, self._checker = world, owner, checker
         self._judged: list[tuple[float, float | None]] = []
         """The time of each view, and the health by which the member judged the account."""
+        self.is_eager = False
+        """Whether it also reads while neither the account nor the price changes."""
         self._unjudged: list[Reading] = []
         self._unfinal: list[Reading] = []
 
@@ -79,7 +81,7 @@ class Watcher:
             if not (self._is_served() and self._checker.sizes()):
                 continue
             began, state = clock.now(), self._state()
-            if state == last and not self._world.frozen_feeds:
+            if state == last and not self.is_eager:
                 continue
             try:
                 shown = client.show().json()
@@ -90,7 +92,7 @@ class Watcher:
             is_known = not any(shown.get(key) for key in UNKNOWN_KEYS)
             if is_known and self._is_served() and state == self._state():
                 last = state
-                self._unjudged.append(reading := Reading(began, shown, *state[:3]))
+                self._unjudged.append(reading := Reading(began, shown, *state))
                 self._unfinal += [reading] * bool(reading.unfinal)
 
     def _is_served(self) -> bool:
@@ -98,10 +100,9 @@ class Watcher:
         is_honest = all(url.conduct == "honest" for url in self._world.urls)
         return is_honest and self._world.member.process is not None
 
-    def _state(self) -> tuple[int, float, int, int]:
-        checker, world = self._checker, self._world
-        unfinal = checker.changes(unfinal=True)
-        return checker.changes(), world.median_answer(), unfinal, len(world.frozen_feeds)
+    def _state(self) -> tuple[int, float, int]:
+        checker = self._checker
+        return checker.changes(), self._world.median_answer(), checker.changes(unfinal=True)
 
     def _compare_judged(self) -> None:
         while self._unjudged and self._unjudged[0].time + GRACE_S < clock.now():
@@ -120,7 +121,7 @@ class Watcher:
 
     def compare_final(self, health: float) -> list[tuple[Reading, float]]:
         """Judge the readings that promised the member's present health; return their errors."""
-        changes, price, unfinal, _ = self._state()
+        changes, price, unfinal = self._state()
         due = [
             one
             for one in self._unfinal

@@ -1,6 +1,7 @@
 """Exact cases of an owner's advantage. It is liquidated for $1,000 at an agreed price of $100."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -147,3 +148,11 @@ def test_keepers_tell_the_owner_alone_what_its_award_will_cost(later_answer, is_
     assert (row["position"], row["size"]) == (usd(2_000), TASK.size)
     assert (row["charge_uusd"], row["is_counted"]) == (usd(99), is_counted)
     assert account_basis(view(), states, bytes(32), RecentOutcomes())["charges"] == []
+
+
+def test_a_charge_is_still_told_in_the_view_that_books_it():
+    award = followed(view(answer=110))
+    before = {"award": AwardState(awards=(award,)).encode()}
+    for executed, count in (((), 0), ((Mock(leaf=award.leaf),), 1)):
+        context = replace(view(previous_states=before), executed=executed)
+        assert len(account_basis(context, {}, OWNER, RecentOutcomes())["charges"]) == count
