@@ -113,7 +113,7 @@ class Life:
         """Return the life's actions in their order, which begins with some names."""
         usual = [self.open, self.hedge, self.lend, self.withdraw, self.hold, self.trim]
         faults = [self.crash, self.late_feed, self.sleep, self.outage, self.lie]
-        chosen = usual + self.random.sample(faults, 4)
+        chosen: list[Callable[[], Awaitable[None]]] = [*usual, *self.random.sample(faults, 4)]
         self.random.shuffle(chosen)
         chosen.insert(self.triggers.random.randint(1, len(chosen)), self.stops)
         untidy, choices = self.untidy.actions(), self.untidy.random
@@ -246,6 +246,8 @@ class Life:
         if "totals" in (history := await self.owner.history()):
             fee = (history["totals"] or {}).get("borrowing_fee_uusd")
             truth, in_ether = self.checker.borrowing_fees, (await self.checker.profit())[1]
+            if fee is None and not self.checker.liquidations():  # a wind-down has no charge
+                fee = (history["totals"] or {}).get("fee_and_charges_uusd")
             if fee is not None or not self.checker.liquidations():
                 self.checker.check_amount("the history's borrowing fee", fee, truth, in_ether)
 
