@@ -17,6 +17,7 @@ RELEASED = {
     4: "22f80e483ee5406b",
     5: "8b39a86820b05e99",
     6: "46456d1e25e6c424",
+    7: "127452aa939940b2",
 }
 """Rule set → the digest of its fields that are neither false nor 0."""
 
@@ -40,7 +41,7 @@ def test_every_recorded_view_has_its_recorded_digest(rule_set, contracts):
     assert not changed
 
 
-@pytest.mark.parametrize("rule_set", [3, 4, 5, 6])
+@pytest.mark.parametrize("rule_set", [3, 4, 5, 6, 7])
 def test_the_recorded_views_make_every_kind_of_decision(rule_set):
     made = (replayed(*pair)[1] for pair in PAIRS if pair[0] == rule_set)
     assert not set(MAX_IN_FLIGHT).difference(*made)

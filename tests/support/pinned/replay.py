@@ -26,13 +26,12 @@ from keeper.snapshot.state import decode_state
 
 PAIRS = (
     *product((1, 2), ("1", "2-3")),
-    *product((3, 4, 5, 6), ("1", "2-3", "4")),
+    *product((3, 4, 5, 6, 7), ("1", "2-3", "4")),
     (5, "5"),
-    (6, "5"),
-    (6, "6"),
+    *product((6, 7), ("5", "6")),
 )
 """Each rule set with each contract version that it can meet. No rule can tell contract
-version 2 from version 3, version 4 came with rule set 3, and each later one with its own set."""
+version 2 from version 3, version 4 came with rule set 3, and versions 5 and 6 with their own."""
 _ADDRESS_BYTES = 20
 
 Plain = dict[str, Any]
