@@ -1,0 +1,36 @@
+"""Run one story of `scripts/bench floods`, and print its result as JSON.
+
+The product is that of the working directory, which may be an earlier release. Run this file as its
+own process: it replaces the clocks.
+"""
+
+# ruff: noqa: E402
+import gc
+import json
+import sys
+from dataclasses import asdict
+from pathlib import Path
+
+import tests.support
+from tests.support.faults import clock
+
+NAME = sys.argv[1]
+if NAME != "main":
+    clock.install()
+tests.support.__path__.append(str(Path(__file__).parents[2] / "tests" / "support"))
+
+import trio
+
+from tests.support.floods import checker, full_size, main_job
+from tests.support.floods.bounds import FLOODED
+from tests.support.floods.world import run_in_world
+
+if __name__ == "__main__":
+    gc.set_threshold(20_000)  # as `keeper run` does
+    if NAME == "main":
+        result = trio.run(main_job.flooded_report)
+    elif NAME in full_size.STORIES:
+        result = run_in_world(*full_size.STORIES[NAME])
+    else:
+        result = asdict(checker.run_flood(next((it for it in FLOODED if it.name == NAME), None)))
+    sys.stdout.write(json.dumps(result, default=str) + "\n")

@@ -1,0 +1,124 @@
+"""Measure what an outsider's floods cost honest users. See docs/development/faults.md."""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from scripts.benches._baseline import ROOT, checkout
+from scripts.benches._figure import at_least, at_most, figure
+from tests.support.floods.bounds import FLOODED
+from tests.support.floods.checker import harms, violations
+from tests.support.floods.users import Results
+
+RELEASE = "9f973d89"
+"""Release 0.6.0."""
+_Options = argparse.Namespace
+
+
+def story(name: str, *, baseline: bool) -> Any:
+    """Return the result of a story, on today's code or on the release's."""
+    code = checkout(RELEASE) if baseline else ROOT
+    command = [
+        sys.executable,
+        "-P",
+        str(Path(__file__).with_name("_flood_story.py").resolve()),
+        name,
+    ]
+    environment = os.environ | {"PYTHONPATH": str(code)}
+    done = subprocess.run(command, cwd=code, env=environment, stdout=subprocess.PIPE, check=True)
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def orders(options: _Options) -> None:
+    """Time an opening of $2,000,000 beside 10,000 dust orders."""
+    seen = story("orders", baseline=options.baseline)
+    figure("an opening's fill without a flood", seen["alone_s"], "s")
+    at_most(
+        "an opening beside 10,000 dust orders", seen["beside_s"] - seen["alone_s"], "s later", 10
+    )
+    at_most("its value split over 1,000 accounts", seen["split_s"] - seen["alone_s"], "s later", 30)
+
+
+def logs(options: _Options) -> None:
+    """Answer a margin call among junk logs."""
+    seen = story("logs", baseline=options.baseline)
+    at_least("junk logs", seen["logs"], "logs", 1_000_000)
+    at_most("liquidated after an answer", seen["liquidated_usd"], "USD", 0)
+    at_most("other users who were not served", seen["unserved"], "users", 0)
+    figure("the member's added memory", seen["added_mb"], "MB")
+    figure("the member's CPU time while it holds them", seen["view_s"], "s a view")
+
+
+def gossip(options: _Options) -> None:
+    """Count the bids that arrive while the most followers replay old messages."""
+    seen = story("gossip", baseline=options.baseline)
+    at_least("bids that arrive beside replays", seen["arrived"], "copies", max(1, seen["due"]))
+    at_most("honest keepers muted or banned", seen["banned"], "keepers", 0)
+
+
+def followers(options: _Options) -> None:
+    """Count the followers that get every view."""
+    seen = story("followers", baseline=options.baseline)
+    at_least(f"followers that get all {seen['views']} views", seen["served"], "followers", 100)
+    at_least("the next follower is told why not", seen["next_is_told"], "followers", 1)
+
+
+def lowered(options: _Options) -> None:
+    """Lower one bound at a time, and compare the users' results with the control."""
+    runs = [run for run in FLOODED if any(part in run.name for part in options.bound or [""])]
+
+    def results(name: str) -> Results:
+        return Results(**story(name, baseline=options.baseline))
+
+    failed = 0
+    with ThreadPoolExecutor(options.workers) as pool:
+        ends = pool.map(results, ["control", *(run.name for run in runs)])
+        control = next(ends)
+        if problems := harms(control, control):
+            sys.exit(f"the control fails: {problems}")
+        for run, end in zip(runs, ends, strict=True):
+            found = violations(run, end, control)
+            named = f"named by `{run.alert}`" if harms(end, control) else "no harm"
+            sys.stderr.write(f"{run.name}: {'; '.join(found) or named}\n")
+            failed += bool(found)
+    figure("lowered bounds", len(runs), "runs")
+    at_most("runs in which a user loses or waits under a green status", failed, "runs", 0)
+
+
+def idle(_: _Options) -> None:
+    """Compare an idle member with the release's, while both run."""
+    with ThreadPoolExecutor(2) as pool:
+        new, old = pool.map(lambda baseline: story("idle", baseline=baseline), (False, True))
+    at_most("an idle member's RPC calls", new["calls"] / old["calls"], "of 0.6.0's", 1.05)
+    at_most("an idle member's CPU time", new["cpu_s"] / old["cpu_s"], "of 0.6.0's", 1.05)
+
+
+def main(options: _Options) -> None:
+    """Run the main job beside floods of orders, requests and gossip."""
+    report = story("main", baseline=options.baseline)
+    failed = report["failed"]
+    sys.stderr.write("".join(f"the main job's report fails: {name}\n" for name in failed))
+    at_most("assertions that fail in the flooded main job", len(failed), "assertions", 0)
+
+
+PARTS: dict[str, Callable[[_Options], None]] = {
+    part.__name__: part for part in (orders, logs, gossip, followers, lowered, idle, main)
+}
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--part", action="append", choices=PARTS, help="by default, all")
+    parser.add_argument("--bound", action="append", help="lower only bounds with this in the name")
+    parser.add_argument("--baseline", action="store_true", help="measure release 0.6.0")
+    parser.add_argument(
+        "--workers", type=int, default=1, help="the lowered bounds that run at once"
+    )
+    chosen = parser.parse_args()
+    for part_name in chosen.part or PARTS:
+        PARTS[part_name](chosen)

@@ -1,0 +1,85 @@
+"""Run a devnet of whole members in this process, on virtual time."""
+
+import tempfile
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TypeVar
+from unittest.mock import patch
+
+import trio
+
+from keeper.devnet import launch
+from keeper.devnet.cluster import Cluster
+from keeper.devnet.crowd import large_blocks
+from keeper.devnet.feeds import Feeds, first_prices
+from keeper.devnet.scenarios.liquidation import all_sealed
+from keeper.devnet.sizing import DevnetSize
+from keeper.settings.parameters import Parameters
+from tests.support.anvil import CACHE
+from tests.support.faults import clock
+from tests.support.faults.inline_policy import instant_policies
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.keepers import keepers_as_tasks
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+BLOCK_S, ROUND_S = 2, 4
+"""The time between two blocks, and between two rounds of a feed."""
+STATES = 32
+"""The states that a chain keeps. Each is a whole copy, with the outsider's accounts."""
+ALLOWANCE_UUSD = 100_000 * 10**6
+
+Result = TypeVar("Result")
+
+
+@dataclass(frozen=True, slots=True)
+class Terms:
+    """The terms of a network. The defaults are those of `keeper network new` on a rollup."""
+
+    members: int = 4
+    tick_ms: int = 1_000
+    finality_s: int = 960
+    order_delay_s: int = 30
+
+
+def _with_allowance(parameters: Parameters) -> Parameters:
+    hub, *others = parameters.margin.chains
+    hub = replace(hub, confirmations=2, allowance=ALLOWANCE_UUSD)
+    return replace(parameters, margin=replace(parameters.margin, chains=(hub, *others)))
+
+
+def run_in_world(terms: Terms, story: Callable[[Cluster, Feeds], Awaitable[Result]]) -> Result:
+    """Return the result of a story on a new network. `clock.install` must have been called."""
+
+    async def main(folder: Path) -> Result:
+        running = launch.run_cluster(
+            folder,
+            CACHE,
+            keepers=terms.members,
+            chains=2,
+            announce=lambda _: None,
+            accounts=30,
+            tick_ms=terms.tick_ms,
+            finality_s=terms.finality_s,
+            adjust=_with_allowance,
+            history=STATES,
+        )
+        async with running as cluster, trio.open_nursery() as nursery:
+            feeds = Feeds(cluster, first_prices(cluster), ROUND_S)
+            nursery.start_soon(feeds.run)
+            await cluster.wait("a sealed view", all_sealed, 120)
+            async with large_blocks([anvil.rpc for anvil in cluster.chains.values()]):
+                result = await story(cluster, feeds)
+            nursery.cancel_scope.cancel()
+        return result
+
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        virtual_anvils(),
+        keepers_as_tasks(),
+        instant_policies(),
+        patch("keeper.devnet.cluster.POLL_S", BLOCK_S),
+        patch.object(launch, "ORDER_DELAY_S", terms.order_delay_s),
+        patch.object(DevnetSize, "block_s", BLOCK_S),
+    ):
+        return trio.run(main, Path(folder), clock=clock.go_virtual(clock.now(), SocketClock()))
