@@ -19,6 +19,7 @@ import structlog
 import trio
 
 from keeper.common.errors import ConfigError
+from keeper.common.slots import FairSlots
 
 log = structlog.get_logger(__name__)
 
@@ -93,7 +94,7 @@ class Server:
         self.host, self.port, self.routes = host, port, dict(routes)
         self._actions = actions or {}
         self._names = {"localhost", host.lower(), *(name.lower() for name in names)}
-        self._slots = trio.CapacityLimiter(MAX_CLIENTS)
+        self._slots = FairSlots[str](MAX_CLIENTS)
         self._streams: set[trio.SocketStream] = set()
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -125,16 +126,17 @@ class Server:
         await trio.serve_listeners(self._serve_client, list(listeners))
 
     async def _serve_client(self, stream: trio.SocketStream) -> None:
-        streaming = None
+        streaming, slot = None, self._slots.enter(_source(stream), REQUEST_TIMEOUT_S)
         try:
-            async with self._slots:
-                with trio.move_on_after(REQUEST_TIMEOUT_S):
-                    streaming = await self._exchange(stream)
+            with slot:
+                streaming = await self._exchange(stream)
+            self._slots.leave(slot)
             if streaming is not None:
                 await self._serve_stream(stream, *streaming)
         except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
             return  # the client disconnected or sent invalid HTTP
         finally:
+            self._slots.leave(slot)
             self._streams.discard(stream)
             await trio.aclose_forcefully(stream)
 
@@ -243,6 +245,13 @@ class Server:
         except ValueError:
             return not host or name.removesuffix(".") in self._names
         return True
+
+
+def _source(stream: trio.SocketStream) -> str:
+    try:
+        return str(stream.socket.getpeername()[0])
+    except OSError:  # the client has disconnected
+        return ""
 
 
 async def _body(stream: trio.SocketStream, connection: h11.Connection) -> bytes:

@@ -9,7 +9,6 @@ workarounds reduce the CPU time per message and detect a port that is in use.
 
 import errno
 import socket
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
@@ -37,6 +36,7 @@ from libp2p.transport.exceptions import SecurityUpgradeFailure
 
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.slots import FairSlots
 from p2p.identity import peer_id_text
 from p2p.scoring import PeerRateLimiter
 from p2p.transport.noise_io import Packets, Socket
@@ -111,7 +111,7 @@ class GatedNoise(Noise):
         return session
 
 
-class HandshakeSlots:
+class HandshakeSlots(FairSlots[str]):
     """A bounded, fair set of connections that are still in their handshake.
 
     Upstream py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
@@ -125,12 +125,9 @@ class HandshakeSlots:
         clock: Callable[[], float],
         is_known_keeper: Callable[[str], bool] = lambda _source: False,
     ) -> None:
-        self._clock, self._is_known_keeper = clock, is_known_keeper
-        self._open: dict[trio.CancelScope, str] = {}
+        super().__init__(MAX_CONCURRENT_HANDSHAKES, is_known_keeper)
+        self._clock = clock
         self._rates: dict[str, PeerRateLimiter] = {}
-
-    def __len__(self) -> int:
-        return len(self._open)
 
     def try_acquire(self, source: str) -> bool:
         """Take a token from this address's handshake rate limit; return whether one was left."""
@@ -141,22 +138,6 @@ class HandshakeSlots:
         if len(self._rates) > MAX_SOURCES:
             del self._rates[next(iter(self._rates))]
         return bucket.take(self._clock())
-
-    def enter(self, source: str) -> trio.CancelScope:
-        """Return the scope of one more handshake; may cancel an older one."""
-        if len(self._open) >= MAX_CONCURRENT_HANDSHAKES:
-            unknown = [other for other in self._open.values() if not self._is_known_keeper(other)]
-            busiest = Counter(unknown or self._open.values()).most_common(1)[0][0]
-            oldest = next(scope for scope, other in self._open.items() if other == busiest)
-            oldest.cancel()
-            del self._open[oldest]
-        scope = trio.CancelScope(deadline=trio.current_time() + HANDSHAKE_TIMEOUT_S)
-        self._open[scope] = source
-        return scope
-
-    def leave(self, scope: trio.CancelScope) -> None:
-        """End a handshake; ending an evicted one does nothing."""
-        self._open.pop(scope, None)
 
 
 class ConnectionWatch(INotifee):
@@ -201,7 +182,7 @@ def limit_inbound_handshakes(
             await socket_stream.close()
             return
         raw = RawConnection(Socket(socket_stream), initiator=False)
-        scope = half_open.enter(source)
+        scope = half_open.enter(source, HANDSHAKE_TIMEOUT_S)
         muxed = None
         try:
             with scope:

@@ -9,7 +9,9 @@ five seconds.
 """
 
 import inspect
+import math
 from collections import Counter
+from collections.abc import Awaitable
 
 import trio
 from libp2p.abc import INetStream
@@ -18,6 +20,7 @@ from libp2p.utils import encode_delim
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.slots import FairSlots
 from p2p.gater import Gate
 from p2p.identity import peer_id_text
 from p2p.port import Handler, Role, StreamProtocol
@@ -91,8 +94,8 @@ class RequestServer:
     """The server for all request protocols.
 
     Invariants: at most `requests_at_once` handlers run for one peer, and at most
-    `follower_requests_at_once` for all followers (peers without a bond), because each may hold an
-    unread 1 MiB response.
+    `follower_requests_at_once` slow or large responses for all followers (peers without a bond),
+    because each may hold an unread 1 MiB.
     """
 
     def __init__(self, gate: Gate) -> None:
@@ -100,6 +103,7 @@ class RequestServer:
         self._gate = gate
         self._handlers: dict[StreamProtocol, Handler] = {}
         self._running: Counter[bytes] = Counter()
+        self._follower_slots = FairSlots[bytes](gate.limits.follower_requests_at_once)
 
     def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
         """Set the handler of a protocol."""
@@ -114,7 +118,7 @@ class RequestServer:
         peer = stream.muxed_conn.peer_id.to_bytes()
         limits = self._gate.limits
         handler = self._handlers.get(protocol)
-        if handler is None or self._is_busy(peer):
+        if handler is None or self._running[peer] >= limits.requests_at_once:
             await self._reply(stream, REFUSAL, b"busy")
             return
         admitted = self._gate.admit_request(peer)
@@ -131,29 +135,30 @@ class RequestServer:
             if not admitted:
                 await self._reply(stream, REFUSAL, b"rate")
                 return
-            result = handler(peer, request)
-            answer = await result if inspect.isawaitable(result) else result
-            if len(answer) > limits.response_bytes:
-                await self._reply(stream, REFUSAL, b"large")
-            else:
-                await self._reply(stream, RESPONSE, answer)
+            await self._respond(peer, stream, handler(peer, request))
         finally:
             self._running[peer] -= 1
             if not self._running[peer]:
                 del self._running[peer]
 
-    def _is_busy(self, peer: bytes) -> bool:
-        """Return whether a peer, or all unbonded peers together, reached the concurrency limit."""
-        if self._running[peer] >= self._gate.limits.requests_at_once:
-            return True
-        if self._gate.role(peer) is not Role.FOLLOWER:
-            return False
-        followers = (
-            count
-            for other, count in self._running.items()
-            if self._gate.role(other) is Role.FOLLOWER
-        )
-        return sum(followers) >= self._gate.limits.follower_requests_at_once
+    async def _respond(
+        self, peer: bytes, stream: INetStream, result: bytes | Awaitable[bytes]
+    ) -> None:
+        """Send a handler's result. A follower needs a slot unless it is ready and small."""
+        is_light = isinstance(result, bytes) and len(result) <= self._gate.limits.request_bytes
+        needs_slot = not is_light and self._gate.role(peer) is Role.FOLLOWER
+        scope = self._follower_slots.enter(peer, math.inf) if needs_slot else trio.CancelScope()
+        try:
+            with scope:
+                answer = await result if inspect.isawaitable(result) else result
+                if len(answer) > self._gate.limits.response_bytes:
+                    await self._reply(stream, REFUSAL, b"large")
+                else:
+                    await self._reply(stream, RESPONSE, answer)
+        finally:
+            self._follower_slots.leave(scope)
+        if scope.cancelled_caught:
+            await reset(stream)
 
     async def _reply(self, stream: INetStream, status: bytes, body: bytes) -> None:
         with trio.fail_after(self._gate.limits.request_read_s):

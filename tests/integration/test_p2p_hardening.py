@@ -338,8 +338,8 @@ async def test_5_a_peer_banned_during_its_handshake_is_refused(
 
 async def test_5_half_open_connections_are_bounded_and_fair() -> None:
     half_open = HandshakeSlots(lambda: 0.0)
-    honest = half_open.enter("honest")
-    scopes = [half_open.enter("busy") for _ in range(MAX_CONCURRENT_HANDSHAKES + 10)]
+    honest = half_open.enter("honest", 3)
+    scopes = [half_open.enter("busy", 3) for _ in range(MAX_CONCURRENT_HANDSHAKES + 10)]
     assert len(half_open) == MAX_CONCURRENT_HANDSHAKES
     assert not honest.cancel_called
     assert [scope.cancel_called for scope in scopes] == [True] * 11 + [False] * (len(scopes) - 11)
@@ -348,9 +348,9 @@ async def test_5_half_open_connections_are_bounded_and_fair() -> None:
 
 async def test_5_untrusted_peers_are_evicted_before_keepers() -> None:
     half_open = HandshakeSlots(lambda: 0.0, lambda source: source == "keeper")
-    keepers = [half_open.enter("keeper") for _ in range(3)]
+    keepers = [half_open.enter("keeper", 3) for _ in range(3)]
     for number in range(10 * MAX_CONCURRENT_HANDSHAKES):
-        half_open.enter(f"outsider {number}")
+        half_open.enter(f"outsider {number}", 3)
     assert len(half_open) == MAX_CONCURRENT_HANDSHAKES
     assert not any(scope.cancel_called for scope in keepers)
 
