@@ -52,6 +52,9 @@ LABEL_CACHE_SIZE = 1024
 FOLLOWER_FRAME_BYTES = 1024
 """Frame limit for followers on the consensus protocol, so that partial frames use little memory."""
 
+FOLLOWERS_AT_FULL_SHARE = 32
+"""More followers divide the rates of this many."""
+
 RATE_REASONS = frozenset({Reason.RATE_LIMITED, Reason.RECONNECTING, Reason.REFUSED})
 """Reasons that concern the rate of a peer's messages, not their content. `REFUSED` is the reason
 for any message that is dropped because its sender is muted or banned.
@@ -91,6 +94,7 @@ class PeerTraffic:
     requests: PeerRateLimiter
     connects: PeerRateLimiter
     connected: bool = False
+    turned_away: bool = False
     round_trip_s: float | None = None
     min_round_trip_s: float | None = None
     lateness_s: float | None = None
@@ -141,6 +145,8 @@ class Gate:
         """Whether no committee is known. Other founders may see their bonds become final first."""
         self.inbox = FairInbox(limits, self._inbox_dropped)
         self._traffic: dict[bytes, PeerTraffic] = {}
+        self._followers: set[bytes] = set()
+        """The connected ones."""
         self._alive_at: float | None = None
         self._grace_ends_at = 0.0
         self._drops = metrics.counter(
@@ -183,6 +189,7 @@ class Gate:
             self.former_members = self.committee - committee
         self.committee, self.bonded = committee - {self.me}, bonded - {self.me}
         self._awaits_committee = not committee
+        self._followers = set(self.connected_peers()) - self.committee - self.bonded
         self._limit_bans()
         removed = tuple(sorted(before - self.committee - self.bonded))
         self._forget_labels(removed)
@@ -204,15 +211,20 @@ class Gate:
         return Role.BONDED if peer in self.bonded else Role.FOLLOWER
 
     def cost(self, peer: bytes) -> float:
-        """Return the token cost of one frame, byte or request from this peer."""
+        """Return the token cost of a peer's stream or yamux frame, whose excess bans the peer."""
         return 1 / self.limits.follower_share if self.role(peer) is Role.FOLLOWER else 1.0
+
+    def _message_cost(self, peer: bytes) -> float:
+        """Return the token cost of one frame, byte or request from this peer."""
+        crowding = len(self._followers) / FOLLOWERS_AT_FULL_SHARE if peer in self._followers else 1
+        return self.cost(peer) * max(1, crowding)
 
     def _frame_cost(self, peer: bytes, traffic: PeerTraffic) -> float:
         """Return the token cost of a frame; it rises once a member's burst exceeds one queue."""
         threshold = self.limits.frames_burst - self.limits.queue_frames
         if peer in self.committee and traffic.frames.tokens < threshold:
             return BURST_FRAME_COST
-        return self.cost(peer)
+        return self._message_cost(peer)
 
     def refusal_reason(self, peer: bytes) -> Reason | None:
         """Return why a peer may not connect, or None if it may."""
@@ -220,13 +232,9 @@ class Gate:
             return Reason.DUPLICATE
         if self.scores.standing(peer, self.clock()) is PeerStanding.BANNED:
             return Reason.REFUSED
-        if self.role(peer) is Role.FOLLOWER:
-            others = sum(
-                traffic.connected and other != peer and self.role(other) is Role.FOLLOWER
-                for other, traffic in self._traffic.items()
-            )
-            if others >= self.limits.followers:
-                return Reason.NOT_ADMITTED
+        others = len(self._followers) - (peer in self._followers)
+        if self.role(peer) is Role.FOLLOWER and others >= self.limits.followers:
+            return Reason.NOT_ADMITTED
         return None
 
     def check_handshake(self, peer: bytes) -> Reason | None:
@@ -334,7 +342,7 @@ class Gate:
         traffic = self.traffic(peer)
         traffic.received_bytes += size
         self._bytes_of(self._label(peer), "received").inc(size)
-        frame_cost, byte_cost = self._frame_cost(peer, traffic), self.cost(peer)
+        frame_cost, byte_cost = self._frame_cost(peer, traffic), self._message_cost(peer)
         if not (traffic.frames.take(now, frame_cost) and traffic.bytes.take(now, byte_cost * size)):
             self.report(peer, Ignore(Reason.RATE_LIMITED))
             return False
@@ -360,7 +368,7 @@ class Gate:
         if self.is_muted(peer):
             self.report(peer, Reject(Reason.REFUSED))
             return False
-        if not self.traffic(peer).requests.take(now, self.cost(peer)):
+        if not self.traffic(peer).requests.take(now, self._message_cost(peer)):
             self.report(peer, Ignore(Reason.RATE_LIMITED))
             return False
         return True
@@ -417,6 +425,10 @@ class Gate:
     def set_connected(self, peer: bytes, up: bool) -> None:
         """Record whether a peer has a live connection."""
         self.traffic(peer).connected = up
+        if up and self.role(peer) is Role.FOLLOWER:
+            self._followers.add(peer)
+        else:
+            self._followers.discard(peer)
 
     def connected_peers(self) -> Iterator[bytes]:
         """Yield the peers that have a live connection."""
@@ -475,12 +487,13 @@ class Gate:
                     self.scores.drops(peer),
                     traffic.addresses,
                     frames=tuple(traffic.admitted.items()),
+                    turned_away=traffic.turned_away and not traffic.connected,
                 )
             )
         return tuple(rows)
 
     def _evict_followers(self) -> None:
-        if len(self._traffic) < 4 * self.limits.connections:
+        if len(self._traffic) < self.limits.connections:
             return
         for peer in [
             peer

@@ -84,9 +84,12 @@ class Limits:
     out after 5 s without a reply (`dead_s`). A process on a busy machine can stall for seconds, and
     reconnecting costs more than keeping the link. Consensus does not wait for that timeout.
 
-    At most `followers` followers may connect, and each gets a quarter of every rate. A follower
-    sends little besides requests. Anyone can be one, so together they must leave the node enough
-    time for its committee.
+    A follower sends little besides requests, and gets a quarter of every rate. Above 32 followers,
+    that share shrinks, so that together they leave the node enough time for its committee.
+
+    Flood: anyone can take all places of `followers` at no cost. The next follower is turned away,
+    and reports that. Keepers need no such place, and `connections` has room for them besides.
+    Beyond `follower_requests_at_once`, the oldest response of the busiest follower is cancelled.
     """
 
     frame_bytes: int = 512 * 1024 + 1
@@ -105,10 +108,10 @@ class Limits:
     queue_frames: int = 256
     inbox_frames: int = 1024
     inbox_bytes: int = 4 * 1024 * 1024
-    followers: int = 32
+    followers: int = 100
     follower_share: float = 0.25
     follower_requests_at_once: int = 16
-    connections: int = 128
+    connections: int = 512
     connections_per_peer: int = 3
     publish_queue: int = 256
     keep_alive_s: float = 1.0
@@ -156,6 +159,8 @@ class PeerView:
     """There is no direct link, but other members relay frames to this peer."""
     frames: tuple[tuple[str, int], ...] = ()
     """The number of its frames that reached the inbox, by protocol or topic."""
+    turned_away: bool = False
+    """It has closed this node's last connection right after the handshake."""
 
     @property
     def reachable(self) -> bool:

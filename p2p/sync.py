@@ -158,12 +158,11 @@ class Follower:
     async def _fetch_all(self) -> None:
         while True:
             self._behind = trio.Event()
-            advanced = False
+            before = self.view
             for peer in self._sources():
-                advanced = await self._fetch(peer)
-                if advanced:
+                if await self._fetch(peer):
                     break
-            if advanced:
+            if self.view > before + 1 or before < self.view < self._highest_seen:
                 continue  # there may be more
             with trio.move_on_after(POLL_S):
                 await self._behind.wait()

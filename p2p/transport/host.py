@@ -149,6 +149,8 @@ class Libp2pNetwork:
         self._exchange_due = trio.Event()
         self._close_queue: trio.MemorySendChannel[Sequence[INetConn]] | None = None
         self._connection_waiters: dict[bytes, trio.Event] = {}
+        self._answered: set[bytes] = set()
+        """The peers that have completed a handshake in the running dial."""
         self._host: IHost | None = None
         self.addresses: tuple[str, ...] = ()
         self._crashes = self._metrics.counter(
@@ -267,7 +269,7 @@ class Libp2pNetwork:
         return new_host(
             key_pair=keys,
             listen_addrs=[Multiaddr(self._listen)],
-            sec_opt={NOISE: GatedNoise(keys, self.gate.check_handshake, self.gate.refusal_reason)},
+            sec_opt={NOISE: GatedNoise(keys, self.gate.check_handshake, self._on_answer)},
             muxer_opt={TProtocol(YAMUX): Muxer},
             connection_config=config,
         )
@@ -461,6 +463,7 @@ class Libp2pNetwork:
             raise LinkDown("not running")
         swarm = self._host.get_network()
         assert isinstance(swarm, Swarm)
+        self._answered.discard(peer)
         for address in self.address_book.addresses(peer):
             targets: tuple[str, ...] = ()
             with trio.move_on_after(DIAL_TIMEOUT_S):
@@ -473,8 +476,16 @@ class Libp2pNetwork:
                         await swarm.dial_addr(Multiaddr(target), ID(peer))
                 except NETWORK_FAULTS:
                     continue
+                self.gate.traffic(peer).turned_away = False
                 return
+        self.gate.traffic(peer).turned_away = peer in self._answered
         raise LinkDown("no address answers")
+
+    def _on_answer(self, peer: bytes) -> Reason | None:
+        """Note a dial's completed handshake, and return why this node refuses that peer."""
+        if (reason := self.gate.refusal_reason(peer)) is None:
+            self._answered.add(peer)
+        return reason
 
     async def open_link(self, peer: bytes) -> INetStream:
         """Open a consensus stream, in the version that can relay if the peer supports it."""

@@ -1,4 +1,4 @@
-"""Check with other keepers that this one can be dialled at the address that it announces."""
+"""Check that other keepers admit this one, and can dial it at the address that it announces."""
 
 import math
 from collections.abc import Sequence
@@ -8,8 +8,10 @@ from enum import StrEnum
 import structlog
 import trio
 
+from keeper.common.condition import Condition, Remedy, bad, ok
+from keeper.common.formatting import count
 from keeper.common.schedule import Schedule
-from p2p.port import Network, Role
+from p2p.port import Network, PeerView, Role
 from p2p.transport import dialback
 from p2p.transport.dialback import DialBack, canonical_ip
 from p2p.transport.host import Libp2pNetwork
@@ -79,6 +81,19 @@ async def check(network: Network, peers: Sequence[bytes], announced: Sequence[st
         results.append(evaluate(address, hosts, answers[port]))
     order = (Reach.REACHABLE, Reach.MOVED, Reach.UNREACHABLE, Reach.UNKNOWN)
     return min(results, key=lambda result: order.index(result.state))
+
+
+def admission_condition(peers: Sequence[PeerView]) -> Condition:
+    """Return whether a keeper has turned this node away, while no member is connected."""
+    refusing = sum(row.turned_away for row in peers)
+    if not refusing or any(row.connected and row.role is Role.COMMITTEE for row in peers):
+        return ok("turned_away")
+    cause = (
+        f"{count(refusing, 'keeper')} closed the connection after the handshake, because all places"
+        " for peers without a final bond are taken, or because this peer is banned"
+    )
+    step = Remedy("Wait for a free place. A keeper with a final bond needs none:", "keeper status")
+    return bad("turned_away", "", cause, step)
 
 
 class ReachabilityMonitor:
