@@ -23,10 +23,11 @@ from keeper.network.epoch.member import MemberWork
 from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.network.status.breaker_text import trip_condition
 from keeper.network.status.network_status import NetworkStatus
-from keeper.network.status.reachability import Reach
+from keeper.network.status.reachability import Reach, admission_condition
 from keeper.network.status.report_checks import (
     advance_conditions,
     answers_condition,
+    deposits_condition,
     head_logs_condition,
 )
 from keeper.network.status.rule_faults import rules_condition
@@ -81,7 +82,7 @@ class NetworkConditions:
         snapshots = self._epochs.snapshots
         if snapshots is None or snapshots.newest is None:
             yield from map(unknown, ("stolen", "rule", "breaker", "behind", "margin_engine"))
-            yield unknown("answers_full")
+            yield from (unknown("answers_full"), unknown("backlog", "deposits"))
             yield from map(unknown, ("advance_lost", "unsafe_rules"))
         else:
             yield rules_condition(snapshots.setting.rule_set)
@@ -173,6 +174,7 @@ class NetworkConditions:
         for kind in ("barred", "ceremony"):
             is_known = kind in stuck or self._epochs.phase != "starting"
             yield check(kind, "", stuck.get(kind, ""), step) if is_known else unknown(kind)
+        yield admission_condition(self._parts.p2p.peers())
         reach = self._status.reachability()
         # MOVED: peers could reach this keeper only at an address other than the announced one.
         if reach.state is Reach.MOVED:
@@ -228,6 +230,7 @@ class NetworkConditions:
         step = Remedy("See the reason:", "keeper network bond status")
         yield check("behind", "", cooldown.text if cooldown else "", step)
         yield answers_condition(newest.state)
+        yield deposits_condition(newest.state)
         yield from advance_conditions(newest.state.rules)
         yield ok("breaker")
         for trip in self._status.tripped_breakers():

@@ -9,7 +9,8 @@ from keeper.common.units import ChainId
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.node.monitoring.node_checks import chain_error_text
 from keeper.settings.rules import rules_of
-from keeper.snapshot.reports.facts import FactKind, agreed_in, max_answers
+from keeper.snapshot.reports.facts import MAX_CONFIRMED, FactKind, agreed_in, max_answers
+from keeper.snapshot.reports.member import least_confirmed_uusd
 from keeper.snapshot.state import SnapshotState
 
 
@@ -33,6 +34,18 @@ def answers_condition(state: SnapshotState) -> Condition:
     if not rules.keeps_more_answers:
         advice += " Ask the governor to adopt the newest rule set, which has a higher limit."
     return bad("answers_full", "", cause, Remedy(advice))
+
+
+def deposits_condition(state: SnapshotState) -> Condition:
+    """Return whether the agreed state has room for a further deposit that is not final."""
+    rules = rules_of(state.rule_set)
+    taken = sum(key[0] is FactKind.CONFIRMED for key in agreed_in(state.rules).facts)
+    least = least_confirmed_uusd(rules, taken)
+    if least == rules.min_capital_uusd:
+        return ok("backlog", "deposits")
+    which = "further ones" if taken >= MAX_CONFIRMED else f"those below {truncated_dollars(least)}"
+    cause = f"{taken:,} deposits are not final yet, so {which} back credit only once they are final"
+    return bad("backlog", "deposits", cause, Remedy("Wait until those deposits are final."))
 
 
 def advance_conditions(states: Mapping[str, bytes]) -> Iterator[Condition]:

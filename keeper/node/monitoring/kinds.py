@@ -438,8 +438,8 @@ _NETWORK = {
     ),
     "backlog": AlertKind(
         SOON, NOTE, "backlog", "The network has a backlog.", "The backlog has cleared",
-        "An unhealthy account has not been liquidated for a minute, or a queue of decisions is"
-        " full. The alert names the cause.",
+        "An unhealthy account has not been liquidated for a minute, or a queue of decisions or"
+        " deposits is full. The alert names the cause.",
         "Add keepers or bond, or propose a higher value for the parameter that the alert names.",
         raise_after_s=10.0,
     ),
@@ -447,6 +447,13 @@ _NETWORK = {
         INFO, NOTE, "votes_missing", "A keeper does not vote.", "The keeper votes again",
         "A connected member has stopped voting.",
         "Ask its operator to run `keeper doctor`.",
+    ),
+    "turned_away": AlertKind(
+        SOON, NOTE, "turned_away", "Members turn this node away.", "A member admits this node",
+        "Members answer and then close the connection. Their places for peers without a final"
+        " bond are taken, or they have banned this peer.",
+        "Wait for a free place, or post a bond.",
+        raise_after_s=10.0,
     ),
     "member": AlertKind(
         INFO, NOTE, "member", "A keeper is unreachable.", "The keeper is back",

@@ -1,9 +1,10 @@
 """Hold the unfinalized logs that one member has read on one chain, and turn them into facts."""
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from keeper.chain.index.table import IndexedLog
+from keeper.common.abi import word
 from keeper.contracts.records.events import address, signed, unsigned
 from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import DEPOSITED_TOPIC
@@ -121,11 +122,12 @@ class RecentEvents:
         copy.extend((log for log in self.logs if log.block <= block), block)
         return copy
 
-    def requests(self) -> list[SeenRequest]:
-        """Return each account's last request for credit, the newest first."""
+    def requests(self, is_wanted: Callable[[bytes], bool] = bool) -> list[SeenRequest]:
+        """Return each wanted account's last request for credit, the newest first."""
+        logs = map(self._requests.__getitem__, filter(is_wanted, reversed(self._requests)))
         return [
-            (self.chain, account, unsigned(log.data, 0), unsigned(log.data, 1))
-            for account, log in reversed(self._requests.items())
+            (self.chain, log.topics[1], unsigned(log.data, 0), unsigned(log.data, 1))
+            for log in logs
         ]
 
     def facts_of(self, account: bytes) -> Facts:
@@ -139,9 +141,18 @@ class RecentEvents:
                 facts[FactKind.TRADES, self.chain, account, b"", b""] = trades
         return self._facts[account]
 
-    def confirmed(self, confirmations: int) -> Facts:
-        """Return the deposits that have this many blocks on top of their own."""
-        deep = (log for log in self._deposits if log.block + confirmations <= self.head)
+    def confirmed(self, confirmations: int, dust: Mapping[bytes, int] | None = None) -> Facts:
+        """Return the deposits that have this many blocks on top of their own.
+
+        A sum below its token's amount in `dust` is left out without being decoded.
+        """
+        least = {word(token): amount.to_bytes(32) for token, amount in (dust or {}).items()}
+        last = self.head - confirmations
+        deep = (
+            log
+            for log in self._deposits
+            if log.data >= least.get(log.topics[2], b"") and log.block <= last
+        )
         return self._sums(FactKind.CONFIRMED, deep)
 
     def _sums(self, kind: FactKind, logs: Iterable[IndexedLog]) -> dict[FactKey, Fact]:

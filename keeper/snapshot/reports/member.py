@@ -7,12 +7,13 @@ that f + 1 of them name the same entries when not all fit.
 Deposits are left out until they add about a dollar, because anyone can deposit for any account.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from heapq import nlargest, nsmallest
 from itertools import islice, zip_longest
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot import dust
 from keeper.snapshot.clearing.credit import credits_in_flight, is_answerable
 from keeper.snapshot.decision_fields import AwardFields, fields_of
@@ -44,6 +45,8 @@ MAX_LIMIT = 2**64
 
 _Entries = list[tuple[FactKey, Fact]]
 _Chains = Mapping[ChainId, RecentEvents]
+_DustAmounts = Mapping[ChainId, Mapping[bytes, int]]
+"""Each token's amount that is worth about a dollar."""
 _DustTest = Callable[[FactKey, Fact], bool]
 
 
@@ -69,24 +72,23 @@ def member_report(
     if not agreed and not any(recent.logs for recent in chains.values()):
         return b""
     limit = min(MAX_REPORT_BYTES, COMMITTEE_BYTES // len(setting.members))
-    confirmed = _confirmed(setting, snapshot, chains)
-    waiting = _open_requests(setting, snapshot, chains, {key[2] for key in confirmed})
+    amounts = _dust_amounts(setting, snapshot)
+    confirmed = _confirmed(setting, snapshot, chains, amounts)
+    values = {key: _value_uusd(setting, snapshot, key, fact) for key, fact in confirmed.items()}
+    deposited = {key[2]: values[key] for key in sorted(values, key=values.__getitem__)}
+    waiting = _open_requests(setting, snapshot, chains, deposited)
     requests = _chosen_requests(waiting, limit // BYTES_PER_REQUEST, tick)
-    is_dust = _dust_test(setting, snapshot)
+    is_dust, stake = _dust_test(snapshot, amounts), stakes_in(snapshot)
     corrections = sorted(
-        entry for entry in _corrections(agreed, chains, confirmed) if not is_dust(*entry)
+        (entry for entry in _corrections(agreed, chains, confirmed) if not is_dust(*entry)),
+        key=lambda entry: (-stake(entry[0][2]), entry),
     )
-    places = MAX_CONFIRMED - sum(key[0] is FactKind.CONFIRMED for key in agreed)
     asking = {account for _, account, _, _ in waiting}
-    deposits = [
-        key
-        for key in sorted(confirmed, key=lambda key: (key[2] not in asking, key))
-        if key not in agreed and _can_back_credit(setting, snapshot, key, confirmed[key])
-    ]
+    deposits = _new_deposits(rules_of(setting.rule_set), agreed, values, asking)
     # Corrections alternate with new answers, because anyone can cause either with small deposits.
     turns = zip_longest(corrections, _new_answers(setting, snapshot, chains, is_dust))
     entries = [entry for turn in turns for entry in turn if entry]
-    entries += [(key, confirmed[key]) for key in deposits[:places]]
+    entries += [(key, confirmed[key]) for key in deposits]
     view = snapshot.header.view
     room = limit - len(REPORT_CODEC.encode(MemberReport(tuple(chains), requests, view=view)))
     facts = _fitting(entries, room)
@@ -107,48 +109,82 @@ def stakes_in(snapshot: Snapshot) -> Stake:
     return lambda account: max(book.equity(account) or 0, book.mmr(account) or 0, account in known)
 
 
-def _confirmed(setting: EpochSetting, snapshot: Snapshot, chains: _Chains) -> Facts:
-    """Return the confirmed deposits of listed tokens on the chains with an allowance."""
+def _dust_amounts(setting: EpochSetting, snapshot: Snapshot) -> _DustAmounts:
+    by_asset = dust.decode(snapshot.state.rules.get(dust.STATE_KEY, b"")).tokens
+    return {
+        spec.id: {token.address: by_asset.get(token.asset, 0) for token in spec.tokens}
+        for spec in setting.network.chains
+    }
+
+
+def _confirmed(
+    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, amounts: _DustAmounts
+) -> Facts:
+    """Return the confirmed deposits on the chains with an allowance, without dust."""
     facts: dict[FactKey, Fact] = {}
     for terms in snapshot.parameters(setting).margin.chains:
         if terms.confirmations and terms.chain in chains:
-            facts |= chains[terms.chain].confirmed(terms.confirmations)
+            facts |= chains[terms.chain].confirmed(terms.confirmations, amounts[terms.chain])
     return facts
 
 
-def _can_back_credit(setting: EpochSetting, snapshot: Snapshot, key: FactKey, fact: Fact) -> bool:
-    """Return whether a sum of deposits is worth the least capital, so that dust takes no place."""
+def _value_uusd(setting: EpochSetting, snapshot: Snapshot, key: FactKey, fact: Fact) -> int:
+    """Return the value of a sum of deposits; 0 without a price."""
     _, chain, _, _, address = key
     token = next(token for token in setting.network.chain(chain).tokens if token.address == address)
     price = snapshot.state.prices.get(token.asset)
-    value: int = fact.level * price.price_e8 // 10 ** (token.decimals + 2) if price else 0
-    return value >= rules_of(setting.rule_set).min_capital_uusd
+    return int(fact.level * price.price_e8 // 10 ** (token.decimals + 2)) if price else 0
+
+
+def least_confirmed_uusd(rules: Rules, taken: int) -> int:
+    """Return the least deposit that members report while so many places of them are taken.
+
+    It doubles seven times over the second half of the places, so small deposits cannot take all.
+    """
+    return rules.min_capital_uusd << max(0, 16 * taken // MAX_CONFIRMED - 8)
+
+
+def _new_deposits(
+    rules: Rules, agreed: Facts, values: Mapping[FactKey, int], asking: Container[bytes]
+) -> Iterator[FactKey]:
+    """Yield the confirmed deposits that get a place: those with a request, and then the largest."""
+    taken = sum(key[0] is FactKind.CONFIRMED for key in agreed)
+    for key in sorted(values, key=lambda key: (key[2] not in asking, -values[key], key)):
+        has_place = taken < MAX_CONFIRMED and values[key] >= least_confirmed_uusd(rules, taken)
+        if has_place and key not in agreed:
+            taken += 1
+            yield key
 
 
 def _open_requests(
-    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, depositors: set[bytes]
-) -> list[SeenRequest]:
-    """Return the unanswered requests of funded accounts, each chain's newest first."""
-    least, by_chain = rules_of(setting.rule_set).min_capital_uusd, []
+    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, deposited: Mapping[bytes, int]
+) -> dict[SeenRequest, int]:
+    """Return the unanswered requests of funded accounts, each chain's newest first.
+
+    Each has its stake: the credit, as far as the account's funds could cover it.
+    """
+    least, by_chain, stakes = rules_of(setting.rule_set).min_capital_uusd, [], {}
     for chain, recent in sorted(chains.items()):
-        requests, unanswered = recent.requests(), []
+        requests = recent.requests(lambda at: at in deposited or at in snapshot.legs)
         in_flight = credits_in_flight(snapshot.state.outstanding if requests else (), chain)
         for request in requests:
             _, account, limit, nonce = request
-            if not is_answerable(nonce, in_flight.get(account, ())):
-                continue
-            is_funded = account in depositors or (snapshot.book.equity(account) or 0) >= least
-            if is_funded and 0 < limit < MAX_LIMIT:
-                unanswered.append(request)
-        by_chain.append(unanswered)
-    return [request for turn in zip_longest(*by_chain) for request in turn if request]
+            if is_answerable(nonce, in_flight.get(account, ())) and 0 < limit < MAX_LIMIT:
+                equity = snapshot.book.equity(account) or 0
+                if account in deposited or equity >= least:
+                    stakes[request] = min(limit, max(equity, deposited.get(account, 0)))
+        by_chain.append(list(filter(stakes.__contains__, requests)))
+    return {it: stakes[it] for turn in zip_longest(*by_chain) for it in turn if it}
 
 
-def _chosen_requests(requests: list[SeenRequest], count: int, tick: int) -> tuple[SeenRequest, ...]:
-    """Return the newest requests and a sample of the others, so that refused ones block none."""
-    newest, others = requests[: count // 2], requests[count // 2 :]
-    others.sort(key=lambda request: keccak(tick.to_bytes(8) + request[1]))
-    return tuple(sorted([*newest, *others][:count]))
+def _chosen_requests(
+    stakes: Mapping[SeenRequest, int], count: int, tick: int
+) -> tuple[SeenRequest, ...]:
+    """Return the largest requests, the newest, and a sample, so that refused ones block none."""
+    largest = nlargest(count // 3, stakes, stakes.__getitem__)
+    sample = nsmallest(count, stakes, lambda request: keccak(tick.to_bytes(8) + request[1]))
+    chosen = dict.fromkeys([*largest, *islice(stakes, count // 3), *sample])
+    return tuple(sorted(islice(chosen, count)))
 
 
 def _corrections(
@@ -166,15 +202,9 @@ def _corrections(
                 yield key, seen
 
 
-def _dust_test(setting: EpochSetting, snapshot: Snapshot) -> _DustTest:
+def _dust_test(snapshot: Snapshot, amounts: _DustAmounts) -> _DustTest:
     """Return a test of whether a sum of deposits adds only dust to the agreed or the final one."""
     agreed = agreed_in(snapshot.state.rules).facts
-    by_asset = dust.decode(snapshot.state.rules.get(dust.STATE_KEY, b"")).tokens
-    thresholds = {
-        (spec.id, token.address): by_asset.get(token.asset, 0)
-        for spec in setting.network.chains
-        for token in spec.tokens
-    }
 
     def is_dust(key: FactKey, fact: Fact) -> bool:
         kind, chain, _, _, token = key
@@ -182,7 +212,7 @@ def _dust_test(setting: EpochSetting, snapshot: Snapshot) -> _DustTest:
             return False
         known = agreed.get(key)
         counted = known.level if known else deposits_in(snapshot.cache.sources.tables, key)
-        return 0 <= fact.level - counted < thresholds.get((chain, token), 0)
+        return 0 <= fact.level - counted < amounts.get(chain, {}).get(token, 0)
 
     return is_dust
 
@@ -191,10 +221,11 @@ def _new_answers(
     setting: EpochSetting, snapshot: Snapshot, chains: _Chains, is_dust: _DustTest
 ) -> _Entries:
     """Return the endangered accounts' facts that are not agreed yet, the most urgent first."""
-    active = set[bytes]().union(*(recent.by_account for recent in chains.values()))
+    ranked = endangered(snapshot.book)
+    active = set[bytes]().union(*(recent.by_account.keys() & ranked for recent in chains.values()))
     seen = (
         entry
-        for account in filter(active.__contains__, endangered(snapshot.book))
+        for account in filter(active.__contains__, ranked)
         for chain in sorted(chains)
         for entry in chains[chain].facts_of(account).items()
     )

@@ -174,8 +174,9 @@ class KnownOrders:
         own = dict.fromkeys(duty.order for duty in self.own_duties())
         chosen = list(filter(None, map(self.get, own)))
         largest = self.book.largest(StandbyStage.LIVE, self.prices) if fills else iter(())
+        duties = self.state.roster.by_order if is_member or fills else {}
         candidates = concatenate(
-            self.state.roster.by_order if is_member or fills else (),
+            sorted(duties, key=lambda order: -duties[order][0].value),
             (order.id for order in islice(largest, 2 * MAX_WATCHED)),
         )
         others = (self.get(order) for order in dict.fromkeys(candidates) if order not in own)
