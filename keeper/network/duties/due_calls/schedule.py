@@ -188,6 +188,15 @@ class CallSchedule:
                     about=call.subject,
                 )
 
+    def why_waiting(self, call: DueCall) -> str:
+        """Return why a listed fill is not done."""
+        entry = self._entries.get(call)
+        if entry and (cause := entry.held_by or entry.failure):
+            return cause
+        if len(self._entries) > BATCH_SIZE:
+            return f"{len(self._entries):,} accounts have orders that wait"
+        return "no fill is mined yet" if entry and entry.is_due else "the feed has no price for it"
+
     def _is_imminent(self, entry: _ScheduledCall, now: float) -> bool:
         call = entry.call
         if call.function != "fill" or entry.is_due or entry.is_left:

@@ -140,6 +140,7 @@ class DueCallSender:
             for name, cause in chain.unread.items():
                 yield pending_read(name, chain.spec.id, cause)
             yield from chain.orders.pending()
+            yield from chain.venue.openings(chain.schedules["fill"].why_waiting)
             for schedule in chain.schedules.values():
                 yield from schedule.pending()
 

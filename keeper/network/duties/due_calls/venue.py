@@ -1,6 +1,6 @@
 """Keep one venue's firings and fills for a member, and say which of them must wait. No I/O."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from heapq import nlargest
@@ -8,8 +8,10 @@ from heapq import nlargest
 from keeper.chain.port import Fees
 from keeper.common.chain_facts import GWEI
 from keeper.common.legs import Leg, LegKind
+from keeper.common.pending_work import PendingWork
 from keeper.common.units import PPM, ceil_div
-from keeper.contracts.triggers import GAS_LIMIT_PERCENT
+from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
+from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
 from keeper.network.duties.due_calls.orders import assumed_fees, fill_cap, fills
@@ -22,6 +24,8 @@ MAX_UNPAID = 64
 """The unpaid queues that are listed at once, the largest first. One poll simulates that many."""
 FIRST_VIEW_S = 30.0
 """A member that has just started waits this long for agreed prices before it fires without them."""
+OPENING_S = MIN_CREDIT_LEFT_S - 35
+"""An older opening is overdue. The alert is then raised before its credit can expire."""
 
 
 class VenueCalls:
@@ -85,6 +89,17 @@ class VenueCalls:
         ]
         for is_duty, uusd, call in nlargest(MAX_UNPAID, rows, lambda row: row[:2]):
             yield replace(call, urgent=False, value_uusd=uusd, is_duty=is_duty)
+
+    def openings(self, why_waiting: Callable[[DueCall], str]) -> Iterator[PendingWork]:
+        """Yield the pending openings, without dust. An expired credit cancels one for free."""
+        venue = self._logs.venue
+        for call in self.fills:
+            account = _account(call)
+            for number, order in enumerate(venue.queue(account), call.occasion):
+                if order and not order.closes and self._value(*order[:2]) >= DUST_UUSD:
+                    cause = f"its credit can expire, and {why_waiting(call)}"
+                    key = account, number
+                    yield PendingWork("opening", call.chain, key, OPENING_S, cause, account)
 
     def on_simulated(self, call: DueCall, first_fee: int, fees: Sequence[int]) -> GasCap:
         """Store and return the cap of a fill. `fees` are its whole queue's, if they are known."""
