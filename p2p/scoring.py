@@ -29,7 +29,10 @@ BAN_MAX_S = 600.0
 BAN_HISTORY_S = 3600.0
 """After this long without a ban, a peer's next ban has the shortest duration again."""
 MAX_SCORED_PEERS = 4096
-"""Maximum number of score entries; the least recently updated is evicted first."""
+"""Maximum number of score entries.
+
+Flood: identities are free. The least recently updated score is forgotten, which harms nobody.
+"""
 
 POINTS: dict[Reason, float] = {
     # No honest peer causes these, so three of them lead to a ban.

@@ -34,7 +34,11 @@ HISTORY_VIEWS = 20_000
 STATE_VIEWS = 64
 """Views for which a final state is kept, counted from its own view or its last request."""
 MAX_REQUESTED = 8
-"""States that are kept longer because peers are fetching them. Anyone can request a state."""
+"""States that are kept longer because peers are fetching them.
+
+Flood: any peer can request a state. The least recently requested loses its extension, and its
+reader fetches a newer one.
+"""
 
 
 @dataclass(frozen=True, slots=True)

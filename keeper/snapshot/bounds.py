@@ -25,7 +25,11 @@ from keeper.snapshot.decisions import Context, Decision
 
 MAX_EVALUATED = 256
 """Maximum requests of one kind evaluated per view. Each needs one or two margin calculations, at
-0.1 ms each."""
+0.1 ms each.
+
+Flood: each account with $100 can keep a refused request open. The largest alternate with a rotation
+over all.
+"""
 MAX_PER_ACCOUNT = 4
 """Maximum decisions of one kind in flight for one account. Its further requests wait."""
 _ROTATION_STEP = MAX_EVALUATED // 2 - 1

@@ -14,7 +14,10 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.pool import PoolRequest
 
 MAX_REMEMBERED = 4_096
-"""Outcomes that a keeper remembers. They take about a megabyte."""
+"""Outcomes that a keeper remembers. They take about a megabyte.
+
+Flood: each takes a request to a pool. The oldest is forgotten, and is then shown as unknown.
+"""
 _LAST_DATE = 2**33
 """A keeper's answer may have any number, and a larger one could not be shown as a date."""
 

@@ -34,7 +34,11 @@ from keeper.transactions.request import TaskState, deadline_passed
 
 OUT_OF_GAS = "the transaction ran out of gas"
 MAX_IN_FLIGHT = 16
-"""Unmined transactions per sender. This is reth's limit per account, the lowest of all clients."""
+"""Unmined transactions per sender. This is reth's limit per account, the lowest of all clients.
+
+Flood: each account with $100 can cause a member's transactions. The smallest firings and fills are
+sent last.
+"""
 _QUICK_ATTEMPTS, _MAX_REPLACE_WAIT_S = 3, 30
 """After this many attempts, the wait before the next doubles up to this limit. An offer above the
 base fee that is still not mined rather shows a lagging endpoint or a halted sequencer, and each

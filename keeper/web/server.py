@@ -26,9 +26,16 @@ log = structlog.get_logger(__name__)
 REQUEST_TIMEOUT_S = 5.0
 """The timeout for one request and its response."""
 MAX_CLIENTS = 64
-"""The limit on concurrent requests: enough for scrapers and a few browsers."""
+"""The limit on concurrent requests: enough for scrapers and a few browsers.
+
+Flood: anyone who reaches the port can open idle connections. The oldest request of the busiest
+address is closed.
+"""
 MAX_STREAMS = 16
-"""The limit on open streams. It is separate, so that browsers cannot crowd out scrapers."""
+"""The limit on open streams. It is separate, so that browsers cannot crowd out scrapers.
+
+Flood: anyone who reaches the port can open them. The next browser is told so.
+"""
 STALL_S = 10.0
 """A stream whose client reads nothing for this long is closed. Browsers then reconnect."""
 MAX_BODY = 16 * 1024

@@ -35,12 +35,19 @@ MAX_ASKED = 100
 MAX_REPLAYED = 200
 """Recent messages sent to a peer at once: fewer than it accepts in a burst from a follower."""
 SEEN_PER_ORIGIN = 2048
-"""Only the origin can fill its list. A forwarded message below the forgotten ones is refused."""
+"""The remembered sequence numbers of one origin.
+
+Flood: only the origin can fill its list, but anyone can repeat what it has forgotten. A forwarded
+message below the forgotten ones is refused, at its sender's cost.
+"""
 FLOOR_HEARTBEATS = 600
 """That refusal ends when an origin has been silent this long, because its clock, from which its
 numbers start, may have been set back."""
 MAX_ORIGINS = 512
-"""Each needs a bond. The one that has been silent longest is forgotten first."""
+"""The origins whose messages are remembered.
+
+Flood: each needs a bond. The one that has been silent longest is forgotten first.
+"""
 SEQNO_BYTES = 8
 
 Send = tuple[bytes, bytes]

@@ -45,12 +45,19 @@ from p2p.transport.yamux import Muxer
 log = structlog.get_logger(__name__)
 
 MAX_CONCURRENT_HANDSHAKES = 32
-"""Half-open connections held; an honest handshake takes tens of milliseconds."""
+"""Half-open connections held; an honest handshake takes tens of milliseconds.
+
+Flood: anyone can open sockets. The oldest of the busiest address is closed, and keepers' last.
+"""
 HANDSHAKES_PER_S = 10.0
 HANDSHAKES_BURST = 40.0
 """Handshakes from one address; a whole committee behind one address restarts within the burst."""
 MAX_SOURCES = 1024
-"""Addresses whose handshake rate is remembered."""
+"""Addresses whose handshake rate is remembered.
+
+Flood: it takes that many addresses. The least recently seen is forgotten, which only renews its
+rate.
+"""
 HANDSHAKE_TIMEOUT_S = 3.0
 
 NETWORK_FAULTS = (

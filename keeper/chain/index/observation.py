@@ -32,7 +32,10 @@ MAX_PRICES = 256
 MAX_FEEDS = 1024
 """The limit on an observation's feeds: 16 on each of 64 chains."""
 MAX_SEEN = 128
-"""The limit on an observation's commitments, and on its reveals: over four rounds of 31 bidders."""
+"""The limit on an observation's commitments, and on its reveals: over four rounds of 31 bidders.
+
+Flood: each bond can add a bid to every round. Later rounds and the smallest bonds are left out.
+"""
 SEEN_BYTES = 102
 """The maximum encoded size of one commitment and one reveal."""
 

@@ -34,7 +34,11 @@ from keeper.transactions.request import TaskOutcome
 BATCHED_KINDS = frozenset({"Credit", "Release", "Transfer"})
 """The kinds that come in thousands, except awards: their rank follows from the sender."""
 MAX_CALLS = 32
-"""Calls in one batch: about 2 million gas and 25 kB. More would save less than 1 % of the gas."""
+"""Calls in one batch: about 2 million gas and 25 kB. More would save less than 1 % of the gas.
+
+Flood: each account with $100 can cause decisions and fills. None is dropped, and further ones take
+another batch.
+"""
 GAS_PPM = 1_250_000
 """The gas limit as a share of what was enough. A payment costs more if it is queued by then."""
 _RESERVE_PPM, _ESTIMATE_S = 1_200_000, 60.0

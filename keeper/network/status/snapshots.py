@@ -45,7 +45,10 @@ MAX_UNSEALED = 8
 MAX_CAPACITIES = 64
 """Keepers whose free bond /standby lists. Anyone can bond, and only the largest matter."""
 MAX_SEARCHED = 4
-"""Accounts whose servable amounts one snapshot searches. Anyone can ask, and consensus must run."""
+"""Accounts whose servable amounts one snapshot searches, so that consensus can run.
+
+Flood: anyone can ask. Later answers in that view give the reason without the amount.
+"""
 MAX_ACCOUNTS_PER_OWNER = 32
 """An account's id is a hash of its owner and a number, so only the first numbers are searched."""
 

@@ -37,6 +37,8 @@ It does not apply to a network without minimums for gas, such as a devnet."""
 MAX_LEDGER_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 2
 """With this many transfers in flight on Bitcoin-family chains, a view adds none (rule set 3). They
 never expire, and an account pays about one an hour, so they could take the other chains' slots.
+
+Flood: each place takes a loss that is paid in real coins. Later losses stay owed.
 """
 
 

@@ -34,7 +34,10 @@ from keeper.snapshot.decisions import Context
 
 MAX_CHARGED = 128
 """Accounts that one netting charges at a venue. The next view reads and hashes each of them again.
-If a collection takes longer than a period, the next one covers that longer time."""
+If a collection takes longer than a period, the next one covers that longer time.
+
+Flood: each account with $100 and a position lengthens a collection. All are charged in turn.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,10 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 KIND = "Stay"
 MAX_PER_VIEW = 16
-"""Maximum exits challenged per view, in the order of `_rank`. The rest follow in later views."""
+"""Maximum exits challenged per view, in the order of `_rank`. The rest follow in later views.
+
+Flood: each account with $100 and a position can exit. Of the urgent exits, the smallest wait.
+"""
 URGENT_S = 36 * 3_600
 """An exit is urgent from this long before its ready time: half of the delay in production."""
 DELIVERY_BLOCKS = 60

@@ -16,9 +16,16 @@ from dataclasses import dataclass
 from keeper.snapshot.decisions import AttachedObservation
 
 MAX_BIDDERS = 32
-"""Maximum bidders per round. The largest unlocked bonds are kept, so small ones cannot flood it."""
+"""Maximum bidders per round.
+
+Flood: each bidder locks a bond for two weeks. The smallest unlocked bonds are left out, without a
+fine.
+"""
 MAX_REVEALS_PER_VIEW = 32
-"""Maximum reveals attached per view: 70 kB, a quarter of a proposal. The rest follow later."""
+"""Maximum reveals attached per view: 70 kB, a quarter of a proposal. The rest follow later.
+
+Flood: each reveal needs a bond and a place in its round. A delayed one costs no fine.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,10 @@ from keeper.snapshot.competition.turns import HeldAwards, backed_ranks, backers_
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_AWARDS_PER_VIEW = 48
-"""With voids and penalties, these are 96 decisions a view, so all rules fit in one proposal."""
+"""With voids and penalties, these are 96 decisions a view, so all rules fit in one proposal.
+
+Flood: small unhealthy accounts add tasks. A task without a place stays open for the next round.
+"""
 MIN_STANDING_PPM = 250_000
 """A member's standing bid below this share of the real bonus was meant for a far smaller task."""
 PAYABLE_PPM = 800_000

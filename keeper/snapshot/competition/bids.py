@@ -21,7 +21,10 @@ from keeper.settings.rules import Rules
 from p2p.consensus.signing import domain_separator, recover
 
 MAX_BIDS = 32
-"""Maximum bids in one vector: 2.2 kB, so that 32 reveals take a quarter of one proposal."""
+"""Maximum bids in one vector: 2.2 kB, so that 32 reveals take a quarter of one proposal.
+
+Flood: small unhealthy accounts add tasks. A keeper's least profitable bids wait for a later round.
+"""
 MAX_PRICE = 2**63
 """Upper bound of a price in µUSD. No bonus is that large."""
 MAX_REVEAL_BYTES = 32 * (6 + 2 * MAX_BIDS)

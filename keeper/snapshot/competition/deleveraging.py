@@ -51,7 +51,11 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.feed_prices import FeedKey, feed_readings
 
 MAX_TASKS = 64
-"""For the pools, and as many for hedges. Half of the places for tasks stay with liquidations."""
+"""For the pools, and as many for hedges. Half of the places for tasks stay with liquidations.
+
+Flood: a task needs a pool that cannot cover its positions, or a broken hedge. The smallest hedges
+wait.
+"""
 BONUS_PPM = 500
 """The pool pays about a trading fee for a close. The auction returns the excess to insurance."""
 HEDGE_HEALTH_PPM = 1_250_000
@@ -62,7 +66,10 @@ HEDGE_S = 86_400
 MAX_FEED_GAP_PPM = 10_000
 """Two correct feeds with the usual deviation threshold of 0.5 % can differ by this much."""
 MAX_HEDGES = 1_024
-"""A view reads each broken hedge. The largest stay, so small ones cannot displace them."""
+"""The broken hedges, each of which a view reads.
+
+Flood: each account with $100 can hold a hedge. The smallest are dropped.
+"""
 
 
 class Deleveraging:

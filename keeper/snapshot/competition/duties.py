@@ -58,12 +58,19 @@ from p2p.consensus.quorum import quorum
 NOTICE_TICKS = 8
 """A duty starts at least this many ticks after its award, if they are longer than `NOTICE_S`."""
 PLACES, MAX_EVALUATED = 8, 32
-"""Tasks from each of the four sources in `_tasks`, and the orders that are evaluated for them."""
+"""Tasks from each of the four sources in `_tasks`, and the orders that are evaluated for them.
+
+Flood: each standby order locks its funds. The largest, the newest, the renewals and a rotation each
+have their own places.
+"""
 PAGE_VIEWS = 8
 """Views after which the sources that rotate show their next orders."""
 MAX_OPEN = 4_096
-"""Maximum duties and unclaimed premiums together, which keeps the agreed state below 600 kB.
-Only orders that have a duty get the last quarter, so that new orders cannot prevent renewals."""
+"""Maximum duties and unclaimed premiums together, which keeps the agreed state below 600 kB. Only
+orders that have a duty get the last quarter, so that new orders cannot prevent renewals.
+
+Flood: each duty takes locked funds and a premium. At the bound, new orders get no duty.
+"""
 MAX_RESULTS = 64
 """Ended duties that the state keeps for display."""
 

@@ -56,19 +56,28 @@ from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orde
 from keeper.snapshot.settlement.order_book import OrderStage, fill_payee, order_book
 
 MAX_TASKS = 64
-"""Maximum orders open for bids. Keepers fill the others in turn (network/runners/filling).
-
-From rule set 3 on, the largest inputs get the places, because an input must be locked, whereas the
+"""Maximum orders open for bids. Keepers fill the others in turn (network/runners/filling). From
+rule set 3 on, the largest inputs get the places, because an input must be locked, whereas the
 spread of an order that cannot be filled costs nothing. Before, the largest spreads get them.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The smallest get no auction, and so
+no rebate.
 """
 TASK_VIEWS = 60
 """Views after which keepers stop bidding for a task. From rule set 3 on it then loses its place."""
 MAX_EVALUATED, MAX_PASSED = 128, 1_024
-"""Orders that a view evaluates for a place, and orders that are remembered to have lost theirs."""
+"""Orders that a view evaluates for a place, and orders that are remembered to have lost theirs.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The smallest are evaluated last.
+"""
 MIN_INPUT_UUSD = 10 * 10**6
 """From rule set 3 on, a smaller order is not auctioned: its rebate would be a few cents."""
 MAX_OPEN = 256
-"""Maximum awards and owed rebates together, which keeps the agreed state below 100 kB."""
+"""Maximum awards and owed rebates together, which keeps the agreed state below 100 kB.
+
+Flood: anyone can open orders, whose input is locked meanwhile. At the bound, keepers fill orders
+without an auction.
+"""
 MAX_RESULTS = 16
 """Ended awards that the state keeps for display."""
 CALLS_PER_FILL = 2

@@ -33,7 +33,11 @@ LIQUIDATE = 1
 MAX_LEGS = 4
 """Maximum positions of one account that are tasks at once. The rest follow when these close."""
 MAX_TASKS = 256
-"""Maximum tasks that are not yet awarded: as many as eight keepers cover with 32 bids each."""
+"""Maximum tasks that are not yet awarded: as many as eight keepers cover with 32 bids each.
+
+Flood: each account with $100 can become unhealthy, and pays the bonus for that. The smallest wait,
+and members raise `backlog` after a minute.
+"""
 Market = tuple[ChainId, bytes, bytes]
 """(chain, venue, market)."""
 Position = tuple[ChainId, bytes, bytes, bytes]

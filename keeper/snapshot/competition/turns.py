@@ -26,7 +26,10 @@ from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.decisions import Context
 
 MAX_UNBACKED = 512
-"""Unbacked awards on one chain, so that many small bonds cannot hold all of its positions."""
+"""Unbacked awards on one chain, so that many small bonds cannot hold all of its positions.
+
+Flood: each bond can hold `open_awards` of them. At the bound, only awards with backers are made.
+"""
 BUSY_AWARDS = 16
 """With this many backed awards in their turn, the members are working off a backlog. It is half of
 one round's bids, so outsiders still step in when the members make little progress."""

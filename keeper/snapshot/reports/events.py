@@ -14,8 +14,11 @@ from keeper.snapshot.reports.facts import Fact, FactKey, FactKind, Facts, SeenRe
 REPORTED_TOPICS = CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC, DEPOSITED_TOPIC
 """The first indexed argument of each is the account."""
 MAX_LOGS = 200_000
-"""About 100 MB: 40 trades a second for 20 minutes. Anyone can exceed it for $20 of gas. Logs that
-others supersede are then dropped, and after them the accounts with the least at stake per log."""
+"""About 100 MB: 40 trades a second for 20 minutes.
+
+Flood: anyone can exceed it for $20 of gas. Logs that others supersede are dropped first, and then
+the accounts with the least at stake per log.
+"""
 
 Stake = Callable[[bytes], int]
 """Returns the µUSD that an account has at stake in the agreed state."""

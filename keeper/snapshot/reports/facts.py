@@ -14,11 +14,22 @@ from keeper.settings.rules import Rules
 STATE_KEY = "reports"
 """The key of the agreed reports among a snapshot's rule states."""
 MAX_ANSWERS = 16_384
-"""Agreed facts of endangered accounts, which take about 2 MB. Every view reads all of them."""
+"""Agreed facts of endangered accounts, which take about 2 MB. Every view reads all of them.
+
+Flood: each endangered account with $100 can add two. The smallest accounts' answers are dropped,
+and members raise `answers_full`.
+"""
 EARLIER_MAX_ANSWERS = 2_048
-"""The same limit under rule set 5."""
+"""The same limit under rule set 5.
+
+Flood: see `MAX_ANSWERS`.
+"""
 MAX_CONFIRMED = 512
-"""Agreed confirmed deposits, and advances. Further deposits wait for a place or for finality."""
+"""Agreed confirmed deposits, and advances. Further deposits wait for a place or for finality.
+
+Flood: each deposit of $100 can take a place until it is final. Members keep half of the places for
+larger deposits, and raise `backlog` when they turn a small one away.
+"""
 
 
 def max_answers(rules: Rules) -> int:

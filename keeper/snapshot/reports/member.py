@@ -37,7 +37,11 @@ from keeper.snapshot.reports.facts import (
 
 MAX_REPORT_BYTES, COMMITTEE_BYTES = 6 * 1024, 96 * 1024
 """The limits of one report, and of all members' together. They leave an observation room for bids,
-and a proposal room for the largest payload."""
+and a proposal room for the largest payload.
+
+Flood: each account with $100 can add a request or an answer in every block. The smallest wait for a
+later tick.
+"""
 BYTES_PER_REQUEST = 128
 """A report has one request for this many bytes of its limit, so requests take about half."""
 MAX_LIMIT = 2**64

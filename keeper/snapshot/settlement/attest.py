@@ -39,7 +39,10 @@ from keeper.snapshot.settlement.order_book import DUST_UUSD, OrderStage, fill_pa
 from keeper.snapshot.settlement.standby_book import has_standby
 
 MAX_PER_VIEW = 32
-"""Maximum attestations per view: a small part of a proposal's capacity."""
+"""Maximum attestations per view: a small part of a proposal's capacity.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The smallest are attested last.
+"""
 DELIVERY_BLOCKS = 600
 """Lifetime on contracts that count blocks. An undelivered attestation is then sealed again."""
 _KINDS = {"Filled": OrderStage.FILLED, "Unfilled": OrderStage.EXPIRED}

@@ -56,7 +56,10 @@ NAME = "coins"
 MOVE_AFTER_S = 60 * 86_400
 """Coins are moved at this age, 15 days before they stop counting as collateral."""
 MAX_PAYMENTS = 512
-"""Maximum payments in flight on one ledger: enough to fill a block or two."""
+"""Maximum payments in flight on one ledger: enough to fill a block or two.
+
+Flood: each place takes an account with real coins. Later payments wait.
+"""
 KEY_MOVE_SLOTS = 128
 """The part of `MAX_PAYMENTS` that only moves to a new key can take (rule set 3)."""
 _SPARE_BLOCKS = 2

@@ -64,11 +64,20 @@ COMMIT_WITHIN_S = 3 * 86_400
 escape six days after the deadline, so its payer could take it back while the others commit.
 """
 MAX_FLOWS = 512
-"""Maximum outcomes stored. Half the slots are reserved for commits, so aborts cannot fill all."""
+"""Maximum outcomes stored. Half the slots are reserved for commits, so aborts cannot fill all.
+
+Flood: anyone can prepare flows for a dollar and the gas. The largest get the next free slots.
+"""
 MAX_EVALUATED_FLOWS = 128
-"""Undecided flows evaluated per view, in shuffled order, so spam can delay but not block others."""
+"""Undecided flows evaluated per view: the largest, and a shuffled sample of the others.
+
+Flood: anyone can prepare flows for a dollar and the gas. Small ones take turns.
+"""
 MAX_PER_VIEW = 32
-"""Maximum outcome decisions per view: a small part of a proposal's capacity."""
+"""Maximum outcome decisions per view: a small part of a proposal's capacity.
+
+Flood: anyone can prepare flows for a dollar and the gas. The rest follow in later views.
+"""
 DELIVERY_BLOCKS = 600
 """Lifetime on contracts that count blocks. An undelivered outcome is then sealed again."""
 

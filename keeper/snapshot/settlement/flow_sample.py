@@ -29,7 +29,10 @@ SAMPLE = 128
 LARGE_MULTIPLE = dust.MIN_CAPITAL_UUSD // dust.DUST_UUSD
 """A large leg holds this many dust thresholds, about 100 dollars. No view ranks smaller ones."""
 MAX_LARGEST = 64
-"""Undecided flows that every view reads for their size: half of those that it evaluates."""
+"""Undecided flows that every view reads for their size: half of those that it evaluates.
+
+Flood: anyone can prepare flows for a dollar and the gas. Smaller ones are left to the sample.
+"""
 _Minimums = tuple[tuple[bytes, int], ...]
 """Each listed token with its dust threshold."""
 _Legs = tuple[list[bytes], list[tuple[int, bytes]]]

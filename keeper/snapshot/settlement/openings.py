@@ -25,7 +25,10 @@ from keeper.snapshot.flow_state import FlowOpening
 from keeper.snapshot.settlement.reductions import opens, trading_account
 
 MAX_OPENINGS = 1_024
-"""Held openings on one chain, about 120 kB of state. Each needs a funded account with credit."""
+"""Held openings on one chain, about 120 kB of state.
+
+Flood: each needs a funded account with credit. A further flow waits until its deadline.
+"""
 
 _Risks = Counter[tuple[bytes, bool]]
 """(market, whether long) → the pool's loss in µUSD if the price gaps in favour of that side."""

@@ -21,7 +21,11 @@ from keeper.snapshot.flow_state import CountedClose, FlowState
 
 Market = tuple[ChainId, bytes]
 MAX_COUNTED_CLOSES = 1_024
-"""Positions whose closes the state records. Each close of a further position counts in full."""
+"""Positions whose closes the state records.
+
+Flood: each needs an account with a position. Each close of a further position counts in full
+against the limit on reductions.
+"""
 
 
 def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:

@@ -229,6 +229,7 @@ NOT_FILLABLE = {
         "keeper.snapshot.rotation MAX_EXCLUDED",
     ),
     "It counts this keeper's own attempts or acts.": _names(
+        f"{_DUTIES}.used_leaves MAX_QUERIES",
         "keeper.network.epoch.catch_up MAX_ROUNDS",
         "keeper.network.epoch.final_state MAX_POLLS MAX_BACKOFF_FACTOR MAX_FETCHES",
         "keeper.network.epoch.manager MAX_RECORD_ATTEMPTS",

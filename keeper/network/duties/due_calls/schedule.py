@@ -19,9 +19,11 @@ from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFun
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
-"""Calls simulated in one poll. Anyone with $100 in each of many accounts can list more. Half are
-the most valuable new ones. The rest are this member's own and the least recently simulated, with
-dust last."""
+"""Calls simulated in one poll. Half are the most valuable new ones. The rest are this member's own
+and the least recently simulated.
+
+Flood: each account with $100 can list a call. Dust is simulated last.
+"""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
 QUIET_FILL_AGES_S = range(28, 46)

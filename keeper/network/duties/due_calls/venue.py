@@ -21,7 +21,11 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 
 MAX_UNPAID = 64
-"""The unpaid queues that are listed at once, the largest first. One poll simulates that many."""
+"""The unpaid queues that are listed at once. One poll simulates that many.
+
+Flood: each account with $100 can queue closes that the venue cancels. The smallest wait, and no
+paid order does.
+"""
 FIRST_VIEW_S = 30.0
 """A member that has just started waits this long for agreed prices before it fires without them."""
 OPENING_S = MIN_CREDIT_LEFT_S - 35

@@ -36,7 +36,11 @@ from policies.records.income import IncomeKind
 log = structlog.get_logger(__name__)
 
 MAX_ORDERS = 256
-"""The largest unfinalized orders that are kept, so that spam must lock more than they do."""
+"""The unfinalized orders that are kept.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The smallest wait until they are
+final.
+"""
 MAX_SETTLED = 16
 """The fills that one round settles. Each takes two or three requests, which delay the policy."""
 _TABLE = """CREATE TABLE early_fills (id BLOB PRIMARY KEY, data_hash BLOB, origin INTEGER,

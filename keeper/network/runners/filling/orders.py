@@ -27,7 +27,10 @@ from policies import api
 from policies.records.income import IncomeEntry
 
 MAX_ORDERS = 256
-"""Orders per view. Those with the largest input come first, so spam must lock more than they do."""
+"""Orders in a policy's view.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The smallest are left out.
+"""
 
 
 def orders_of(

@@ -68,9 +68,16 @@ log = structlog.get_logger(__name__)
 TURN_MS = 4_000
 """Time for one keeper to deliver and have it mined before the next one may try."""
 MAX_ORDERS = 512
-"""Orders that one round considers besides the auctioned ones, largest first."""
+"""Orders that one round considers besides the auctioned ones.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The smallest are left out.
+"""
 MAX_BIDS = 16
-"""Orders that one round bids for; each needs a simulated transfer first."""
+"""Orders that one round bids for; each needs a simulated transfer first.
+
+Flood: anyone can open orders, whose input is locked meanwhile. The policy's last choices wait for
+another round.
+"""
 
 
 class Filler(PolicyLoop):

@@ -14,7 +14,11 @@ from keeper.snapshot.settlement.deliverable import Deliverable
 CHECK_S = 30.0
 """The interval for looking for rivals' fills. An order stays open until such a fill is final."""
 MAX_ORDERS = 16
-"""Outsiders can make deliveries fail, and each listed order costs one call in each check."""
+"""The failed orders that are listed. Each costs one call in each check.
+
+Flood: outsiders can make deliveries fail. Further orders are not listed, while the alert stands for
+the earlier ones.
+"""
 
 
 class UndeliveredOrders:

@@ -47,7 +47,10 @@ MAX_OFFERS = 3
 DEFERRED_S = 600.0
 """The attempts for an order are forgotten this long after the last one."""
 MAX_BIDS = 24
-"""Bids per round, which leaves places in the keeper's one commitment for liquidations."""
+"""Bids per round, which leaves places in the keeper's one commitment for liquidations.
+
+Flood: each standby order locks its funds. The policy's last choices wait for another round.
+"""
 FRESH_S, READ_S = 10.0, 5.0
 """The age up to which the inventory is not read again for a bid, and how long that may take."""
 LOAN_WAIT_S = 10.0

@@ -27,7 +27,11 @@ from keeper.snapshot.settlement.standby_book import StandbyBook, StandbyStage
 from keeper.venues.deployments import known_deployments, qualified_section_name, section_of
 
 MAX_WATCHED = 2_000
-"""Orders that a keeper watches besides its own duties. Each loan is then read once a minute."""
+"""Orders that a keeper watches besides its own duties. Each loan is then read once a minute.
+
+Flood: each standby order locks its funds. Orders without a duty are left out first, and then the
+smallest.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,10 @@ QUICK_CHECK_S, QUICK_CHECKS = 15.0, 12
 """After a lock of shares has changed, so many checks follow at this interval. A single one could
 fail, or read a lagging node."""
 MAX_RETRIES = 8
-"""Payouts that one check tries on each chain. Each attempt costs ten calls."""
+"""Payouts that one check tries on each chain. Each attempt costs ten calls.
+
+Flood: an owner can make its own payout fail. All take turns.
+"""
 _TABLE = "CREATE TABLE standby_payers (id BLOB PRIMARY KEY, chain INTEGER NOT NULL) WITHOUT ROWID"
 
 
