@@ -32,6 +32,7 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no type
 
 from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
+from keeper.network.status.reachability import admission_condition
 from p2p.identity import peer_id_text
 from p2p.port import Limits, StreamProtocol, Topic
 from p2p.transport.gossip_control import ENTRIES_MAX
@@ -334,6 +335,18 @@ async def test_5_a_peer_banned_during_its_handshake_is_refused(
         await eventually(lambda: not network.is_connected(attacker.me))
         assert not network.gate.traffic(attacker.me).connected
         assert await attacker.cut_off()
+
+
+async def test_a_follower_without_a_place_says_why(nursery) -> None:
+    listen = "/ip4/127.0.0.1/tcp/0"
+    member = Libp2pNetwork(seed_of(0), listen, limits=Limits(followers=0))
+    (address,) = await nursery.start(member.run)
+    follower = Libp2pNetwork(seed_of(1), listen, (f"{address}/p2p/{peer_id_text(member.me)}",))
+    follower.set_roles(ids(0), frozenset())
+    await nursery.start(follower.run)
+    await eventually(lambda: "places" in admission_condition(follower.peers()).cause)
+    member.set_roles(ids(0), ids(1))
+    await eventually(lambda: not admission_condition(follower.peers()).cause)
 
 
 async def test_5_half_open_connections_are_bounded_and_fair() -> None:

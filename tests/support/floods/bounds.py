@@ -108,7 +108,7 @@ NOT_FLOODED = {
         f"{_REPORTS}.facts EARLIER_MAX_ANSWERS", f"{LIMITS} connections"
     ),
     "It needs a stopped feed or an insolvent pool, and the largest positions come first.": _names(
-        f"{_DUTIES}.due_calls.markets MAX_WOUND_DOWN",
+        f"{_DUTIES}.due_calls.wind_down MAX_LISTED",
         f"{_AUCTION}.deleveraging MAX_TASKS MAX_HEDGES",
     ),
     "It bounds a keeper's optional trade, and an order that is left out is refunded or expires.": (

@@ -24,6 +24,8 @@ and the least recently simulated.
 
 Flood: each account with $100 can list a call. Dust is simulated last.
 """
+BATCHES_PER_POLL = 4
+"""A poll simulates further batches, up to this many, while most calls of one have become due."""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
 QUIET_FILL_AGES_S = range(28, 46)

@@ -9,6 +9,7 @@ from functools import partial
 import structlog
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Call, Fees, Simulation
 from keeper.common.aligned_sleep import aligned_sleep
@@ -21,8 +22,8 @@ from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.events import unsigned
 from keeper.network.duties.due_calls import markets, payouts, upkeep
 from keeper.network.duties.due_calls.call import KINDS, NO_PRICE_YET, UNPAID_FILLS, DueCall, GasCap
-from keeper.network.duties.due_calls.schedule import CallSchedule
-from keeper.network.duties.due_calls.submission import Submitter, repeated_results
+from keeper.network.duties.due_calls.schedule import BATCHES_PER_POLL, CallSchedule
+from keeper.network.duties.due_calls.submission import Submitter, by_transaction, repeated_results
 from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.network.duties.due_calls.venue import VenueCalls, over_cap
 from keeper.network.duties.due_calls.wind_down import WindDowns
@@ -35,7 +36,7 @@ from keeper.snapshot.reports.agreement import reported_chains
 from keeper.snapshot.reports.events import Stake
 from keeper.snapshot.reports.member import stakes_in
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import Mode
+from keeper.transactions.request import Mode, TaskOutcome
 
 log = structlog.get_logger(__name__)
 
@@ -229,13 +230,10 @@ class DueCallSender:
                     if name in ("trigger", "fill"):
                         order_failure = str(fault)
                     log.warning("due_calls_not_read", chain=chain.spec.id, error=str(fault))
-                started = await self._start(chain, name, now)
-                if name == "wind_down" and started:
-                    nursery.start_soon(self._send_together, chain, started, nursery)
-                    continue
-                for call in started:
-                    cap = chain.venue.cap(call)
-                    nursery.start_soon(self._send, chain, name, call, cap, chain.outputs[call])
+                caps = {call: chain.venue.cap(call) for call in await self._start(chain, name, now)}
+                for calls in by_transaction(caps):
+                    terms = {call: (caps[call], chain.outputs[call]) for call in calls}
+                    nursery.start_soon(self._send, chain, name, terms)
             if order_failure:
                 chain.order_reads.fail(order_failure)
             else:
@@ -259,9 +257,19 @@ class DueCallSender:
         yield from chain.wind_downs.calls(chain.orders.venue)
 
     async def _simulate(self, chain: _ChainCalls, name: str, now: float) -> None:
-        seen, client, schedule = chain.watcher.head, chain.watcher.chain, chain.schedules[name]
-        if seen is None or not (calls := schedule.to_simulate(seen, now)):
-            return
+        seen, schedule = chain.watcher.head, chain.schedules[name]
+        for _ in range(BATCHES_PER_POLL):
+            if seen is None or not (calls := schedule.to_simulate(seen, now)):
+                return
+            due = schedule.due
+            await self._simulate_batch(chain, name, calls, seen, now)
+            if name != "fill" or 2 * (schedule.due - due) < max(2, len(calls)):
+                return
+
+    async def _simulate_batch(
+        self, chain: _ChainCalls, name: str, calls: Sequence[DueCall], seen: BlockRef, now: float
+    ) -> None:
+        client, schedule = chain.watcher.chain, chain.schedules[name]
         checked = {call: call.check.data for call in calls if call.check and call.check.data}
         reads = [Call(call.to, call.data) for call in calls]
         reads += [Call(call.to, data) for call, data in checked.items()]
@@ -347,40 +355,34 @@ class DueCallSender:
                 return
         chain.found |= dict.fromkeys(reserves.items())
 
-    async def _send_together(
-        self, chain: _ChainCalls, calls: Sequence[DueCall], nursery: trio.Nursery
-    ) -> None:
-        """Send calls of one function in one transaction, or else each alone."""
-        name, outcome = calls[0].function, None
-        with suppress(RemoteFault, StoreBlockedError):  # `_send` reports a lasting one
-            outcome = await self._submitter.submit_batch(chain.watcher, calls)
-        if outcome is not None:
-            self._sent.labels(name, outcome.status.value).inc()
-        for call in calls:
-            if outcome is not None and outcome.succeeded:
-                chain.schedules[name].finish(call)
-            else:
-                nursery.start_soon(self._send, chain, name, call, None, b"")
-
     async def _send(
-        self, chain: _ChainCalls, name: str, call: DueCall, cap: GasCap | None, output: bytes
+        self, chain: _ChainCalls, name: str, calls: Mapping[DueCall, tuple[GasCap | None, bytes]]
     ) -> None:
-        failure = ""
+        """Send the calls of one transaction. Each has its cap and its simulated result."""
+        failure, call = "", next(iter(calls))
         submit = self._submitter.submit_unpaid if name == _UNPAID else self._submitter.submit
         try:
-            for outcome, outputs in await submit(chain.watcher, call, cap, output):
+            outcomes = await self._submitter.submit_shared(chain.watcher, [*calls])
+            if not any(outcome.succeeded for outcome, _ in outcomes):
+                singles = [partial(submit, chain.watcher, it, *calls[it]) for it in calls]
+                outcomes += [outcome for single in await gather(singles) for outcome in single]
+            for outcome, outputs in outcomes:
                 if not outcome.succeeded and outcome.reason is not Reason.MODE_OFF:
                     failure = outcome.detail or outcome.reason or outcome.status
-                status = outcome.status.value
-                self._sent.labels(call.function, status).inc()
-                log.debug("due_call_sent", what=call.description, chain=call.chain, status=status)
-                if call.function == "fill":
-                    self._filled.labels(status).inc(max(1, len(outputs)))
-                    if outcome.succeeded and (fees := sum(unsigned(one, 0) for one in outputs)):
-                        self._earned(key=outcome.transaction, uusd=fees)
+                self._record(call, outcome, outputs)
         except (RemoteFault, StoreBlockedError) as fault:
             failure = str(fault)
             what = call.description
             log.warning("due_call_not_sent", what=what, chain=call.chain, error=str(fault))
         finally:
-            chain.schedules[name].finish(call, failure)
+            for sent in calls:
+                chain.schedules[name].finish(sent, failure)
+
+    def _record(self, call: DueCall, outcome: TaskOutcome, outputs: Sequence[bytes]) -> None:
+        status = outcome.status.value
+        self._sent.labels(call.function, status).inc()
+        log.debug("due_call_sent", what=call.description, chain=call.chain, status=status)
+        if call.function == "fill":
+            self._filled.labels(status).inc(max(1, len(outputs)))
+            if outcome.succeeded and (fees := sum(unsigned(one, 0) for one in outputs)):
+                self._earned(key=outcome.transaction, uusd=fees)

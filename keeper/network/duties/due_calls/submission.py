@@ -1,10 +1,12 @@
 """Turn a due call into transactions within its cap.
 
 A repeated call, such as the fills of one account, is one Multicall3 transaction. On a chain without
-that contract, its transactions are sent together.
+that contract, its transactions are sent together. Many accounts' fills share transactions too, so
+that an owner gains no time by splitting an order.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
 
@@ -20,8 +22,11 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.network.duties.batches import ChainBatches, aggregate3, batch_results
 from keeper.network.duties.due_calls.call import KINDS, DueCall, GasCap
+from keeper.network.duties.due_calls.orders import MAX_FILLS
 from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.transactions.executor import Executor
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
+from keeper.transactions.profiles import TransactionProfile
 from keeper.transactions.request import TaskOutcome
 
 Outcomes = list[tuple[TaskOutcome, Sequence[bytes]]]
@@ -58,14 +63,6 @@ class Submitter:
         self._unpaid_gas.labels(call.chain).inc(uusd / PPM)
         return outcomes
 
-    async def submit_batch(self, watcher: Watcher, calls: Sequence[DueCall]) -> TaskOutcome | None:
-        """Return the outcome of one transaction with calls of one function; None without one."""
-        kind, why = KINDS[calls[0].function], calls[0].description
-        why += f", and {len(calls) - 1} more" if len(calls) > 1 else ""
-        batches = ChainBatches(watcher.chain, self._executor, kind.profile, why)
-        sent = await batches.send([ContractCall(call.chain, call.to, call.data) for call in calls])
-        return sent.outcome if sent else None
-
     async def submit(
         self, watcher: Watcher, call: DueCall, cap: GasCap | None, output: bytes
     ) -> Outcomes:
@@ -77,13 +74,8 @@ class Submitter:
             wei = cap.uusd * self._executor.wei_per_usd(call.chain) // (PPM * times)
             # A small cap could otherwise block the account's later nonces in a gas spike.
             profile = replace(profile, cap_wei=wei, urgent=cap.is_for_trigger or cap.is_unpaid)
-        if times > 1:
-            # The gas of a fill varies too much to reuse the estimate of an earlier batch.
-            batches = ChainBatches(watcher.chain, self._executor, profile, call.description)
-            sent = await batches.send([plain] * times)
-            if sent is not None and sent.outcome is not None:
-                filled = sum(event.topics[:1] == (FILLED_TOPIC,) for event in sent.logs)
-                return [(sent.outcome, sent.outputs[:filled])]
+        if times > 1 and (batch := await self._batch(watcher, [call] * times, profile)):
+            return batch
         deadline = watcher.time + profile.lifetime_s
         salt = f"{call.chain} {call.occasion} {deadline}".encode() + call.to + plain.data
         requests = [
@@ -92,6 +84,46 @@ class Submitter:
         ]
         outcomes = await self._executor.submit_together(requests, wait_for_finality=False)
         return [(outcome, [output]) for outcome in outcomes]
+
+    async def submit_shared(self, watcher: Watcher, calls: Sequence[DueCall]) -> Outcomes:
+        """Send several calls of one function in one transaction. Without an outcome, none was."""
+        if len(calls) > 1:
+            with suppress(RemoteFault):  # each call's own transaction reports a lasting one
+                return await self._batch(watcher, calls, KINDS[calls[0].function].profile)
+        return []
+
+    async def _batch(
+        self, watcher: Watcher, calls: Sequence[DueCall], profile: TransactionProfile
+    ) -> Outcomes:
+        others = len(set(calls)) - 1
+        why = calls[0].description + f" and of {others} more" * bool(others)
+        # The gas of a fill varies too much to reuse the estimate of an earlier batch.
+        batches = ChainBatches(watcher.chain, self._executor, profile, why)
+        sent = await batches.send([ContractCall(call.chain, call.to, call.data) for call in calls])
+        if sent is None or sent.outcome is None:
+            return []
+        filled = sum(event.topics[:1] == (FILLED_TOPIC,) for event in sent.logs)
+        return [(sent.outcome, sent.outputs[:filled])]
+
+
+def by_transaction(caps: Mapping[DueCall, GasCap | None]) -> list[list[DueCall]]:
+    """Group the calls of one function that are sent now.
+
+    Wind-downs share a transaction, so that no feed resumes between a hedge's sides. Single paid
+    fills without a trigger do if there are too many to send at once.
+    """
+    if any(call.function == "wind_down" for call in caps):
+        return [list(caps)]
+    plain = [
+        call
+        for call, cap in caps.items()
+        if cap and call.function == "fill" and cap.times == 1
+        if not (cap.is_for_trigger or cap.is_unpaid)
+    ]
+    shared = plain if len(plain) > MAX_IN_FLIGHT // 2 else []
+    groups = {shared[at]: shared[at : at + MAX_FILLS] for at in range(0, len(shared), MAX_FILLS)}
+    later = set(shared) - groups.keys()
+    return [groups.get(call, [call]) for call in caps if call not in later]
 
 
 async def repeated_results(

@@ -18,7 +18,10 @@ from keeper.settings.network import ChainSpec
 LEAD_S = 60
 """Members simulate the calls from this long before a feed is retired, to miss no block."""
 MAX_LISTED = 64
-"""The calls of one market that are listed at once. Each closed position makes room for the next."""
+"""The calls of one market that are listed at once. Each closed position makes room for the next.
+
+Flood: each account with $100 can hold a position there. The smallest are closed last.
+"""
 REFRESH_S = 60
 """The interval at which a retired market's positions are read again."""
 

@@ -3,10 +3,15 @@
 import pytest
 import trio
 
+from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S, ORDERED_TOPIC
 from keeper.network.duties.due_calls import schedule
+from keeper.network.duties.due_calls.call import NO_PRICE_YET, DueCall, GasCap
 from keeper.network.duties.due_calls.sender import POLL_S
+from keeper.network.duties.due_calls.submission import by_transaction
+from keeper.node.monitoring import overdue
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from tests.support.due_calls import run_member
-from tests.unit.network.duties.test_trigger_duty import FEE, Venue, account_id
+from tests.unit.network.duties.test_trigger_duty import ETH_USD, FEE, Venue, account_id
 
 CROWD = range(10_000, 11_000)
 PRICED_AFTER_S = 32
@@ -48,3 +53,27 @@ async def test_an_order_is_filled_as_soon_beside_smaller_ones(
     monkeypatch.setattr(schedule, "BATCH_SIZE", 8)
     alone = await last_fill_s(range(owners), dollars, 0)
     assert await last_fill_s(range(owners), dollars, crowd_dollars) <= alone + 2 * POLL_S
+
+
+async def test_an_opening_that_waits_is_overdue_before_its_credit_can_expire(autojump_clock):
+    venue = Venue(revert=NO_PRICE_YET)
+    for number, dollars in ((1, 50_000), (2, 3)):
+        size = dollars * venue.unit // 1_000
+        venue.emit((ORDERED_TOPIC, account_id(number)), 1, ETH_USD, size, 0, 0)
+    venue.close(3, 50_000)
+    await run_member(venue.setting, venue, 10, venue.snapshot)
+    (work,) = (work for work in venue.pending if work.name == "opening")
+    assert work.about == account_id(1)
+    assert work.cause == "its credit can expire, and the feed has no price for it"
+    alert_s = work.expected_s + 2 * overdue.POLL_S + ALERT_KINDS[overdue.KIND].raise_after_s
+    assert alert_s < MIN_CREDIT_LEFT_S
+
+
+def test_many_plain_fills_share_transactions_in_the_order_of_their_value():
+    fills = [DueCall(1, b"", "fill", (account_id(number),)) for number in range(40)]
+    caps = dict.fromkeys(fills, GasCap(20, 1))
+    assert by_transaction(dict(list(caps.items())[:8])) == [[call] for call in fills[:8]]
+    caps[fills[0]] = GasCap(1, 1, is_for_trigger=True)
+    caps[fills[39]] = GasCap(20, 1, times=2)
+    groups = [fills[:1], fills[1:17], fills[17:33], fills[33:39], fills[39:]]
+    assert by_transaction(caps) == groups

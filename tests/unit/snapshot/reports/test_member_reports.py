@@ -221,8 +221,8 @@ def test_a_new_deposit_of_100_dollars_is_reported_under_three_blocks(
 @pytest.mark.parametrize(("places", "numbers"), [(1, []), (2, [3]), (3, [2, 3])])
 def test_a_depositor_that_asks_for_credit_gets_the_first_free_place(monkeypatch, places, numbers):
     monkeypatch.setattr(member, "MAX_CONFIRMED", places)
-    recent = read(*(deposit(200 * USD, number) for number in range(1, 5)), request(3))
-    agreed = dict.fromkeys([key(CONFIRMED), key(DEPOSITS), key(DEPOSITS, 2)], Fact(200 * USD))
+    recent = read(*(deposit(999 * USD, number) for number in range(1, 5)), request(3))
+    agreed = dict.fromkeys([key(CONFIRMED), key(DEPOSITS), key(DEPOSITS, 2)], Fact(999 * USD))
     assert sorted(report(recent, agreed=agreed).facts) == [
         key(CONFIRMED, number) for number in numbers
     ]
@@ -255,23 +255,39 @@ def test_a_request_needs_100_dollars_and_a_nonce_after_the_credit_in_flight(
 @pytest.mark.parametrize(
     ("members", "count"), [(4, 48), (32, 24), (77, 9)]
 )  # 6 KiB, or a share of 96 KiB, at 128 bytes each
-def test_the_newest_requests_get_half_of_the_places(members, count):
+def test_the_newest_requests_get_a_third_of_the_places(members, count):
     recent = read(
         *(event for number in range(50) for event in (deposit(1, number), request(number)))
     )
     found = report(recent, setting=replace(SETTING, members=(USER,) * members))
     numbers = {account[-1] for _, account, _, _ in found.requests}
     assert len(numbers) == count
-    assert numbers >= set(range(50 - count // 2, 50))
+    assert numbers >= set(range(50 - count // 3, 50))
 
 
-def test_older_requests_take_turns_at_the_other_half(monkeypatch):
+def test_older_requests_take_turns_beside_the_largest_and_the_newest(monkeypatch):
     monkeypatch.setattr(member, "MAX_REPORT_BYTES", 6 * 128)
-    recent = read(
-        *(event for number in range(8) for event in (deposit(1, number), request(number)))
-    )
-    chosen = [{seen[1][-1] for seen in report(recent, tick=tick).requests} for tick in range(12)]
-    assert (set.intersection(*chosen), set.union(*chosen)) == ({5, 6, 7}, set(range(8)))
+    asking = ((deposit(at % 4 * USD + 1, at), request(at, 9 * USD)) for at in range(12))
+    recent = read(*(event for events in asking for event in events))
+    chosen = [{seen[1][-1] for seen in report(recent, tick=tick).requests} for tick in range(40)]
+    assert (set.intersection(*chosen), set.union(*chosen)) == ({7, 10, 11}, set(range(12)))
+
+
+def test_small_deposits_cannot_take_every_place(monkeypatch):
+    monkeypatch.setattr(member, "MAX_CONFIRMED", 16)
+    small = [deposit(100 * USD, number) for number in range(2, 30)]
+    agreed = report(read(*small)).facts
+    assert len(agreed) == 9
+    assert list(report(read(*small, deposit(200 * USD)), agreed=agreed).facts) == [key(CONFIRMED)]
+
+
+def test_the_largest_account_is_corrected_first(monkeypatch):
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", 200)
+    numbers = range(1, 6)
+    recent = read(*(deposit(9 * USD, number) for number in numbers))
+    agreed = {key(DEPOSITS, number): Fact(USD) for number in numbers}
+    funds = [balance(padded(number), number * 100 * USD) for number in numbers]
+    assert list(report(recent, *funds, agreed=agreed).facts) == [key(DEPOSITS, 5)]
 
 
 @pytest.mark.parametrize(
