@@ -1,6 +1,7 @@
 """Floods beyond the real bounds, on the terms of a real network. Each story returns its figures."""
 
 import resource
+import sys
 import time
 from collections.abc import Sequence
 from functools import partialmethod
@@ -107,7 +108,9 @@ class Orders:
                 if log["topics"][1] in waiting and int(log["data"][130:194], 16):  # it has traded
                     waiting.remove(log["topics"][1])
                     filled = last
-        return TIMEOUT_S if waiting else (filled - ordered) * BLOCK_S
+        seconds = TIMEOUT_S if waiting else (filled - ordered) * BLOCK_S
+        sys.stderr.write(f"{owners:,} openings beside {len(dust):,} dust orders: {seconds} s\n")
+        return seconds
 
     async def measure(self) -> dict[str, Any]:
         """Return the waits of one opening alone and beside dust, and of a split one."""
