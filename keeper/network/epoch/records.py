@@ -46,7 +46,10 @@ POLL_S = 3.0
 RETRY = Backoff(POLL_S, 60.0)
 """The pause between two searches for a record that no peer has supplied."""
 MAX_ASKED = 40
-"""The peers that one search asks, members and bonded keepers first. Anyone can be a follower."""
+"""The peers that one search asks.
+
+Flood: anyone can be a follower. Members and bonded keepers are asked first.
+"""
 
 
 @dataclass(frozen=True, slots=True)

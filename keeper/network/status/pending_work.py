@@ -21,8 +21,12 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.outcomes import Refusal, blocked_text
 from keeper.snapshot.settlement.order_book import value_uusd
 
-MAX_JUDGED = 16
-"""The largest unanswered withdrawals whose reasons are computed. Each needs a valuation."""
+MAX_JUDGED = 256
+"""The largest unanswered withdrawals whose reasons are computed. A view judges as many.
+
+Flood: funded accounts can keep refused requests open. Smaller ones then raise no alert on a member,
+but `account show` gives each its reason.
+"""
 _OWNERS_REASONS = Refusal.NOT_FREE, Refusal.NOT_HELD, Refusal.TOO_SMALL, Refusal.EXITING
 _QUEUED = "it waits for a place in the queue of releases"
 

@@ -123,10 +123,12 @@ NOT_FLOODED = {
     "What is left out is served in turn, or fetched again.": _names(
         f"{_CLEARING}.borrowing MAX_CHARGED",
         f"{_RUNNERS}.standby.payouts MAX_RETRIES",
+        "keeper.network.epoch.records MAX_ASKED",
         "keeper.snapshot.archive MAX_REQUESTED",
     ),
     "What is left out is a detail of a display, or a peer's history.": _names(
         f"{_RUNNERS}.filling.undelivered MAX_ORDERS",
+        "keeper.network.status.pending_work MAX_JUDGED",
         "keeper.network.status.snapshots MAX_SEARCHED",
         "keeper.snapshot.outcomes MAX_REMEMBERED",
         "keeper.web.server MAX_STREAMS",
@@ -233,6 +235,7 @@ NOT_FILLABLE = {
         "keeper.network.epoch.catch_up MAX_ROUNDS",
         "keeper.network.epoch.final_state MAX_POLLS MAX_BACKOFF_FACTOR MAX_FETCHES",
         "keeper.network.epoch.manager MAX_RECORD_ATTEMPTS",
+        "keeper.network.epoch.next_committee MAX_SEARCHES",
         "keeper.network.epoch.state_transfer MAX_REFUSALS",
         f"{_RUNNERS}.auction.bidder MAX_ROUNDS",
         f"{_RUNNERS}.auction.predictions MAX_REMEMBERED",
