@@ -736,6 +736,18 @@
      }
     },
     {
+     "alert": "KeeperTurnedAway",
+     "expr": "keeper_trouble{kind=\"turned_away\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Members turn this node away.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Wait for a free place, or post a bond. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperChainBehind",
      "expr": "keeper_trouble{kind=\"chain_behind\"} > 0",
      "for": "0s",
