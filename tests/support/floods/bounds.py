@@ -165,6 +165,7 @@ NOT_FILLABLE = {
     "Each peer or account has its own, and can fill no other.": _names(
         f"{_DUTIES}.due_calls.orders MAX_FILLS",
         "keeper.network.status.snapshots MAX_ACCOUNTS_PER_OWNER",
+        "keeper.snapshot.account_basis MAX_FLOW_LEGS",
         "keeper.snapshot.bounds MAX_PER_ACCOUNT",
         f"{_AUCTION}.close_plan MAX_STEPS MAX_HALVINGS",
         f"{_AUCTION}.task MAX_LEGS",
