@@ -35,8 +35,8 @@ COSTLY = (
     "deleverage",
 )
 """A case of these stories takes several times longer, so they come last."""
-LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4}
-"""The lives of a borrower, a hedger and a trader, by their benchmarks."""
+LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4, "committee_lives": 2}
+"""The lives of a borrower, a hedger, a trader and a committee, by their benchmarks."""
 PROCESSES = (os.cpu_count() or 1) + 1
 """One more than there are cores, because a story waits for blocks while it is built."""
 _PASSED = 100

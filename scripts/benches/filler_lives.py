@@ -14,74 +14,33 @@ from tests.support.faults import clock
 
 clock.install()
 
-import argparse
-import json
-import resource
 import tempfile
-import traceback
-from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
 from scripts.benches._figure import at_most, figure
-from scripts.benches._forked_lives import run_lives
+from scripts.benches._resumable_lives import outcomes_of, parser_of
 from tests.support.filler_lives.checker import GOAL_S, LifeOutcome
 from tests.support.filler_lives.life import Life, set_up_of
 from tests.support.filler_lives.plan import Plan
 from tests.support.filler_lives.world import run_in_world
 
 
-def parse() -> argparse.Namespace:
-    """Return the options."""
-    parser = argparse.ArgumentParser(description="Run seeded lives of a filler.")
-    add = parser.add_argument
-    add("--seeds", default="0:20", help="FIRST:END, or seeds with commas")
-    add("--results", type=Path, help="a file of finished lives; repeat the command to continue")
-    add("--retry", action="store_true", help="run the failed lives of that file again")
-    add("--workers", type=int, default=1, help="the lives that run at once")
-    add("--minutes", type=int, help="end each life after so many minutes")
-    add("--verbose", action="store_true", help="show the events of every life")
-    return parser.parse_args()
-
-
-def live(seed: int, cut_s: int | None) -> LifeOutcome:
-    """Return the outcome of one life. An unexpected error counts as a violation."""
-    outcome, plan = LifeOutcome(seed), Plan.of(seed)
-    try:
-        with tempfile.TemporaryDirectory() as folder:
-            choices = set_up_of(plan, Path(folder))
-            run_in_world(choices, lambda world: Life(plan, world, outcome).run(cut_s))
-    except Exception:  # noqa: BLE001  the other lives go on
-        outcome.violations.append(f"Recovery: the life ended early: {traceback.format_exc()}")
-    usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
-    outcome.cpu_s = sum(usage.ru_utime + usage.ru_stime for usage in usages)
-    return outcome
-
-
-def record(outcome: LifeOutcome, options: argparse.Namespace) -> None:
-    """Store a life's outcome, and show its events if it has failed."""
-    if options.results:
-        with options.results.open("a") as file:
-            file.write(json.dumps(asdict(outcome)) + "\n")
-    if outcome.violations or options.verbose:
-        replay = f"scripts/bench filler_lives --seeds {outcome.seed} --verbose"
-        sys.stderr.write("\n  ".join([replay, *outcome.events, *outcome.violations]) + "\n")
+def live(cut_s: int | None, outcome: LifeOutcome) -> None:
+    """Play one life."""
+    plan = Plan.of(outcome.seed)
+    with tempfile.TemporaryDirectory() as folder:
+        choices = set_up_of(plan, Path(folder))
+        run_in_world(choices, lambda world: Life(plan, world, outcome).run(cut_s))
 
 
 def main() -> bool:
     """Print the figures, and return whether all meet their goals."""
-    options, done = parse(), dict[int, LifeOutcome]()
-    first, colon, end = options.seeds.partition(":")
-    seeds = range(int(first), int(end)) if colon else list(map(int, first.split(",")))
-    if options.results and options.results.exists():
-        rows = map(json.loads, options.results.read_text().splitlines())
-        done = {row["seed"]: LifeOutcome(**row) for row in rows}
-    due = [seed for seed in seeds if seed not in done or (options.retry and done[seed].violations)]
-    one_life = partial(live, cut_s=options.minutes and 60 * options.minutes)
-    for outcome in run_lives(due, options.workers, one_life, LifeOutcome):
-        record(outcome, options)
-        done[outcome.seed] = outcome
-    lives = [done[seed] for seed in seeds]
+    parser = parser_of("Run seeded lives of a filler.")
+    parser.add_argument("--minutes", type=int, help="end each life after so many minutes")
+    options = parser.parse_args()
+    cut_s = options.minutes and 60 * options.minutes
+    lives = outcomes_of("filler_lives", options, LifeOutcome, partial(live, cut_s))
     resumed = [life.resumed_s for life in lives if life.resumed_s is not None]
     figure("filler_lives_run", len(lives), "lives")
     figure("filler_lives_cpu", sum(life.cpu_s for life in lives) / len(lives), "s per life")

@@ -1,0 +1,32 @@
+"""Lives of a committee. They replace the system clocks, so each runs in its own process."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.committee_lives.plan import Event, Mishap, Plan
+from tests.support.shared_data import ROOT
+
+
+def test_any_twenty_seeds_in_a_row_have_every_change_and_mishap():
+    plans = [Plan.of(seed) for seed in range(7, 27)]
+    assert {event for plan in plans for event in plan.events} == set(Event)
+    assert {plan.mishap for plan in plans} == {None, *Mishap}
+
+
+@pytest.mark.long
+@pytest.mark.anvil
+@pytest.mark.usefixtures("anvil_binary")
+@pytest.mark.parametrize(
+    ("seed", "reached"),
+    [(5, "advice_followed"), (6, "kills_before_seal"), (2, "upgrades")],
+    ids=["a forgotten key", "a view without a seal", "an old share beside release 0.6.0"],
+)
+def test_a_life_has_no_violation(seed, reached):
+    command = [sys.executable, "-m", "scripts.benches.committee_lives", f"--seeds={seed}"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr[-6000:] + done.stdout
+    figures = {row["name"]: row["value"] for row in map(json.loads, done.stdout.splitlines())}
+    assert figures[f"committee_lives_{reached}"] >= 1

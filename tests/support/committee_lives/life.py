@@ -1,0 +1,363 @@
+"""Play the events of a committee's life."""
+
+import random
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from itertools import count
+
+import trio
+
+from keeper.contracts import encode_call
+from keeper.devnet import launch
+from keeper.devnet.cluster import KeeperProcess
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.rotation import is_closed
+from keeper.transactions.key_derivation import role_address
+from keeper.transactions.request import SenderRole
+from p2p.frost.ceremony import Ceremony
+from scripts.benches._trader_waits import HUB
+from scripts.benches._wind_down_network import ADMIN, DAY_S, HOUR_S
+from tests.support.committee_lives.checker import Checker, LifeEnded, LifeOutcome
+from tests.support.committee_lives.network import CHAINS, CommitteeNetwork, until
+from tests.support.committee_lives.operators import Operators
+from tests.support.committee_lives.plan import Mishap, Plan
+from tests.support.committee_lives.traders import Traders
+from tests.support.faults import clock
+
+POOL_USD = 1_000_000
+CHANGE_S = 150
+"""The running time in which members must propose or activate a committee change."""
+SEAL_DELAY_GOAL_S = 60
+CEREMONY_MESSAGES = 12
+"""A member of four receives at least this many messages in a ceremony."""
+_ACTIVATE = encode_call("Committee", "activate", [])[:4]
+
+
+class Life:
+    """One life. Each event ends with calm keepers, and with the traders served or informed."""
+
+    def __init__(self, plan: Plan, net: CommitteeNetwork, outcome: LifeOutcome) -> None:
+        self._plan, self._net, self._outcome = plan, net, outcome
+        self._chance = random.Random(f"life {plan.seed}")
+        self._operators, self._traders = Operators(net, self._note), Traders(net)
+        self._checker = Checker(net, self._operators, self._traders, outcome, self._note)
+        self._began, self._is_crash_due = clock.now(), False
+        self._mishap = plan.mishap
+        self._leavers: list[KeeperProcess] = []
+
+    def _note(self, text: str) -> None:
+        self._outcome.events.append(f"{clock.now() - self._began:9,.0f} s  {text}")
+
+    async def run(self) -> None:
+        """Play the life, and record its outcome."""
+        self._note(str(self._plan))
+        with suppress(LifeEnded):
+            await self._begin()
+            for index, event in enumerate(self._plan.events):
+                self._note(event.upper())
+                self._is_crash_due = index == self._plan.crash_in
+                await getattr(self, event)()
+                await self._checker.check_requests()
+                await self._operators.back_up(*self._net.running)
+            await self._end()
+        self._outcome.advice_followed = self._operators.followed
+
+    async def _begin(self) -> None:
+        net = self._net
+        await self._traders.deposit()
+        await net.begin(POOL_USD)
+        if self._plan.has_follower:
+            await net.pause()
+            await net.add_keeper(launch.BOND_WEI // 10)
+            await net.proceed()
+        await self._operators.back_up(*net.members)
+        await self._traders.open()
+        await self._operators.back_up(*net.running)
+        await self._upgrade(self._chance.sample(net.members, 2))
+
+    async def _upgrade(self, keepers: Sequence[KeeperProcess]) -> None:
+        for keeper in keepers:
+            if keeper.home in self._net.outdated:
+                await self._operators.upgrade(keeper)
+                await self._checker.recover()
+
+    async def _end(self) -> None:
+        """Finish the upgrades, wait out every block on withdrawals, and pay out the leavers."""
+        net = self._net
+        self._note("END")
+        await self._upgrade(net.running)
+        for seconds in (0, 0, HOUR_S, 7 * DAY_S, 0):
+            await self._pass(seconds)
+            if await until(self._traders.is_paid, 24):
+                break
+        await self._checker.recover()
+        await net.stop(*net.running)
+        if self._leavers:
+            await net.pass_time(14 * DAY_S)
+        for keeper in self._leavers:
+            receiver = f"--to 0x{net.owner(ADMIN).hex()}"
+            await self._operators.run(
+                keeper, f"network bond withdraw --admin-key {ADMIN}.key {receiver}"
+            )
+        await self._checker.finish()
+
+    # steps of several events
+
+    async def _pass(self, seconds: float = 0) -> None:
+        await self._net.pass_time(seconds)
+        await self._net.seals(self._net.running)
+
+    async def _withdraw(self) -> bool:
+        is_new = await self._traders.withdraw()
+        self._outcome.withdrawals += is_new
+        return is_new
+
+    async def _crash_if_due(self) -> None:
+        if self._is_crash_due:
+            self._note("the price falls")
+            self._is_crash_due = False
+            await self._traders.crash()
+
+    async def _upgraded_members(self, number: int) -> list[KeeperProcess]:
+        """Choose members with today's release, because only those can be killed on cue."""
+        members = await self._net.seated()
+        self._chance.shuffle(members)
+        members.sort(key=lambda member: member.home in self._net.outdated)
+        await self._upgrade(members[:number])
+        return members[:number]
+
+    async def _restart_killed(self, victims: Sequence[KeeperProcess], down_s: float) -> bool:
+        """Wait until the victims are dead, start them again later, and return whether all died."""
+
+        async def are_dead() -> bool:
+            return not any(victim in self._net.running for victim in victims)
+
+        has_struck = await until(are_dead, CHANGE_S, every_s=1)
+        self._note(f"killed {[victim.index for victim in victims]}: {has_struck}")
+        await self._net.stop(*victims)
+        await trio.sleep(down_s)
+        await self._checker.pages()
+        await self._net.start(*victims)
+        return has_struck
+
+    async def _restore(self, keeper: KeeperProcess, *, is_oldest: bool = False) -> None:
+        """Return one keeper to a backup, a disk snapshot or its operator key."""
+        operators = self._operators
+        sources = self._chance.choice((operators.backups, operators.snapshots))[keeper.index]
+        source = sources[0] if is_oldest else self._chance.choice([*sources, None])
+        await self._net.stop(keeper)
+        await operators.restore(keeper, source)
+        await keeper.start()
+
+    async def _restore_all(
+        self, keepers: Sequence[KeeperProcess], moments: dict[int, int], down_s: float
+    ) -> None:
+        """Stop keepers, and return them to their backups with these indexes."""
+        await self._net.stop(*keepers)
+        await self._net.pass_time(down_s)
+        for keeper in keepers:
+            backups = self._operators.backups[keeper.index]
+            await self._operators.restore(keeper, backups[moments[keeper.index]])
+
+    # committee changes
+
+    async def join(self) -> None:
+        """A fifth keeper takes a seat."""
+        await self._change(await self._newcomer())
+
+    async def replace(self) -> None:
+        """A member leaves, and a newcomer takes its seat."""
+        await self._net.pause()
+        await self._leave(self._chance.choice(await self._net.seated()))
+        await self._change(await self._newcomer())
+
+    async def leave(self) -> None:
+        """A fifth keeper takes a seat, and then a founder leaves without a successor."""
+        self._is_crash_due, is_due = False, self._is_crash_due
+        await self.join()
+        self._is_crash_due = is_due
+        await self._net.pause()
+        await self._leave(self._chance.choice(self._net.members))
+        await self._change(None)
+
+    async def _newcomer(self) -> KeeperProcess:
+        await self._net.pause()
+        keeper = await self._net.add_keeper(launch.BOND_WEI // 2)
+        await self._operators.run(keeper, f"network bond post --amount {launch.BOND_WEI / 2e18}")
+        return keeper
+
+    async def _leave(self, keeper: KeeperProcess) -> None:
+        self._leavers.append(keeper)
+        if not await self._operators.leave(keeper):
+            await self._net.stop(keeper)
+
+    async def _change(self, newcomer: KeeperProcess | None) -> None:
+        net, operators = self._net, self._operators
+        mishap, self._mishap = self._mishap, None
+        self._note(f"a committee change, with the mishap: {mishap}")
+        await operators.back_up(*net.paused)
+        before = {index: len(backups) - 1 for index, backups in operators.backups.items()}
+        await self._pass()
+        victims = await self._upgraded_members(1) if mishap else []
+        if mishap is Mishap.KILL_IN_CEREMONY:
+            messages, fatal = count(1), self._chance.randint(1, CEREMONY_MESSAGES)
+            with net.killing(victims, (Ceremony, "receive"), lambda *_: next(messages) == fatal):
+                await self._restart_killed(victims, self._chance.choice((2, 20)))
+        await self._await_change(is_pending=True)
+        await self._checker.recover()
+        if mishap is Mishap.ONE_RESTORES:
+            await self._restore(victims[0])
+            await self._checker.recover(*victims)
+        elif mishap is Mishap.NEWCOMER_LEAVES and newcomer:
+            await self._leave(newcomer)
+        elif mishap in (Mishap.ALL_RESTORE, Mishap.ALL_RESTORE_LATE):
+            await self._forget_ceremony(before, is_activated=mishap is Mishap.ALL_RESTORE_LATE)
+        await self._hand_over(victims if mishap is Mishap.KILL_IN_HANDOVER else [])
+
+    async def _forget_ceremony(self, before: dict[int, int], *, is_activated: bool) -> None:
+        """All return to backups from before the ceremony, after the timelock has ended."""
+        net, keepers = self._net, self._net.running
+        await self._restore_all(keepers, before, 2 * DAY_S)
+        if is_activated:
+            await net.activate_as_outsider([one for one in keepers if one not in self._leavers])
+            await net.pass_time()
+        else:
+            for index, last in before.items():
+                del self._operators.backups[index][last + 1 :]
+        await net.start(*keepers)
+        if is_activated:
+            await self._checker.recover(seconds=2 * CHANGE_S)
+            return
+
+        async def has_new_key() -> bool:
+            await self._checker.pages()
+            await self._operators.attend()
+            statuses = [await keeper.status() or {} for keeper in net.running]
+            return any((one.get("next_committee") or {}).get("ceremony") for one in statuses)
+
+        await until(has_new_key, CHANGE_S, every_s=1)
+        await net.mine_first(_ACTIVATE, 30)
+        await self._checker.check_key()
+        if any(text.startswith("Key") for text in self._outcome.violations):
+            raise LifeEnded
+
+        async def is_replaced() -> bool:
+            ready_at: list[int] = [await net.read(at, "Committee", "ready_at") for at in CHAINS]
+            return min(ready_at) > clock.now()
+
+        await until(is_replaced, CHANGE_S)
+        await self._pass()
+        await self._checker.recover()
+
+    async def _await_change(self, *, is_pending: bool) -> None:
+        async def holds() -> bool:
+            await self._checker.pages()
+            return set(await self._net.is_change_pending()) == {is_pending}
+
+        if not await until(holds, CHANGE_S):
+            step = "proposed" if is_pending else "activated"
+            self._checker.fail(f"Key: no change was {step}: {await self._checker.pages()}")
+            raise LifeEnded
+
+    async def _hand_over(self, victims: Sequence[KeeperProcess] = ()) -> None:
+        """Let the timelock pass. A withdrawal becomes final together with the new committee."""
+        net = self._net
+        if any(await net.is_change_pending()):
+            ready_at = max([await net.read(chain, "Committee", "ready_at") for chain in CHAINS])
+            await self._pass(max(0, ready_at - clock.now()))
+            await self._await_change(is_pending=False)
+        await self._withdraw()
+        await net.pass_time()
+        with net.killing(victims, (Archive, "add"), _is_last) if victims else nullcontext():
+            await self._crash_if_due()
+            if victims:
+                await self._restart_killed(victims, self._chance.choice((2, 20)))
+        members, epoch = await net.seated(), await net.read(HUB, "Committee", "current")
+
+        async def has_begun() -> bool:
+            statuses = [await keeper.status() or {} for keeper in net.running]
+            return all(status.get("epoch") == epoch for status in statuses)
+
+        await until(has_begun, CHANGE_S)
+        await self._checker.check_requests()
+        await self._checker.recover(*(victims or members[:1]))
+        await net.stop(*(one for one in self._leavers if one not in members))
+
+    # other events
+
+    async def reshare(self) -> None:
+        """All members reshare, and one then returns to a home with its old share."""
+        members = await self._net.seated()
+        dealers = sorted(self._chance.sample(range(len(members)), len(members) - 1))
+        await self._operators.reshare(",".join(map(str, dealers)))
+        await self._withdraw()
+        await self._pass()
+        await self._restore(victim := self._chance.choice(members), is_oldest=True)
+        await self._crash_if_due()
+        await self._checker.recover(victim)
+
+    async def restore_one(self) -> None:
+        """One member loses its disk just when a withdrawal becomes final."""
+        await self._withdraw()
+        await self._pass()
+        await self._restore(victim := self._chance.choice(await self._net.seated()))
+        await self._crash_if_due()
+        await self._checker.recover(victim)
+
+    async def restore_all(self) -> None:
+        """All keepers return to backups of some earlier moment, and resume."""
+        net, keepers = self._net, self._net.running
+        age = self._chance.randint(1, len(self._operators.backups[0]))
+        moments = {at: max(0, len(own) - age) for at, own in self._operators.backups.items()}
+        await self._withdraw()
+        await self._restore_all(keepers, moments, self._chance.choice((0, HOUR_S, DAY_S)))
+        await net.start(*keepers)
+        await self._checker.recover(*keepers)
+        await self._crash_if_due()
+        await self._checker.check_requests()
+        if "stolen" in str(await self._checker.pages()):
+            self._note("the key is replaced")
+            await self._await_change(is_pending=True)
+            await self._checker.recover()
+            await self._hand_over()
+
+    async def kill_before_seal(self) -> None:
+        """Two members are killed after the view that releases a withdrawal, before its seal."""
+        net, victims = self._net, await self._upgraded_members(2)
+        if not await self._withdraw():
+            await self.restore_one()
+            return
+        await net.pass_time()
+        with net.killing(victims, (Archive, "add"), _has_release):
+            has_struck = await self._restart_killed(victims, self._chance.choice((2, 30)))
+        started_at = clock.now()
+        if has_struck and not await self._traders.is_paid():
+            for _ in range(8):
+                if await until(self._traders.is_paid, SEAL_DELAY_GOAL_S, every_s=1):
+                    break
+                await net.pass_time()
+            self._outcome.seal_delays_s.append(clock.now() - started_at)
+        await self._crash_if_due()
+        await self._checker.recover(*victims)
+
+    async def empty_accounts(self) -> None:
+        """Two sending accounts of one member run out of gas."""
+        (victim,) = await self._upgraded_members(1)
+        assert victim.keys is not None
+        await self._withdraw()
+        rpc = self._net.anvils[self._chance.choice(CHAINS)].rpc
+        for role in (SenderRole.URGENT, SenderRole.SETTLEMENT):
+            address = "0x" + role_address(victim.keys.operator, role).hex()
+            await rpc.call("anvil_setBalance", [address, "0x0"])
+        await self._pass()
+        await self._checker.recover(victim)
+        await self._crash_if_due()
+
+
+def _is_last(_digest: bytes, snapshot: Snapshot, _now_ms: int) -> bool:
+    return is_closed(snapshot.header.epoch, snapshot.state)
+
+
+def _has_release(_digest: bytes, snapshot: Snapshot, _now_ms: int) -> bool:
+    return any(decision.kind == "Release" for decision in snapshot.decisions)

@@ -1,0 +1,254 @@
+"""The chains and the keepers of a life. Nothing here judges a keeper."""
+
+import os
+import re
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, chdir, contextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import trio
+
+from keeper.common.units import ChainId
+from keeper.contracts import topic
+from keeper.devnet import launch
+from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
+from keeper.devnet.cluster import KeeperProcess
+from keeper.network.deploy.contract_calls import transaction, view
+from p2p.frost.keyfile import TEST_KDF_COST, save_key_share
+from p2p.frost.keys import KeyShare
+from scripts.benches import _trader_waits
+from scripts.benches._trader_waits import HUB, LATENCY_S, VENUE
+from scripts.benches._wind_down_network import BLOCK_S, WindDownNetwork
+from tests.support.anvil import pinned_anvil
+from tests.support.committee_lives.previous_release import previous_command, previous_nodes
+from tests.support.faults import clock
+from tests.support.faults.inline_policy import inline_policies
+from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.virtual_devnet.anvils import virtual_anvils
+from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes, running_home
+from tests.support.virtual_devnet.socket_clock import SocketClock
+
+CHAINS = HUB, VENUE
+MEMBERS = 4
+TICK_MS = 3_000
+"""Three times the default, because views are most of a life's cost."""
+OUTSIDER = 9
+SEAL_S = 20
+"""The time in which running members must seal a new view."""
+
+
+async def until(holds: Callable[[], Awaitable[object]], seconds: float, every_s: float = 2) -> bool:
+    """Return whether a condition holds within some seconds."""
+    deadline = clock.now() + seconds
+    while not await holds():
+        if clock.now() >= deadline:
+            return False
+        await trio.sleep(every_s)
+    return True
+
+
+class CommitteeNetwork(WindDownNetwork):
+    """A network with the parameters "main" and the default timelock."""
+
+    def __init__(self, anvils: dict[ChainId, Anvil], outdated: set[Path]) -> None:
+        super().__init__(anvils, ETHEREUM_STEPS)
+        self.outdated = outdated
+        """The homes in which the previous release is installed."""
+        self.stopped_at: dict[int, float] = {}
+        """When each keeper was last killed or stopped on its own."""
+        self.paused: list[KeeperProcess] = []
+
+    async def edit_plan(self, plan: str) -> str:
+        """Set the tick."""
+        return re.sub(r"(?m)^tick_ms = .*", f"tick_ms = {TICK_MS}", await super().edit_plan(plan))
+
+    @property
+    def keepers(self) -> list[KeeperProcess]:
+        """All keepers that have ever had a home."""
+        return self.cluster.keepers
+
+    @property
+    def running(self) -> list[KeeperProcess]:
+        """The keepers whose processes run."""
+        return [one for one in self.keepers if one.process and one.process.poll() is None]
+
+    async def seated(self) -> list[KeeperProcess]:
+        """Return the members of the hub's current committee, oldest home first."""
+        epoch = await self.read(HUB, "Committee", "current")
+        members = self.keepers_at(await self.read(HUB, "Committee", "members", epoch))
+        return sorted(members, key=lambda member: member.index)
+
+    def keepers_at(self, addresses: Sequence[bytes | str]) -> list[KeeperProcess]:
+        """Return the keepers with these operator addresses."""
+        known = {one.keys.address: one for one in self.keepers if one.keys}
+        return [known[bytes.fromhex(at[2:]) if isinstance(at, str) else at] for at in addresses]
+
+    async def add_keeper(self, bond_wei: int) -> KeeperProcess:
+        """Create a home and post its bond, during a pause. It starts with the others."""
+        cluster, index = self.cluster, len(self.keepers)
+        keeper = KeeperProcess(index, cluster.folder / f"keeper-{index}", free_port(), free_port())
+        launch.make_home(cluster, keeper, tuple(map(launch.bootstrap_multiaddr, self.paused[:2])))
+        await launch.fund(cluster, [keeper])
+        await launch.join(cluster, [keeper], bond_wei)
+        self.keepers.append(keeper)
+        self.paused.append(keeper)
+        return keeper
+
+    # processes
+
+    async def start(self, *keepers: KeeperProcess) -> None:
+        """Start keepers."""
+        for keeper in keepers:
+            await keeper.start()
+
+    async def stop(self, *keepers: KeeperProcess) -> None:
+        """Stop keepers as SIGTERM does. The end of a pause does not start them."""
+        self.paused = [keeper for keeper in self.paused if keeper not in keepers]
+        async with trio.open_nursery() as nursery:
+            for keeper in keepers:
+                self.stopped_at[keeper.index] = clock.now()
+                nursery.start_soon(keeper.stop)
+
+    @contextmanager
+    def killing(
+        self, victims: Sequence[KeeperProcess], after: tuple[type, str], when: Callable[..., bool]
+    ) -> Iterator[None]:
+        """Kill each victim as soon as it has called a method with arguments that satisfy `when`."""
+        method, left = getattr(*after), {victim.home: victim for victim in victims}
+
+        def call(instance: object, *arguments: object) -> object:
+            result = method(instance, *arguments)
+            if (home := running_home()) in left and when(*arguments):
+                left.pop(home).kill()
+            return result
+
+        with patch.object(*after, call):
+            yield
+
+    async def seals(self, keepers: Sequence[KeeperProcess], seconds: float = SEAL_S) -> bool:
+        """Return whether each of these keepers gets a new seal within some seconds."""
+
+        async def views() -> list[int]:
+            return [(await one.status() or {}).get("sealed_view") or 0 for one in keepers]
+
+        async def has_advanced() -> bool:
+            return all(now > then for now, then in zip(await views(), before, strict=True))
+
+        before = await views()
+        return await until(has_advanced, seconds)
+
+    # time
+
+    async def pause(self) -> None:
+        """Stop the keepers until `proceed`, because they would only wait for blocks."""
+        self.paused += self.running
+        await launch.stop_keepers(self.cluster)
+
+    async def proceed(self) -> None:
+        """Start the paused keepers."""
+        paused, self.paused = self.paused, []
+        await self.start(*paused)
+
+    async def pass_time(self, seconds: float = 0) -> None:
+        """Let some seconds and then a period of finality pass, while the keepers are stopped."""
+        await self.pause()
+        if seconds:
+            await self._mine_until(clock.now() + seconds)
+        await self.publish_prices()
+        await self.wait_for_finality()
+        await self.publish_prices()
+        await self.proceed()
+
+    # the chains
+
+    async def read(self, chain: ChainId, contract: str, function: str, *arguments: object) -> Any:
+        """Call a view function."""
+        address = self.cluster.spec.chain(chain).contract(contract)
+        return await view(self.anvils[chain].rpc, contract, address, function, *arguments)
+
+    async def events(self, chain: ChainId, contract: str, name: str) -> list[dict[str, Any]]:
+        """Return the logs of a contract's event."""
+        query = {"fromBlock": "0x0", "topics": ["0x" + topic(contract, name).hex()]}
+        logs: list[dict[str, Any]] = await self.anvils[chain].rpc.call("eth_getLogs", [query])
+        return logs
+
+    async def is_change_pending(self) -> list[bool]:
+        """Return for each chain whether a committee change waits for its activation."""
+        return [bool(await self.read(chain, "Committee", "ready_at")) for chain in CHAINS]
+
+    async def activate_as_outsider(self, members: Sequence[KeeperProcess]) -> None:
+        """Install the pending committee on every chain, as anyone may."""
+        addresses = sorted(member.keys.address for member in members if member.keys)
+        for chain, anvil in self.anvils.items():
+            contract = self.cluster.spec.chain(chain).contract("Committee")
+            sender = BatchSender(anvil.rpc, chain, anvil.key(OUTSIDER))
+            await sender.send(transaction("Committee", contract, "activate", addresses))
+
+    async def mine_first(self, selector: bytes, seconds: float) -> None:
+        """Hold back the blocks, and then prefer one function of `Committee`, as a builder may."""
+        for anvil in self.anvils.values():
+            anvil.is_paused = True
+        await trio.sleep(seconds)
+        for chain, anvil in self.anvils.items():
+            contract = self.cluster.spec.chain(chain).contract("Committee") or b""
+            pool = (await anvil.rpc.call("txpool_content"))["pending"]
+            sent = [one for by_nonce in pool.values() for one in by_nonce.values()]
+            calls = [one for one in sent if one["to"] == "0x" + contract.hex()]
+            others = [one for one in calls if not one["input"].startswith("0x" + selector.hex())]
+            for one in others if len(others) < len(calls) else ():
+                await anvil.rpc.call("anvil_dropTransaction", [one["hash"]])
+            await anvil.mine()
+            anvil.is_paused = False
+
+
+@asynccontextmanager
+async def _deployed(outdated: set[Path]) -> AsyncIterator[CommitteeNetwork]:
+    async with AsyncExitStack() as stack:
+        anvils = {}
+        for chain in CHAINS:
+            spec = AnvilSpec(chain, block_time_s=BLOCK_S[chain])
+            anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
+        net = CommitteeNetwork(anvils, outdated)
+        await net.deploy(MEMBERS)
+        stack.push_async_callback(launch.stop_keepers, net.cluster)
+        yield net
+
+
+def _save_quickly(path: Path, share: KeyShare, password: bytes, random: Any, *_: object) -> None:
+    """Use weak encryption also for `committee recover`, which has no option for it."""
+    save_key_share(path, share, password, random, TEST_KDF_COST)
+
+
+def run_on_network(life: Callable[[CommitteeNetwork], Awaitable[None]], *, is_old: bool) -> None:
+    """Run a life on a deployed network. If `is_old`, the previous release founds it."""
+
+    async def run() -> None:
+        async with _deployed(outdated) as net:
+            await life(net)
+
+    step_s = ETHEREUM_STEPS.step_s
+    virtual = clock.go_virtual(clock.now() // step_s * step_s, SocketClock())
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory())).resolve()
+        outdated = {folder / f"keeper-{index}" for index in range(MEMBERS) if is_old}
+        if is_old:
+            stack.enter_context(previous_nodes(outdated))
+            stack.enter_context(patch.object(_trader_waits, "COMMAND", previous_command()))
+        for context in (
+            chdir(folder),
+            virtual_anvils(ETHEREUM_STEPS, LATENCY_S),
+            keepers_as_tasks(),
+            locked_homes(),
+            inline_policies(),
+            patch("p2p.frost.keyfile.save_key_share", _save_quickly),
+            patch("keeper.devnet.cluster.POLL_S", 2.0),
+            patch.object(_trader_waits, "progress"),
+            patch("scripts.benches._wind_down_network.progress"),
+            patch.dict(os.environ, XDG_STATE_HOME=str(folder), COLUMNS="400"),
+        ):
+            stack.enter_context(context)
+        trio.run(run, clock=virtual)
