@@ -29,6 +29,7 @@ from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import symbol
 from keeper.contracts import abi_type, artifact, deploy_data, leaves
 from p2p.types import block_digest
+from tests.support.reach import recorder
 
 if TYPE_CHECKING:
     from tests.support.amsterdam import Machine, Result
@@ -334,6 +335,8 @@ class ContractEnv:
         )
         if result.is_error:
             raise Reverted(reason_of(bytes(result.output)) or repr(result.error))
+        if recorder.RECORD:
+            recorder.note_computation(result)
         return result
 
     def send(

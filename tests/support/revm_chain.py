@@ -26,6 +26,7 @@ from tests.support.contracts import (
     address_of,
     reason_of,
 )
+from tests.support.reach import recorder
 
 revm = pytest.importorskip("pyrevm", reason="revm is not built for this Python")
 
@@ -158,6 +159,8 @@ class Swift(ContractEnv):
         for log in self.evm.result.logs:
             topics, blob = log.data
             logs.append((bytes.fromhex(log.address[2:]), tuple(topics), blob))
+        if recorder.RECORD:
+            recorder.note_revm_call(self.evm, to, data, logs)
         return bytes(output), tuple(logs)
 
     def call(

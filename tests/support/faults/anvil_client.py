@@ -6,6 +6,8 @@ from typing import Any
 
 from msgspec import json
 
+from tests.support.reach import recorder
+
 
 class NodeError(Exception):
     """A JSON-RPC error, as a node returns it."""
@@ -34,6 +36,7 @@ class AnvilClient:
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port))
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._blocks = recorder.AnvilBlocks(self.call)
 
     def call(self, method: str, *params: Any) -> Any:
         """Return a call's result, or raise `NodeError`."""
@@ -41,10 +44,13 @@ class AnvilClient:
 
     def post(self, body: bytes) -> bytes:
         """Return the body of the response."""
+        is_recorded = recorder.RECORD and b'_mine"' in body
         head = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
         self._socket.sendall(b"%sContent-Length: %d\r\n\r\n%s" % (head, len(body), body))
         head, _, body = self._socket.recv(1 << 16).partition(b"\r\n\r\n")
         length = int(head.partition(b"content-length: ")[2].partition(b"\r")[0])
         while len(body) < length:
             body += self._socket.recv(length - len(body), socket.MSG_WAITALL)
+        if is_recorded:
+            self._blocks.note_new()
         return body
