@@ -10,6 +10,7 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 from urllib.parse import urlsplit
@@ -244,6 +245,8 @@ class Network:
             stream: trio.abc.Stream
             if listener := self._listeners[self.keeper_port]:
                 stream, far_end = memory_stream_pair()
+                # The server asks a stream's socket for the client's address.
+                vars(far_end)["socket"] = SimpleNamespace(getpeername=lambda: ("127.0.0.1", 0))
                 await listener.incoming.send(far_end)
             elif clock.CLOCKS.virtual:
                 return None
