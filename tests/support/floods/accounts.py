@@ -15,7 +15,6 @@ from keeper.network.deploy.contract_calls import transaction, view
 from keeper.transactions.calls import BatchCall
 
 MARKET, PRICE_E8 = symbol("ETH-USD"), 3_000 * 10**8
-FALL_PPM = -120_000
 SAFE_PPM, RISKY_PPM = 2_000_000, 6_800_000
 """A long with the second leverage is liquidated after the fall, and one with the first is not."""
 CROWD_SENDER = 5

@@ -35,7 +35,7 @@ from tests.support.faults.anvil_client import AnvilClient
 from tests.support.floods import peers
 from tests.support.floods.accounts import MARKET, Accounts
 from tests.support.floods.outsider import FIRST_EMPTY, FIRST_FUNDED
-from tests.support.floods.users import Users
+from tests.support.floods.users import FALL_S, Users
 from tests.support.floods.world import BLOCK_S, Terms
 from tests.support.memory_log import MemoryLog
 from tests.support.virtual_devnet.keepers import running_home
@@ -227,14 +227,14 @@ async def replays(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:
     per_s = 0.96 * limits.frames_per_s * limits.follower_share * min(1, 32 / limits.followers)
 
     async def flood() -> None:
-        await trio.sleep(40)  # the bids begin with the fall
+        await trio.sleep(FALL_S - 12)  # the bids begin with the fall
         for _ in range(limits.followers):
             nursery.start_soon(peers.replay, target, messages, per_s)
             await trio.sleep(0.101)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(flood)
-        await users.act(["a liquidation"], 130)
+        await users.act(["a liquidation"], 100)
         nursery.cancel_scope.cancel()
     arrived, due = users.results.bids
     return {"arrived": arrived, "due": due, "banned": users.results.banned}

@@ -27,7 +27,6 @@ from p2p.port import StreamProtocol, Topic
 from p2p.transport.host import Libp2pNetwork
 from p2p.wire import Sync, encode
 from tests.support.floods.accounts import (
-    FALL_PPM,
     MARKET,
     PRICE_E8,
     RISKY_PPM,
@@ -40,6 +39,8 @@ ANSWERS = ((26, 100), (36, DEPOSIT_USD))
 """The time and the dollars of each deposit with which a trader answers its margin call."""
 FALL_S, WATCH_S = 58, 28
 """The price falls after the opening's usual fill. The answers are not final until both are over."""
+LEFT_PPM = 35_000
+"""The share of its position that the fall leaves as the equity of a trader who does not answer."""
 POLL_S, ALERTS_S = 2, 10
 _ALERT = re.compile(r'^keeper_trouble\{[^}]*kind="(\w+)"[^}]*\} 1', re.MULTILINE)
 
@@ -179,7 +180,8 @@ class Users:
             answer = accounts.at_vault("deposit", 0, accounts.token, dollars * USD)
             await accounts.send(self.answering, answer)
         await trio.sleep_until(began + FALL_S)
-        await self.feeds.move("ETH-USD", FALL_PPM)
+        collateral_ppm = DEPOSIT_USD * 10**22 // (self.failing.size * PRICE_E8)
+        await self.feeds.move("ETH-USD", LEFT_PPM - collateral_ppm)
         await trio.sleep(WATCH_S)
 
     async def _poll(self, holds: Callable[[], Awaitable[object]]) -> None:
