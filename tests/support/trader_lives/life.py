@@ -102,7 +102,6 @@ class Life:
         self.untidy = Untidy(self)
         self.home = self.random.choice((HUB, *VENUES))
         """The chain of the first deposits."""
-        self._open_requests = 0
         self._has_lent = False
         self._has_needed_round = False
         self._promised: dict[str, int | None] = {}
@@ -166,7 +165,7 @@ class Life:
 
     async def _open(self) -> None:
         held, venue = self.checker.positions(), self.random.choice(VENUES)
-        is_alone = not (self._open_requests or self.checker.changes(unfinal=True))
+        is_alone = not (self.watcher.open_requests or self.checker.changes(unfinal=True))
         is_long = held[venue] > 0 if venue in held else self.random.random() < 0.6
         equity = (await self.checker.sealed()).get("equity_uusd", 0) / PPM
         sizes = [f"${max(1, equity * leverage):.0f}" for leverage in (2, 0.5, 0.1)]
@@ -241,7 +240,7 @@ class Life:
 
     async def check_borrowing_fee(self) -> None:
         """Require that the history's borrowing fee is the ledger's. A liquidation may hide it."""
-        if self._has_lent or self._open_requests or "BTC" in self.start.collateral:
+        if self._has_lent or self.watcher.open_requests or "BTC" in self.start.collateral:
             return
         if "totals" in (history := await self.owner.history()):
             fee = (history["totals"] or {}).get("borrowing_fee_uusd")
@@ -452,7 +451,7 @@ class Life:
         self, venue: ChainId, side: str, size: str, *, is_quiet: bool = False
     ) -> Attempt:
         """Confirm an order, for which the feeds publish a price unless it `is_quiet`."""
-        before, is_alone = self.checker.position(venue), not self._open_requests
+        before, is_alone = self.checker.position(venue), not self.watcher.open_requests
         self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
         liquidations = self.checker.liquidations()
         triggers = self.triggers.distant(side)
@@ -557,10 +556,10 @@ class Life:
 
         async def run() -> None:
             await request()
-            self._open_requests -= 1
+            self.watcher.open_requests -= 1
             returned.set()
 
-        self._open_requests += 1
+        self.watcher.begin_request()
         self._promised = {}
         self._requests.start_soon(run)
         with trio.move_on_after(SENT_S):
@@ -569,7 +568,7 @@ class Life:
     async def finish_requests(self) -> None:
         idle_rounds = 0
         while idle_rounds < MAX_ROUNDS:
-            if not self._open_requests:
+            if not self.watcher.open_requests:
                 return
             changes = self.checker.changes()
             await self.world.skip(3 * HOUR_S if idle_rounds else 0)  # a vault delays large amounts
@@ -577,7 +576,7 @@ class Life:
             idle_rounds = idle_rounds + 1 if changes == self.checker.changes() else 0
         intents = await self.owner.use(lambda client: client.intents())
         waiting = "; ".join(str(one) for one in intents if one.state not in FINAL_STATES)
-        if self._open_requests:
+        if self.watcher.open_requests:
             self.checker.require(False, "Advice", f"a request does not end: {waiting}")
             self._requests.cancel_scope.cancel()
             await trio.lowlevel.checkpoint()

@@ -54,6 +54,8 @@ class Watcher:
         self._world, self._owner, self._checker = world, owner, checker
         self._judged: list[tuple[float, float | None]] = []
         """The time of each view, and the health by which the member judged the account."""
+        self.open_requests = 0
+        """The loans and withdrawals in progress. `health_ppm` counts them only once served."""
         self.is_eager = False
         """Whether it also reads while neither the account nor the price changes."""
         self._unjudged: list[Reading] = []
@@ -93,7 +95,12 @@ class Watcher:
             if is_known and self._is_served() and state == self._state():
                 last = state
                 self._unjudged.append(reading := Reading(began, shown, *state))
-                self._unfinal += [reading] * bool(reading.unfinal)
+                self._unfinal += [reading] * bool(reading.unfinal and not self.open_requests)
+
+    def begin_request(self) -> None:
+        """Note a loan or a withdrawal, which no earlier reading could foresee."""
+        self.open_requests += 1
+        self._unfinal = []
 
     def _is_served(self) -> bool:
         """Return whether honest keepers answer. `Life.compare` judges the other times."""
