@@ -77,7 +77,8 @@ _MESSAGE_PATTERNS = (
     ),
     (
         EndpointRefusal.METHOD,
-        r"(method|eth_\w+)\b.{0,40}(not |un)(available|supported|allowed)|allowed to access method",
+        r"(method|eth_\w+)\b.{0,40}(not |un)(available|supported|allowed|whitelisted)"
+        r"|allowed to access method",
     ),
     (EndpointRefusal.QUOTA, r"quota|daily|monthly|credits?\b|capacity limit|payment|billing"),
     (EndpointRefusal.RATE, r"rate.?limit|too many requests|requests? (limit|rate|per)|per second"),

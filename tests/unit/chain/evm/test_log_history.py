@@ -186,6 +186,8 @@ async def test_an_endpoint_with_a_refused_key_does_not_prevent_narrowing(
         ("transaction underpriced: gas tip cap 1, minimum needed 25000000000", -32000, 200, None),
         ("method not found", -32601, 200, None),
         ("API key is not allowed to access method", -32053, 403, EndpointRefusal.METHOD),
+        ("rpc method is not whitelisted", -32601, 403, EndpointRefusal.METHOD),
+        ("your IP address is not whitelisted", -32000, 403, EndpointRefusal.KEY),
         ("eth_getProof is not available on this plan", -32005, 403, EndpointRefusal.METHOD),
         (
             "the method eth_getProof does not exist/is not available",
