@@ -12,13 +12,13 @@ Everything derived from a block is keyed by its hash and dropped when the hash i
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Protocol
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
+from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, ceil_div, ppm_ceil
 
 RECENT_STATES = 128
 """The newest blocks whose state a default geth keeps: half a minute on Arbitrum. A rollup's final
@@ -118,7 +118,8 @@ class Simulation:
 class Receipt:
     """The result of a mined transaction. `succeeded` is False for a revert, which still pays gas.
 
-    `data_fee` is the L1 data fee of an OP stack rollup, which is paid in addition to gas.
+    `data_fee` is the L1 data fee and the operator fee of an OP stack rollup, which are paid in
+    addition to gas. `data_gas` is the part of `gas_used` with which Arbitrum charges for data.
     """
 
     transaction: bytes
@@ -128,6 +129,7 @@ class Receipt:
     gas_price: Wei
     logs: tuple[Log, ...]
     data_fee: Wei = Wei(0)  # noqa: RUF009 a NewType of an int is immutable
+    data_gas: int = 0
 
     @property
     def fee(self) -> Wei:
@@ -135,11 +137,30 @@ class Receipt:
         return Wei(self.gas_used * self.gas_price + self.data_fee)
 
 
+QUOTED_BYTES = 1_000
+"""The size of the transaction whose L1 data fee is read. Only a batch of calls is longer."""
+_ENVELOPE_BYTES = 120
+"""Allows for a transaction's other fields, and for the least size that the OP stack charges."""
+
+
+@dataclass(frozen=True, slots=True)
+class OperatorFee:
+    """An OP stack rollup's fee for its operator: a constant, and wei per million gas."""
+
+    constant: int = 0
+    per_million_gas: int = 0
+
+    def wei(self, gas: int) -> int:
+        """Return the fee of one transaction."""
+        return self.constant + ppm_ceil(gas, self.per_million_gas)
+
+
 @dataclass(frozen=True, slots=True)
 class Fees:
     """The current market fees per gas.
 
-    `data` is the additional L1 data fee for one of our transactions on an OP stack rollup.
+    On an OP stack rollup, `data` is the L1 data fee of `QUOTED_BYTES`, and `size` the bytes of the
+    transaction that is being priced. `rollup_fee` gives what it pays in addition to gas.
     `amsterdam` is whether that Ethereum fork's gas schedule applies. Only `Chain.fees` sets it; the
     reads before signing leave it out, because they simulate the transaction. `congested` is false
     if all recent blocks are known to have had space for more transactions.
@@ -150,6 +171,16 @@ class Fees:
     data: Wei = Wei(0)  # noqa: RUF009 a NewType of an int is immutable
     amsterdam: bool = False
     congested: bool = True
+    operator: OperatorFee = OperatorFee()
+    size: int = QUOTED_BYTES
+
+    def for_call(self, data: bytes) -> "Fees":
+        """Return the fees of a transaction with this call data."""
+        return replace(self, size=len(data) + _ENVELOPE_BYTES) if self.data else self
+
+    def rollup_fee(self, gas: int) -> int:
+        """Return the most that a transaction pays for its data and to the operator, in wei."""
+        return ceil_div(self.data * self.size, QUOTED_BYTES) + self.operator.wei(gas)
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,10 @@ Besu, Arbitrum's Nitro and anvil.
 """
 
 import re
+from decimal import Decimal
 from enum import Enum, auto
+
+from keeper.common.chain_facts import ENDPOINT_FEE_CAP
 
 
 class Rejection(Enum):
@@ -52,3 +55,9 @@ _PATTERNS = tuple(
 def rejection_of(text: str) -> Rejection:
     """Return the kind of a failed broadcast from its error message."""
     return next((kind for kind, pattern in _PATTERNS if pattern.search(text)), Rejection.OTHER)
+
+
+def fee_cap_of(text: str) -> int:
+    """Return the cap in wei that an `OVERPRICED` message names, or else geth's default."""
+    named = re.search(r"configured cap \((\d{1,9}\.\d{1,18}) ", text)
+    return int(Decimal(named[1]) * 10**18) if named else ENDPOINT_FEE_CAP

@@ -334,13 +334,13 @@ class _ActExecution:
             failure = failure if failure == HEALTHY else f"the simulated call fails: {failure}"
             refused = replace(result.outcomes[0], status=Status.REFUSED, detail=failure)
             return replace(result, outcomes=(refused,), predicted=0, failure=failure)
-        # `used` subtracts the gas refund, and `fees.data` is a rollup's L1 data fee.
+        # `used` subtracts the gas refund.
         gas = single_call.used(simulation.gas)
         if isinstance(self.venue, IndexedVenue):
             self.venue.gas.learn(gas)
         haste, native_price = self.started.haste, native_price_of(self.venue)
         price = max(urgent_price(fees), fees.base + haste.tip_per_gas(simulation.gas))
-        fee_wei = gas * price + fees.data
+        fee_wei = gas * price + fees.rollup_fee(gas)
         fee = fee_wei * native_price // WEI_PRICE_PER_MICRO_USD
         can_skip = haste.is_race and not close_contract.uses_sandbox(single_call.call.data)
         if can_skip and (wei := haste.highest_fee(fees)) <= self.started.fee_cap:

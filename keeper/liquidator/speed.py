@@ -64,7 +64,8 @@ class Haste:
         """Return the most wei that the call can cost if it is not estimated."""
         # The gas limit is a quarter higher, and the base fee may double until it is mined.
         price = fees.base + max(urgent_price(fees), fees.base + self.tip_per_gas())
-        return self.assumed_gas * 5 // 4 * price + fees.data
+        gas = self.assumed_gas * 5 // 4
+        return gas * price + fees.rollup_fee(gas)
 
 
 class Hastener:

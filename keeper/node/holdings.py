@@ -343,10 +343,11 @@ def _gas_need(
     minimum = gas_balance.minimum_balance(chain, 2 * fees.base + fees.tip, gas())
 
     def cost(actions: int, units: int) -> int:
-        return actions * (units * price + fees.data)  # data: a rollup's L1 fee
+        return actions * (units * price + fees.rollup_fee(units))
 
     def in_a_crash(units: int, prepaid: int = 0, loans: int = 1) -> int:
-        return GasNeed(chain, holding.native, units, price, fees.data, prepaid, loans).advised_wei
+        extra = fees.rollup_fee(units)
+        return GasNeed(chain, holding.native, units, price, extra, prepaid, loans).advised_wei
 
     def is_local(venues: set[str]) -> bool:
         return any(venue.partition("/")[0] in local_venues for venue in venues)
@@ -378,7 +379,7 @@ def _gas_need(
         and any(row.get("liquidate", True) for row in local_venues.values())
     )
     if liquidates and chain in FACTS:  # in a crash, all the acts that can be pending are
-        need = GasNeed(chain, holding.native, gas(), price, fees.data)
+        need = GasNeed(chain, holding.native, gas(), price, fees.rollup_fee(gas()))
         duties = max(duties, MAX_ACTS * need.crash_wei)
     if holding.name == "operator" and local_venues:
         # A node demands about twice a pending transaction's fee in advance.

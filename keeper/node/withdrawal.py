@@ -53,10 +53,8 @@ async def withdrawal_call(
         raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
     # The most that the sender could pay: the gas estimate scaled by `gas_ppm`, at the fee cap.
     schedule, market = fees.FeeSchedule(), fees.cautious_fees(await client.fees(), head.base_fee)
-    fee = (
-        ppm_ceil(result.gas, schedule.gas_ppm) * fees.first_offer(schedule, market).max_fee
-        + market.data  # a rollup's L1 fee
-    )
+    gas = ppm_ceil(result.gas, schedule.gas_ppm)
+    fee = fees.cost(fees.first_offer(schedule, market), gas, market)
     (balance,) = await client.balances([sender])
     if transfer.token is NATIVE and transfer.everything:
         units = max(balance - transfer.kept_wei - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)

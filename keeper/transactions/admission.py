@@ -41,18 +41,19 @@ def urgent_gas_limit(
     """
     if not request.urgent or request.min_gas:
         return gas
-    market = fees.cautious_fees(state.fees, state.head.base_fee)
+    market = fees.cautious_fees(state.fees, state.head.base_fee).for_call(request.data)
     first = fees.first_offer(schedule, market)
     wei = request.fee_cap if spendable is None else min(request.fee_cap, spendable - request.value)
-    paid = (wei - market.data) // (market.base * 81 // 64 + first.tip)
     wanted = fees.gas_limit(gas, gas * fees.URGENT_GAS_PPM // schedule.gas_ppm)
+    paid = (wei - market.rollup_fee(wanted)) // (market.base * 81 // 64 + first.tip)
     return max(gas, min(wanted, paid, ENDPOINT_FEE_CAP // first.max_fee, state.head.gas_limit))
 
 
 def committed(tasks: Sequence[LedgerTask], next_nonce: int, market: Fees) -> int:
     """Return the wei that nodes hold back for the newest attempts of the unmined tasks."""
     return sum(
-        fees.cost(last.offer, last.gas, market) + (0 if last.cancels else task.request.value)
+        fees.cost(last.offer, last.gas, market.for_call(b"" if last.cancels else task.request.data))
+        + (0 if last.cancels else task.request.value)
         for task in tasks
         if task.nonce is not None and task.nonce >= next_nonce and not task.released
         for last in task.attempts[-1:]
@@ -95,7 +96,7 @@ def offer(
         budgets = [own * gas // (gas + later_gas), gas_budget(own, gas, later_gas)]
     wanted = [fees.bump(schedule, market, replaced)] if replaced else []
     results = [
-        fees.affordable(candidate, gas, request.fee_cap, budget, market)
+        fees.affordable(candidate, gas, request.fee_cap, budget, market.for_call(request.data))
         for candidate in (*wanted, fees.first_offer(schedule, market))
         for budget in budgets
     ]

@@ -115,10 +115,10 @@ def min_bump(schedule: FeeSchedule, last: FeeOffer) -> FeeOffer:
 def within_cap(offer: FeeOffer, gas: int, cap: int, market: Fees) -> FeeOffer | None:
     """Return the offer lowered to the cap, or None if the cap is too low to be mined now.
 
-    A transaction below the base fee would block its nonce and all later ones. A rollup's data fee
-    also counts toward the cap.
+    A transaction below the base fee would block its nonce and all later ones. A rollup's own fees
+    also count toward the cap.
     """
-    limit = max(0, cap - market.data) // gas
+    limit = max(0, cap - market.rollup_fee(gas)) // gas
     if limit < market.base + offer.tip:
         return None
     return FeeOffer(offer.tip, Wei(min(offer.max_fee, limit)))
@@ -134,7 +134,7 @@ def within_balance(
     """
     if spendable is None or cost(offer, gas, market) <= spendable:
         return offer
-    limit = (spendable - market.data) // gas
+    limit = (spendable - market.rollup_fee(gas)) // gas
     if limit <= market.base:
         return None
     return FeeOffer(Wei(min(offer.tip, limit - market.base)), Wei(limit))
@@ -142,7 +142,7 @@ def within_balance(
 
 def cost(offer: FeeOffer, gas: int, market: Fees) -> int:
     """Return the balance that a node requires for a transaction, apart from its value."""
-    return gas * offer.max_fee + market.data
+    return gas * offer.max_fee + market.rollup_fee(gas)
 
 
 def affordable(

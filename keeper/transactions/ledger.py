@@ -427,7 +427,8 @@ class TransactionLedger:
             ),
         )
         succeeded = _status(change.state, mined[3], change.reason) is Status.SUCCEEDED
-        used = receipt.gas_used if receipt is not None and succeeded else None
+        # The gas for data follows another chain's fees, so it predicts no later call's gas.
+        used = receipt.gas_used - receipt.data_gas if receipt is not None and succeeded else None
         self._gas_changed |= gas_history.update(
             rows, change.key, used, change.state in CLOSED_STATES
         )

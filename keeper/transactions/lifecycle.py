@@ -68,6 +68,8 @@ class ChainObservation:
         rejection: why the last broadcast of the newest attempt failed, if it did.
         spendable: the balance less the cost of the account's earlier unmined transactions, or None
             if it was not read.
+        data_gas: after the rejection `GAS_TOO_LOW`, a new estimate of the gas that its data alone
+            needs, or 0 if there is none.
     """
 
     head: int
@@ -85,6 +87,7 @@ class ChainObservation:
     blocked_cap: int = 0
     rejection: Rejection | None = None
     spendable: int | None = None
+    data_gas: int = 0
 
     @property
     def is_pending(self) -> bool:
@@ -233,7 +236,8 @@ def _after_refusal(
     if observed.rejection is Rejection.UNDERPRICED:
         return (_outbid_cancel if last.cancels else _outbid)(task, observed, schedule)
     if observed.rejection is Rejection.GAS_TOO_LOW:
-        gas = gas_limit(gas, ppm_ceil(gas, schedule.gas_ppm))
+        # A node accepts any limit that covers the data, even if the call then runs out of gas.
+        gas = gas_limit(gas, gas + ppm_ceil(observed.data_gas, schedule.gas_ppm))
     elif _exceeds_balance(task, observed):
         pass
     elif observed.rejection in (Rejection.NO_FUNDS, Rejection.OVERPRICED):  # by an unknown amount

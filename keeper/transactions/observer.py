@@ -133,7 +133,7 @@ class SenderObserver:
                     nonce_final=nonce if task.request.key in displaced else 0,
                     receipt=receipt,
                     known=task.attempts[-1].hash in known,
-                    market=market,
+                    market=market.for_call(b"" if task.attempts[-1].cancels else task.request.data),
                     block_ms=self._block_ms(head),
                     accepted=task.attempts[-1].hash in accepted,
                     would_revert=revert_reasons.get(task.request.key, ""),

@@ -175,7 +175,8 @@ class PlannedTasks:
                 )
                 nonce = next(nonces)
                 if spendable is not None:
-                    spendable -= fees.cost(offer, gas, market) + request.value
+                    spendable -= fees.cost(offer, gas, market.for_call(request.data))
+                    spendable -= request.value
             elif preflight is not None and isinstance(preflight.simulation, RemoteFault):
                 self._progress.obstruct(task, Reason.ENDPOINT_DOWN, str(preflight.simulation))
             elif offer is not None:

@@ -25,13 +25,13 @@ import trio
 from keeper.chain.endpoints import lacks_state
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Header, IncompleteReceipts, Receipt, Simulation
-from keeper.chain.rejections import Rejection, rejection_of
+from keeper.chain.rejections import Rejection, fee_cap_of, rejection_of
 from keeper.common import formatting
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import LocalError, RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.units import ppm_ceil
+from keeper.common.units import Wei, ppm_ceil
 from keeper.transactions import fees, lifecycle
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.noted_task import SCHEDULE, NotedCall
@@ -55,6 +55,8 @@ _CLASH_CHECK_S = 5.0
 """The wait for the first check if a node has called the nonce used. A lost nonce needs two."""
 _NONCE_TRIES = 3
 """A running keeper may use the same account, and take the nonce just before the command."""
+_GAS_TRIES = 3
+"""The price of data on Arbitrum can rise again between a new estimate and its broadcast."""
 _NONCE_CLASH = (Rejection.NONCE_USED, Rejection.UNDERPRICED)
 _TOO_DEAR = (Rejection.OVERPRICED, Rejection.NO_FUNDS)
 _LOOKUPS_AFTER_S = (1, 3, 4)
@@ -84,6 +86,7 @@ class SessionSender:
         waits_for_fees: whether to wait while the fee is far above the offer. If not, the command
             ends, so that a user who cannot wait repeats it at that fee.
         mined: the mined transactions by nonce, each with its block, to send again after a reorg.
+        endpoint_cap: the most wei that the endpoints let a transaction offer, once one has refused.
     """
 
     chain: EvmChain
@@ -95,6 +98,7 @@ class SessionSender:
     extra_gas: int = 0
     waits_for_fees: bool = True
     mined: dict[int, tuple[bytes, int]] = field(default_factory=dict)
+    endpoint_cap: int | None = None
 
     async def send(self, calls: Sequence[BatchCall]) -> list[Receipt]:
         """Send calls in order, and wait until they are mined.
@@ -207,7 +211,7 @@ class SessionSender:
 
     async def _begin(self, call: BatchCall, earlier: Sequence[NotedCall]) -> NotedCall:
         """Sign and broadcast a call, and again if a refusal has certainly left it unsent."""
-        wait, clashes, least_nonce = self.steps.waiter(), 0, 0
+        wait, clashes, estimates, least_nonce = self.steps.waiter(), 0, 0, 0
         while True:
             unsigned, head = await self._prepare(call, earlier)
             unsigned = replace(unsigned, nonce=max(unsigned.nonce, least_nonce))
@@ -225,8 +229,16 @@ class SessionSender:
             least_nonce = noted.used_nonces  # a node that lags would offer a used one again
             if rejection in _NONCE_CLASH and (clashes := clashes + 1) < _NONCE_TRIES:
                 continue
-            is_dear = rejection in _TOO_DEAR and not noted.may_be_sent
-            if not (is_dear and await self._outlasts_fee_spike(wait, refusal)):
+            if noted.may_be_sent:
+                raise self._with_remedy(refusal)
+            if rejection is Rejection.GAS_TOO_LOW and (estimates := estimates + 1) < _GAS_TRIES:
+                await trio.sleep(POLL_S)  # for a block that has the new price
+                continue
+            if rejection is Rejection.OVERPRICED and self.endpoint_cap is None:
+                self.endpoint_cap = fee_cap_of(refusal.detail)
+                if unsigned.gas * head.base_fee < self.endpoint_cap:
+                    continue
+            if not (rejection in _TOO_DEAR and await self._outlasts_fee_spike(wait, refusal)):
                 raise self._with_remedy(refusal)
 
     async def _prepare(
@@ -243,9 +255,20 @@ class SessionSender:
         wanted = max(call.min_gas, ppm_ceil(simulation.gas, SCHEDULE.gas_ppm) + self.extra_gas)
         gas = max(simulation.gas, min(fees.gas_limit(simulation.gas, wanted), head.gas_limit))
         market = fees.cautious_fees(await self._step(self.chain.fees), head.base_fee)
-        offer, account = fees.first_offer(SCHEDULE, market), self.signer.address
-        # If even the base fee is too much, the node's refusal names the missing amount.
+        market, account = market.for_call(call.data), self.signer.address
+        offer = fees.first_offer(SCHEDULE, market)
+        offer = fees.within_balance(offer, gas, self.endpoint_cap, market) or offer
         balance = await self._step(partial(self._balance, head))
+        # A node holds back the whole offer of each pending transaction.
+        held = sum(
+            fees.cost(one.offer, one.gas, market.for_call(one.data)) + one.value
+            for one in (noted.newest for noted in earlier)
+            if one.nonce not in self.mined
+        )
+        if held and held + fees.cost(offer, gas, market) + call.value > balance:
+            await self._confirm(earlier)
+            return await self._prepare(call, earlier)
+        # If even the base fee is too much, the node's refusal names the missing amount.
         offer = fees.within_balance(offer, gas, balance - call.value, market) or offer
         used = [*self.mined, *(noted.newest.nonce for noted in earlier)]
         pending = await self._step(partial(self.chain.pending_nonce, account))
@@ -391,13 +414,16 @@ class SessionSender:
         return has_waited
 
     def _with_remedy(self, refusal: RemoteFault) -> RemoteFault:
-        """Return a refusal, with the account to fund if it is about missing funds."""
-        if rejection_of(refusal.detail) is not Rejection.NO_FUNDS:
+        """Return a refusal, with a remedy if it is about missing funds or the endpoint's cap."""
+        remedy = {
+            Rejection.NO_FUNDS: "send more of the native token to"
+            f" 0x{self.signer.address.hex()} on chain {self.chain.id}",
+            Rejection.OVERPRICED: f"wait for a lower base fee on chain {self.chain.id}, or use an"
+            " endpoint with a higher rpc.txfeecap",
+        }.get(rejection_of(refusal.detail))
+        if remedy is None:
             return refusal
-        detail = (
-            f"{refusal.detail}; send more of the native token to"
-            f" 0x{self.signer.address.hex()} on chain {self.chain.id}, then repeat"
-        )
+        detail = f"{refusal.detail}; {remedy}, then repeat"
         return RemoteFault(refusal.culprit, refusal.reason, detail)
 
     # The wait for receipts
@@ -491,6 +517,9 @@ class SessionSender:
             if isinstance(lifecycle.decide(task, observed, SCHEDULE), lifecycle.Replace):
                 (balance,) = await chain.balances([account], head.ref)
                 market = fees.cautious_fees(await chain.fees(), head.base_fee)
+                if self.endpoint_cap is not None:
+                    balance = Wei(min(balance, self.endpoint_cap + noted.newest.value))
+                market = market.for_call(noted.newest.data)
                 observed = replace(observed, market=market, spendable=balance)
             match lifecycle.decide(task, observed, SCHEDULE):
                 case lifecycle.RecordChange():

@@ -71,6 +71,7 @@ class SignedTasks:
             for task, observation in pairs
         )
         self.lookups.finish("no node shows the transaction" if is_lost else "")
+        pairs = [(task, await self._with_data_gas(task, observed)) for task, observed in pairs]
         actions = self._decide(pairs, None)
         if any(self._needs_balance(*step) for step in actions):
             with suppress(RemoteFault):  # a refusal then shows what the account cannot pay
@@ -99,6 +100,20 @@ class SignedTasks:
                 self._progress.has_faulted = True
         if lost := self._gaps.confirmed(pairs):
             await self._fill(lost, *pairs[-1], head)
+
+    async def _with_data_gas(
+        self, task: LedgerTask, observed: lifecycle.ChainObservation
+    ) -> lifecycle.ChainObservation:
+        """Estimate the gas of a task's data again if a node has refused its gas limit.
+
+        The data is sent to the sender itself, because the call may depend on an unmined one.
+        """
+        fault = self._broadcaster.rejections.get(task.attempts[-1].hash)
+        if fault and rejection_of(fault.detail) is Rejection.GAS_TOO_LOW:
+            with suppress(RemoteFault):  # the next round tries again
+                call = Call(self._address, task.request.data, self._address)
+                return replace(observed, data_gas=(await self._chain.simulate(call)).gas)
+        return observed
 
     async def _fill(
         self,

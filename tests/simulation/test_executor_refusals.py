@@ -16,7 +16,7 @@ from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import SenderRole, TaskState
-from keeper.transactions.signer import UnsignedTransaction
+from keeper.transactions.signer import UnsignedTransaction, unsigned_of
 from tests.simulation.test_executor_senders import CHAIN, SIGNERS, make_request, rig, sent
 
 GWEI = 10**9
@@ -437,3 +437,26 @@ async def test_the_nonces_of_reverted_final_blocks_are_used_again(lost):
             assert at.ledger.task(request.key).outcome.succeeded
             assert await at.chain.nonce(URGENT.address) == number + 1
         assert await at.chain.receipt(at.ledger.task(bytes(32)).outcome.transaction) is None
+
+
+async def test_a_gas_limit_covers_the_call_again_after_the_price_of_data_has_risen():
+    async with rig() as at, trio.open_nursery() as nursery:
+        submit, simulate, request, data_gas = at.chain.submit, at.chain.simulate, make_request(1), 0
+        call_gas = (await simulate(Call(request.to, request.data, URGENT.address))).gas
+
+        async def estimate(*arguments):
+            result = await simulate(*arguments)
+            return replace(result, gas=result.gas + data_gas)
+
+        async def accept_what_covers_the_data(raw):
+            nonlocal data_gas
+            data_gas = 400_000
+            if unsigned_of(raw).gas < data_gas:
+                raise RemoteFault("node", Reason.TX_REFUSED, "intrinsic gas too low")
+            return await submit(raw)
+
+        at.chain.submit, at.chain.simulate = accept_what_covers_the_data, estimate
+        nursery.start_soon(at.executor.submit, request)
+        _, second = (await sent(at, request)).attempts
+        assert second.gas >= data_gas + call_gas
+        nursery.cancel_scope.cancel()

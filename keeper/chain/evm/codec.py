@@ -8,9 +8,9 @@ from itertools import takewhile
 from typing import Any
 
 from keeper.chain.evm import mpt, rlp
-from keeper.chain.port import AccountProof, BlockRef, Call, Header, Log, Receipt
+from keeper.chain.port import AccountProof, BlockRef, Call, Header, Log, OperatorFee, Receipt
 from keeper.common.hashing import keccak
-from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
+from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei
 
 
 def quantity(value: Any) -> int:
@@ -202,17 +202,30 @@ def receipt(chain: ChainId, entry: Any) -> Receipt:
         block = BlockRef(
             chain, BlockNumber(count(entry["blockNumber"])), data(entry["blockHash"], 32)
         )
+        gas = count(entry["gasUsed"])
         return Receipt(
             data(entry["transactionHash"], 32),
             block,
             quantity(entry["status"]) == 1,
-            count(entry["gasUsed"]),
+            gas,
             Wei(quantity(entry["effectiveGasPrice"])),
             logs(chain, entry["logs"]),
-            Wei(quantity(entry.get("l1Fee") or "0x0")),
+            Wei(quantity(entry.get("l1Fee") or "0x0") + _operator_fee(entry).wei(gas)),
+            min(gas, count(entry.get("gasUsedForL1") or "0x0")),
         )
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"receipt lacks a field: {error}") from error
+
+
+def _operator_fee(entry: dict[str, Any]) -> OperatorFee:
+    """Return the terms in an OP stack receipt.
+
+    Under the Isthmus fork, the scalar is in wei per million gas. Under Jovian, whose receipts have
+    `daFootprintGasScalar`, it is in 100 wei per gas (specs.optimism.io, "Operator Fee").
+    """
+    unit = 100 * PPM if entry.get("daFootprintGasScalar") else 1
+    constant = quantity(entry.get("operatorFeeConstant") or "0x0")
+    return OperatorFee(constant, unit * quantity(entry.get("operatorFeeScalar") or "0x0"))
 
 
 def account_proof(at: Header, address: bytes, slots: Sequence[int], result: Any) -> AccountProof:

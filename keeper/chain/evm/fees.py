@@ -6,6 +6,7 @@ remembers the tips that were sent through its client, and leaves them out of the
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from statistics import median_high, median_low
 from typing import Any
@@ -13,25 +14,33 @@ from typing import Any
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec, rlp
 from keeper.chain.evm.decoding import decoded, result_or_raise
-from keeper.chain.port import Fees
+from keeper.chain.port import QUOTED_BYTES, Fees, OperatorFee
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.abi import calldata
+from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
-from keeper.common.units import Wei
+from keeper.common.units import PPM, Wei
 
 _FEE_HISTORY_BLOCKS = 5
 _FULL_BLOCK_RATIO = 0.9
 """The share of the gas limit from which a block may have left out transactions."""
 _GAS_PRICE_ORACLE = "0x420000000000000000000000000000000000000f"
-_L1_FEE_CALLDATA = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
-"""Asks an OP stack rollup for the L1 data fee of 1,000 bytes, our longest transactions' size."""
+
+
+def _oracle_request(function: str, argument: int) -> Request:
+    data = codec.to_hex(calldata(f"{function}(uint256)", argument))
+    return "eth_call", [{"to": _GAS_PRICE_ORACLE, "data": data}, "latest"]
+
+
 REQUESTS: tuple[Request, ...] = (
     ("eth_feeHistory", [hex(_FEE_HISTORY_BLOCKS), "latest", [50]]),
     ("eth_maxPriorityFeePerGas", []),
-    ("eth_call", [{"to": _GAS_PRICE_ORACLE, "data": _L1_FEE_CALLDATA}, "latest"]),
+    _oracle_request("getL1FeeUpperBound", QUOTED_BYTES),
 )
+_OPERATOR_REQUESTS = tuple(_oracle_request("getOperatorFee", gas) for gas in (0, PPM))
+"""The fee is linear in the gas. Only a chain with a data fee is asked, because calls are billed."""
 SCHEDULE_CHECK_S = 3_600
-"""The time between two checks of the gas schedule. Each is one billed call, in the same batch."""
+"""The time between two checks of the gas schedule, and between two reads of the operator fee."""
 _LATEST_BLOCK_REQUEST: Request = ("eth_getBlockByNumber", ["latest", False])
 _MAX_OWN_TIPS = 256
 """The number of our own tips that are remembered. Five blocks of a quiet chain contain fewer."""
@@ -45,6 +54,7 @@ class FeeReader:
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
         self._amsterdam, self._checks = False, Schedule()
+        self._operator, self._operator_reads = OperatorFee(), Schedule()
         self._market_tip: int | None = None
         self._own_tips: dict[int, int] = {}
         """A tip that this client sent → the lower market tip at that time. Newest last."""
@@ -63,7 +73,22 @@ class FeeReader:
         if blocks:
             self._amsterdam = median_low(map(codec.is_amsterdam, blocks))
             self._checks.finish()
+        if any(fees.data for fees, _ in answers) and self._operator_reads.is_due(SCHEDULE_CHECK_S):
+            with suppress(RemoteFault):  # the last terms apply until the next read
+                await self._read_operator_fee()
         return replace(self.combine([fees for fees, _ in answers]), amsterdam=self._amsterdam)
+
+    async def _read_operator_fee(self) -> None:
+        """Read its terms. Before the Isthmus fork, the oracle lacks the function and reverts."""
+
+        async def fetch(rpc: Rpc) -> list[int]:
+            results = await rpc.batch(_OPERATOR_REQUESTS)
+            return decoded(rpc, lambda: list(map(_oracle_wei, results)))
+
+        answers = await self._endpoints.all_answers(fetch, self._endpoints.quorum)
+        constant, total = median_low((first, second) for _, (first, second) in answers)
+        self._operator = OperatorFee(constant, max(0, total - constant))
+        self._operator_reads.finish()
 
     def record_sent(self, raw: bytes) -> None:
         """Remember the tip of a signed EIP-1559 transaction if it outbids the market."""
@@ -87,6 +112,7 @@ class FeeReader:
             Wei(self._market_tip),
             median_low(fees.data for fees in answers),
             congested=any(fees.congested for fees in answers),
+            operator=self._operator,
         )
 
     def decode(self, rpc: Rpc, results: Sequence[Any]) -> Fees:
@@ -109,14 +135,13 @@ class FeeReader:
             tip = self._median_of_others(tips)
             if not tip and isinstance(suggested, str):
                 tip = self._median_of_others([codec.quantity(suggested)])
-            has_data_fee = isinstance(data, str) and len(data) == 2 + 64
             has_space = all(
                 isinstance(share, int | float) and share < _FULL_BLOCK_RATIO for share in used
             )
             return Fees(
                 Wei(base),
                 Wei(tip),
-                Wei(int(data, 16) if has_data_fee else 0),
+                Wei(_oracle_wei(data)),
                 congested=not has_space,
             )
 
@@ -126,6 +151,11 @@ class FeeReader:
         """Return the median of other senders' tips, or else of the tips that ours outbid."""
         others = [tip for tip in tips if tip not in self._own_tips]
         return median_high(others or [self._own_tips[tip] for tip in tips] or [0])
+
+
+def _oracle_wei(result: Any) -> int:
+    """Return the oracle's answer, or 0 if the chain has no such function."""
+    return int(result, 16) if isinstance(result, str) and len(result) == 2 + 64 else 0
 
 
 def _tip_of(raw: bytes) -> int:

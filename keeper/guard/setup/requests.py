@@ -212,7 +212,8 @@ class OwnerRequests:
         units += await vault_gas(client, orders)
         stored = [one.order for group in self._store.signed_orders().values() for one in group]
         loans = served_loans(chain, [*orders, *stored])
-        need = GasNeed(chain, balance, units, fees.base + fees.tip, fees.data, loans=loans)
+        price = fees.base + fees.tip
+        need = GasNeed(chain, balance, units, price, fees.rollup_fee(units), loans=loans)
         wei = round_up(ceil_div(max(need.advised_wei - balance, 1), _GAS_STEP)) * _GAS_STEP
         if is_resumed and chain in FACTS:
             need = replace(need, price=0, value=0)

@@ -25,13 +25,13 @@ KIND, LIMIT = CallKind.AWARD, 1_000_000
 ASSUMED = KIND.assumed(amsterdam=False)
 
 
-def mine(ledger, nonce, gas_used, *, succeeded=True, reason=None, state=TaskState.MINED):
+def mine(ledger, nonce, gas_used, *, succeeded=True, reason=None, state=TaskState.MINED, data=0):
     """Store a task and its receipt, and return the task's key."""
     key = bytes([nonce])
     request = TransactionRequest(key, 1, SenderRole.URGENT, bytes(20), b"", 10**10, 1)
     receipt = SimpleNamespace(
         transaction=key, block=SimpleNamespace(number=1, hash=b"h"), succeeded=succeeded, fee=1,
-        gas_used=gas_used,
+        gas_used=gas_used, data_gas=data,
     )  # fmt: skip
     changes = [
         NewTask(request, ledger.gas.label(1, KIND, b"", b"")),
@@ -40,6 +40,12 @@ def mine(ledger, nonce, gas_used, *, succeeded=True, reason=None, state=TaskStat
     ]
     ledger.apply(changes, int(time.time()))
     return key
+
+
+def test_arbitrums_gas_for_data_does_not_raise_later_estimates():
+    ledger = TransactionLedger(Store(":memory:"))
+    mine(ledger, 0, 900_000, data=730_000)
+    assert ledger.gas.units(1, KIND) == 170_000
 
 
 def test_an_outlier_is_replaced_by_later_receipts():

@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -573,3 +573,54 @@ async def test_an_indexing_node_allows_a_higher_fee_but_proves_no_displacement(
         await owner.send([DEPOSIT])
     assert (len(ledger.pool) == 1) is is_nonce_used
     assert len(owner.notes.calls()) == len(ledger.pool)
+
+
+def refuse(ledger, cause_of):
+    """Let the endpoint refuse each transaction for which a function returns a message."""
+    submit = ledger.submit
+
+    async def checked(raw):
+        if cause := cause_of(unsigned_of(raw)):
+            raise RemoteFault("node", Reason.TX_REFUSED, cause)
+        return await submit(raw)
+
+    ledger.submit = checked
+
+
+@pytest.mark.parametrize("base_gwei", [15, 30])
+async def test_an_offer_is_lowered_to_the_endpoints_cap(owner, ledger, base_gwei, autojump_clock):
+    ledger.gas, ledger.base_fee = 20_000_000, base_gwei * 10**9
+    message = "tx fee (0.75 ether) exceeds the configured cap (0.50 ether)"
+    refuse(ledger, lambda tx: message * (tx.gas * tx.offer.max_fee > 10**18 // 2))
+    if base_gwei == 15:
+        await owner.send([DEPOSIT])
+        assert [unsigned_of(raw).offer.max_fee for raw in ledger.pool] == [20 * 10**9]
+    else:
+        with pytest.raises(RemoteFault, match="wait for a lower base fee on chain 7"):
+            await owner.send([DEPOSIT])
+
+
+@pytest.mark.parametrize("may_be_sent", [False, True])
+async def test_gas_is_estimated_again_if_the_refused_transaction_is_certainly_unsent(
+    owner, ledger, may_be_sent, autojump_clock
+):
+    timeouts = [RemoteFault("node", Reason.ENDPOINT_DOWN, "timeout")] * may_be_sent
+
+    def after_the_spike(tx):
+        ledger.gas = 900_000
+        if timeouts:
+            raise timeouts.pop()
+        return "intrinsic gas too low" * (tx.gas < 850_000)
+
+    refuse(ledger, after_the_spike)
+    with pytest.raises(RemoteFault) if may_be_sent else nullcontext():
+        await owner.send([DEPOSIT])
+    assert [unsigned_of(raw).gas for raw in ledger.pool] == [1_125_000] * (not may_be_sent)
+
+
+async def test_a_call_waits_for_earlier_ones_whose_offers_hold_the_balance(
+    owner, ledger, autojump_clock
+):
+    ledger.gas, ledger.base_fee = 20_000_000, 15 * 10**9
+    refuse(ledger, lambda tx: "insufficient funds" * (len(owner.mined) < tx.nonce))
+    assert len(await owner.send([APPROVE, DEPOSIT])) == 2
