@@ -15,6 +15,8 @@ Sources:
     public projects agree.
     Thresholds: third parties' copies of Chainlink's directory. For Arbitrum they give 500 or
     1,500 ppm, and the larger one protects the pool.
+    The rollups' testnets: third parties' readings of that directory. None gives Base Sepolia's
+    threshold, which is assumed to be Base's, as its heartbeat is. Sepolia's is not confirmed.
 """
 
 from dataclasses import dataclass
@@ -65,10 +67,14 @@ KNOWN_FEEDS = {
     84_532: KnownFeeds(
         usdc="0xd30e2101a97dcbAeBCBC04F14C3f624E67A35165",
         eth="0x4aDC67696bA383F43DD60A9e78F2C97Fbbfc7cb1",
+        heartbeat_s=1_200,
+        threshold_ppm=1_500,
     ),
     421_614: KnownFeeds(
         usdc="0x0153002d20B96532C639313c2d54c3dA09109309",
         eth="0xd30e2101a97dcbAeBCBC04F14C3f624E67A35165",
+        heartbeat_s=120,
+        threshold_ppm=500,
     ),
 }
 """By chain id."""

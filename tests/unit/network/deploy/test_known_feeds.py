@@ -22,6 +22,8 @@ def test_the_template_needs_no_edit_and_has_three_feeds_of_each_asset(tmp_path, 
         assert [token.symbol for token in chain.tokens] == ["USDC", "WETH"]
         if chain.id == 42_161:
             assert [token.heartbeat_s for token in chain.tokens] == [255, 1_755]
+        if terms := {84_532: (1_200, 1_500), 421_614: (120, 500)}.get(chain.id):
+            assert [(one.heartbeat_s, one.threshold_ppm) for one in chain.markets] == [terms]
         assert len(chain.markets) == (chain.id != chains[0])
         assert any(chain.sequencer) == (chain.id in MAIN[1:])
     assert "\nUSDC" not in network_plan.template("mine", chains[0], endpoints, empty=True)
