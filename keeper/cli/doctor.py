@@ -50,7 +50,9 @@ _MARK = {
 def doctor(
     at: Annotated[Path, typer.Option("--home", help="The keeper's home.")] = Path(),
     offline: Annotated[bool, typer.Option(help="Do not contact endpoints or peers.")] = False,
-    strict: Annotated[bool, typer.Option(help="Exit with status 1 on warnings too.")] = False,
+    strict: Annotated[
+        bool, typer.Option(help="Exit with status 1 on warnings too. Notes do not fail it.")
+    ] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Check the machine, home, chains and funds, and suggest a fix for each problem.
@@ -58,6 +60,7 @@ def doctor(
     Nothing is changed or sent. The exit status is 1 if a problem prevents the keeper from working.
     """
     findings = examine(at.resolve(), offline=offline, show=(lambda _: None) if as_json else _print)
+    grades = Counter(finding.grade for finding in findings if not finding.is_note)
     if as_json:
         print_json(
             [
@@ -66,12 +69,11 @@ def doctor(
             ]
         )
     else:
-        grades = Counter(finding.grade for finding in findings if not finding.is_note)
         typer.echo(
             f"{grades[Grade.OK]} ok, {formatting.count(grades[Grade.WARNING], 'warning')},"
             f" {formatting.count(grades[Grade.FAILURE], 'failure')}"
         )
-    failed = not can_start(findings) or (strict and any(f.grade is not Grade.OK for f in findings))
+    failed = not can_start(findings) or (strict and grades[Grade.WARNING] > 0)
     raise typer.Exit(int(failed))
 
 

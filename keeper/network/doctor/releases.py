@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 
 from keeper.common.units import ChainId
 from keeper.contracts.releases import defects, describe, describe_versions, release_of
-from keeper.node.doctor.finding import Finding, ok, warning
+from keeper.node.doctor.finding import Finding, advice, ok, warning
 
 _UPGRADE_PAGE = "docs/how-to/upgrade.md"
 _FIRST_AMSTERDAM_SAFE_VAULT = 3
@@ -34,7 +34,8 @@ def check_releases(
         )
     check, version = f"chain_{chain}_release", describe_versions(versions.values())
     if known_defects := defects(versions):
-        yield warning(check, f"{version}: {describe(known_defects)}", f"see {_UPGRADE_PAGE}")
+        grade = warning if any(defect.loses_funds for defect in known_defects) else advice
+        yield grade(check, f"{version}: {describe(known_defects)}", f"see {_UPGRADE_PAGE}")
     elif versions and not unknown:
         yield ok(check, f"{version}: no known defects, but not audited")
     vault = versions.get("Vault", _FIRST_AMSTERDAM_SAFE_VAULT)

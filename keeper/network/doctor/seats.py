@@ -11,7 +11,7 @@ import trio
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import rule_set_in
 from keeper.network.posted_bonds import Bonds
-from keeper.node.doctor.finding import ContractRead, Finding, ok, warning
+from keeper.node.doctor.finding import ContractRead, Finding, advice, ok, warning
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
@@ -54,7 +54,7 @@ def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
         text = f"{empty} of the {seats} members have no bond and lose nothing by stopping or lying"
         return [warning(UNBONDED_SEATS, text, remedy)]
     text = f"{leaving} of the {seats} members are unbonding and wait for successors"
-    return [warning("leaving_members", text, remedy)] if leaving else []
+    return [advice("leaving_members", text, remedy)] if leaving else []
 
 
 async def seat_cost(

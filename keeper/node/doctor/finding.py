@@ -42,6 +42,11 @@ def note(check: str, message: str) -> Finding:
     return Finding(check, Grade.OK, message, is_note=True)
 
 
+def advice(check: str, message: str, remedy: str) -> Finding:
+    """Return a warning that loses no funds and that the operator cannot end. It is a note."""
+    return Finding(check, Grade.WARNING, message, remedy, is_note=True)
+
+
 def warning(check: str, message: str, remedy: str) -> Finding:
     """Return a warning, with which the node can still work."""
     return Finding(check, Grade.WARNING, message, remedy)
