@@ -134,6 +134,8 @@ def run(
         log_writer = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=log_writer, plain=log_plain)
         settings = config.load(home.resolve())
+        if not settings.standalone:  # a standalone keeper's guard must start without its policy
+            PolicyControl().check_configured(settings)
         own_keys = keys.load_from_config(settings)
         spec = None if settings.standalone else network.load(settings.network_file)
         kdf_cost = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST

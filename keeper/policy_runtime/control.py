@@ -169,7 +169,8 @@ class KindControl:
 
     def _names_another_policy(self, loaded: config.Config) -> bool:
         try:
-            return spec_of(loaded.policies.get(self.kind, self.kind)).target != self.version.source
+            name = loaded.policies.get(self.kind, self.kind)
+            return spec_of(name, home=self._home).target != self.version.source
         except (LookupError, OSError, ValueError):  # the running copy's source may be gone
             return False
 
@@ -270,7 +271,7 @@ def _with_settings(spec: PolicySpec, loaded: config.Config, kind: str) -> Policy
     """
     inline: dict[str, Any] = {}
     with suppress(OSError, ValueError):
-        inline = split_settings(loaded.policies.get(kind, ""))[1]
+        inline = split_settings(loaded.policies.get(kind, ""), loaded.home)[1]
     if conflict := conflict_of(inline, loaded.settings_of(kind), f"[policy.{kind}]"):
         remedy = f"the value in [policy.{kind}] applies; remove one from keeper.toml"
         log.warning("setting_has_two_values", kind=kind, error=conflict, remedy=remedy)
@@ -307,14 +308,31 @@ class PolicyControl:
         self._modes[kind] = settings.mode_of(kind)
         name, values = settings.policies.get(kind, kind), settings.settings_of(kind)
         try:
-            return _with_settings(spec_of(name), settings, kind)
+            return _with_settings(spec_of(name, home=settings.home), settings, kind)
         except LookupError:
             with suppress(OSError):
                 recorded = VersionStore(settings.home).deployment(kind).versions.values()
-                copies = [one for one in recorded if name in (one.name, one.source)]
+                names = {name, str(settings.home / name)}
+                copies = [one for one in recorded if names & {one.name, one.source}]
                 if len(copies) == 1:
                     return PolicySpec(_label(copies[0]), copies[0].source, values)
             raise
+
+    def check_configured(self, settings: config.Config) -> None:
+        """Find each configured policy now, because a member first needs it when its epoch begins.
+
+        Raises:
+            ConfigError: a policy or its file of settings cannot be found or read.
+        """
+        for kind in settings.policy_modes:
+            try:
+                self.configured_spec(settings, kind)
+            except (LookupError, OSError, ValueError) as error:
+                raise ConfigError(
+                    f"the {kind} policy cannot be loaded: {error}",
+                    where=str(settings.home / "keeper.toml"),
+                    remedy="correct [policies]; `keeper policy list` shows the installed ones",
+                ) from error
 
     def as_running(self, settings: config.Config) -> config.Config:
         """Return a node's settings with the policies that were swapped or configured since."""

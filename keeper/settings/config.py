@@ -87,7 +87,8 @@ class Config(Section, frozen=True, kw_only=True):
         dict[str, str],
         msgspec.Meta(
             description="The policy to run for each kind, such as liquidation or routing: the name "
-            "of an installed policy, or path.py:Class."
+            "of an installed policy, or path.py:Class, from the working directory or else the "
+            "home."
         ),
     ] = msgspec.field(default_factory=dict)
     modes: Annotated[

@@ -62,7 +62,13 @@ def installed() -> tuple[InstalledPolicy, ...]:
     return tuple(sorted(policies, key=lambda policy: policy.name))
 
 
-def resolve(name: str) -> tuple[str, str]:
+def _find_file(location: str, home: Path | None) -> Path:
+    """Return a file's path from the working directory, or from a home if only that has it."""
+    path = Path(location)
+    return home / path if home and not path.is_file() and (home / path).is_file() else path
+
+
+def resolve(name: str, home: Path | None = None) -> tuple[str, str]:
     """Return (name, target) of an installed name, a `module:Class` or a `path.py:Class`.
 
     Raises:
@@ -70,9 +76,10 @@ def resolve(name: str) -> tuple[str, str]:
     """
     location, colon, class_name = name.rpartition(":")
     if colon and location.endswith(".py"):
-        path = Path(location).resolve()
+        path = _find_file(location, home).resolve()
         if not path.is_file():
-            raise LookupError(f"there is no file {path}")
+            places = dict.fromkeys([path, (home / location).resolve() if home else path])
+            raise LookupError(f"there is no file {' or '.join(map(str, places))}")
         return class_name.lower(), f"{path}:{class_name}"
     if colon:
         return class_name.lower(), name
@@ -102,20 +109,26 @@ def source_of(target: str, root: str = "") -> Path | None:
 
 
 def spec_of(
-    name: str, config: Mapping[str, Any] | None = None, budget_ms: int = 0, mem_mb: int = 0
+    name: str,
+    config: Mapping[str, Any] | None = None,
+    budget_ms: int = 0,
+    mem_mb: int = 0,
+    *,
+    home: Path | None = None,
 ) -> PolicySpec:
     """Return the spec of a policy by name or path.
 
     `name@setting=value,other=value` and `name@FILE` supply settings beside those of `config`.
     `budget_ms` limits the time to decide, and `mem_mb` the memory; 0 selects the default.
+    A file that the working directory lacks is also looked for in `home`.
 
     Raises:
         LookupError: there is no such policy.
         OSError: a file of settings cannot be read.
         ValueError: its settings are invalid, or one has two values.
     """
-    bare_name, inline_settings = split_settings(name)
-    label, target = resolve(bare_name)
+    bare_name, inline_settings = split_settings(name, home)
+    label, target = resolve(bare_name, home)
     label += name[len(bare_name) :]
     return with_settings(PolicySpec(label, target, inline_settings, budget_ms, mem_mb), config)
 
@@ -154,7 +167,7 @@ def absolute_name(name: str) -> str:
     return (target if ".py:" in bare_name else bare_name) + settings
 
 
-def split_settings(name: str) -> tuple[str, dict[str, Any]]:
+def split_settings(name: str, home: Path | None = None) -> tuple[str, dict[str, Any]]:
     """Split `name@settings` into the policy's name and its settings.
 
     Raises:
@@ -163,7 +176,7 @@ def split_settings(name: str) -> tuple[str, dict[str, Any]]:
     """
     bare_name, _, text = name.rpartition("@")
     if bare_name and text.endswith((".json", ".toml")):
-        return bare_name, read_settings(Path(text))
+        return bare_name, read_settings(_find_file(text, home))
     if not bare_name or "=" not in text:
         return name, {}
     pairs = (part.partition("=") for part in text.split(","))

@@ -60,7 +60,7 @@ def check_promotion(home: Path, policy: str, kind: str, to: str) -> None:
     settings = load(home)
     is_running_already = _names(settings).get(kind) == policy and settings.mode_of(kind) != "off"
     if to == "shadow" and not is_running_already:  # the higher modes have their checks
-        with_home_settings(discovery.spec_of(policy), settings, kind)
+        with_home_settings(discovery.spec_of(policy, home=home), settings, kind)
 
 
 def _load_fault(spec: PolicySpec) -> str:
@@ -77,7 +77,7 @@ def _load_fault(spec: PolicySpec) -> str:
 def checked_copy(settings: Config, name: str) -> tuple[str, CodeVersion, str]:
     """Copy a policy into a home and check the copy. Return its kind, version and first failure."""
     versions = VersionStore(settings.home)
-    source = discovery.spec_of(name)
+    source = discovery.spec_of(name, home=settings.home)
     version = versions.copy(name, source.target)
     spec = versions.spec_of(version, source)
     description = discovery.describe(spec.target, spec.root)
@@ -107,10 +107,10 @@ def _kind_of(settings: Config, kind: str | None, is_meant: Callable[[str], bool]
     return str(kinds[0])
 
 
-def _target_of(name: str) -> str:
+def _target_of(name: str, home: Path) -> str:
     """Return a configured policy's target, also if its file is gone."""
     try:
-        return discovery.spec_of(name).target
+        return discovery.spec_of(name, home=home).target
     except LookupError:
         return name
 
@@ -137,8 +137,8 @@ def swap(
         if ".py:" in policy:
             policy = discovery.absolute_name(policy)
         if not policy:
-            own = _kind_of(settings, kind, lambda one: not is_built_in(_target_of(names[one])))
-            policy = names[own]
+            targets = {one: _target_of(name, home) for one, name in names.items()}
+            policy = names[_kind_of(settings, kind, lambda one: not is_built_in(targets[one]))]
         its_kind, version, failure = checked_copy(settings, policy)
         if failure:
             raise ConfigError(
@@ -173,10 +173,11 @@ def _deploy(settings: Config, kind: str, request: SwapRequest, quiet: bool) -> d
     """Let the keeper run a version: now if it is running, and otherwise from its next start."""
     versions, version, name = VersionStore(settings.home), request.version, _names(settings)[kind]
     facts: dict[str, Any] = {"kind": kind, "policy": version.name, "code_hash": version.hash}
-    renames = _target_of(name) != version.source
+    renames = _target_of(name, settings.home) != version.source
     # Such settings would be checked and not applied, or be lost with the name.
     dropped = [version.name] * (version.name != name) + [name] * renames
-    if inline := next((one for one in dropped if discovery.split_settings(one)[1]), ""):
+    with_settings = (one for one in dropped if discovery.split_settings(one, settings.home)[1])
+    if inline := next(with_settings, ""):
         raise ConfigError(
             f"a swap cannot change the settings after the @ in {inline}",
             remedy=f"move them to [policy.{kind}] in keeper.toml",
@@ -195,7 +196,7 @@ def _deploy(settings: Config, kind: str, request: SwapRequest, quiet: bool) -> d
             remedy="run `keeper policy pause`, start the keeper, and repeat this command",
         )
     else:
-        replaced = versions.deployment(kind).versions.get(target := _target_of(name))
+        replaced = versions.deployment(kind).versions.get(target := _target_of(name, settings.home))
         built_in = CodeVersion(name, target, checked=True) if is_built_in(target) else None
         versions.deploy(kind, version, replaced or built_in)
         facts["next"] = "the keeper is not running; it starts with this code"
@@ -274,7 +275,7 @@ def versions_(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
     with user_errors():
         settings, store = load(home), VersionStore(home)
         for kind, name in _names(settings).items():
-            deployment, target = store.deployment(kind), _target_of(name)
+            deployment, target = store.deployment(kind), _target_of(name, settings.home)
             version = deployment.versions.get(target) or CodeVersion(name, target)
             previous = deployment.previous
             rows.append(

@@ -37,7 +37,8 @@ def check_reach(
 def policy_settings(settings: Config, kind: str) -> dict[str, Any]:
     """Return a policy's settings with their defaults, or nothing if it does not load."""
     with suppress(LookupError, PolicyFault, OSError, ValueError):  # another check reports that
-        policy = discovery.spec_of(settings.policies[kind], settings.settings_of(kind))
+        name, values = settings.policies[kind], settings.settings_of(kind)
+        policy = discovery.spec_of(name, values, home=settings.home)
         fields = discovery.fields_of(discovery.describe(policy.target, policy.root)["schema"])
         return {name: field.get("default") for name, field in fields.items()} | dict(policy.config)
     return {}

@@ -154,7 +154,7 @@ def policies(settings: Config) -> Finding:
     for kind, entry in settings.policy_modes.items():
         name = entry["policy"]
         try:
-            spec, section = spec_of(name), settings.settings_of(kind)
+            spec, section = spec_of(name, home=settings.home), settings.settings_of(kind)
             conflicts += filter(None, [conflict_of(spec.config, section, f"[policy.{kind}]")])
             spec = replace(spec, config={**spec.config, **section})
             versions = VersionStore(settings.home)
