@@ -70,3 +70,12 @@ def test_an_order_is_filled_once_through_a_reorg_a_tenfold_fee_and_a_restart(tmp
         program, cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.long
+def test_the_first_day_on_the_three_testnets(tmp_path):
+    program = sys.executable, "-m", "tests.support.testnets", tmp_path
+    done = subprocess.run(
+        program, cwd=ROOT, capture_output=True, text=True, timeout=LIMIT_S, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

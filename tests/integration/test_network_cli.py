@@ -28,6 +28,7 @@ from keeper.network.deploy import deployment, plan_parameters
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
+from keeper.network.deploy.deployment_cost import DryRun
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.verify import contracts as network_contracts
 from keeper.network.verify.contracts import (
@@ -145,14 +146,14 @@ async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
     file.write_text(text)
 
     async def hub_only(wallet, *args, **options):
-        if wallet.chain != HUB:
+        if wallet.chain != HUB and not isinstance(wallet, DryRun):
             raise LocalError("interrupted")
         return await real(wallet, *args, **options)
 
     async def with_reorg(wallet, *args, **options):
         before = await venue.rpc.call("evm_snapshot")
         spec = await real(wallet, *args, **options)
-        if wallet.chain == VENUE:
+        if wallet.chain == VENUE and not isinstance(wallet, DryRun):
             await venue.rpc.call("evm_revert", [before])
         return spec
 

@@ -197,7 +197,8 @@ async def deploy(
     """Deploy the contracts on every chain, and write the network's JSON file next to the plan.
 
     The deployer pays for the deployment and becomes the governor, which sets the circuit breakers'
-    limits. It also registers the first committee, and has no other role.
+    limits. It also registers the first committee, and has no other role. The command prints each
+    chain's cost first, and sends nothing unless the deployer can pay for all of them.
     """
     plan, descriptor_file = network_plan.read(path), deployment.descriptor_file(path)
     session = _session(path, plan)

@@ -6,7 +6,7 @@ and `NAME.under-way.json` the transactions that were not seen mined. `NAME.json`
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import astuple, fields, replace
+from dataclasses import astuple, dataclass, fields, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
 from keeper.common.clock import CLOCK
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.files import read_text, replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -25,9 +25,10 @@ from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS
 from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
-from keeper.network.deploy.contracts import deploy_chain, missing_calls
+from keeper.network.deploy.contracts import Deployer, deploy_chain, missing_calls
 from keeper.network.deploy.creation import Arguments
 from keeper.network.deploy.deployer import SessionDeployer
+from keeper.network.deploy.deployment_cost import DryRun, check_funds, estimate
 from keeper.network.deploy.descriptor import (
     finality_depth,
     genesis_time_ms,
@@ -39,7 +40,7 @@ from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.verify.tokens import existing_contracts, market_prices
 from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.keys import address_of
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.session import Session
@@ -140,10 +141,11 @@ async def deploy(
 
     Raises:
         ConfigError: the interrupted deployment had another plan or key.
+        LocalError: the deployer cannot pay for every chain.
     """
     progress, report = progress_file(path), session.report
     deployer = address_of(secret)
-    if not _can_resume(progress, parameters, report):
+    if is_new := not _can_resume(progress, parameters, report):
         start = await _start_state(session, plan, deployer) | {
             "parameters": parameters.encode().hex(),
             "plan": plan_digest(plan),
@@ -168,8 +170,15 @@ async def deploy(
         report(f"WARNING: {warning}")
     for label, text in plan_capacity.describe(plan, timings, parameters).items():
         report(f"{label}: {text}")
+    begun = _Deployment(session, plan, timings, parameters, secret, started, progress)
+    try:
+        await begun.check_costs()
+    except LocalError:
+        if is_new:  # nothing is sent, so the plan and the key may still change
+            progress.unlink()
+        raise
     report("If this is interrupted, repeat the command to continue.")
-    spec = await _deploy_chains(session, plan, timings, parameters, secret, started, progress)
+    spec = await begun.deploy_chains()
     report("checking that the chains keep the contracts")
     await trio.sleep(_SETTLE_BLOCKS * max(timing.block_ms for timing in timings.values()) / 1000)
     for chain in plan.chains:
@@ -224,48 +233,76 @@ async def _complete(deployer: SessionDeployer, spec: NetworkSpec) -> bool:
     return bool(await deployer.send(*await missing_calls(deployer, spec)))
 
 
-async def _deploy_chains(
-    session: Session,
-    plan: NetworkPlan,
-    timings: Mapping[ChainId, BlockTiming],
-    parameters: Parameters,
-    secret: bytes,
-    started: Mapping[str, Any],
-    progress: Path,
-) -> NetworkSpec:
-    def record(at: dict[str, Any], block: int) -> None:
-        at["mined"] = block
-        replace_file(progress, json.dumps(started).encode() + b"\n")
+@dataclass(frozen=True, slots=True)
+class _Deployment:
+    """A deployment that has begun. `started` is the content of its progress file."""
 
-    network, specs = bytes.fromhex(started["network"]), []
-    for chain in plan.chains:
-        at = started["chains"][str(chain.id)]
-        session.report(f"chain {chain.id}: deploying; this takes several blocks")
-        existing = await session.read(chain.id, partial(existing_contracts, plan=chain))
-        deployer = SessionDeployer(session, chain.id, secret, partial(record, at))
+    session: Session
+    plan: NetworkPlan
+    timings: Mapping[ChainId, BlockTiming]
+    parameters: Parameters
+    secret: bytes
+    started: Mapping[str, Any]
+    progress: Path
+
+    async def check_costs(self) -> None:
+        """Report the cost of each chain's missing calls, and refuse if one cannot be paid."""
+        costs = []
+        for chain in self.plan.chains:
+            await self._deploy_on(chain, run := DryRun(await self._deployer(chain)))
+            if run.calls:
+                costs.append(await estimate(self.session, run))
+                self.session.report(costs[-1].describe())
+        check_funds(costs, address_of(self.secret))
+
+    async def deploy_chains(self) -> NetworkSpec:
+        """Send each chain's missing calls, and return the descriptor."""
+        specs, report = [], self.session.report
+        for chain in self.plan.chains:
+            report(f"chain {chain.id}: deploying; this takes several blocks")
+            spec = await self._deploy_on(chain, await self._deployer(chain))
+            specs.append(with_plan(self.plan, chain, spec))
+            report(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined")
+        network, genesis_ms = (
+            bytes.fromhex(self.started["network"]),
+            self.started["genesis_time_ms"],
+        )
+        return network_of(self.plan, network, genesis_ms, specs, self.parameters.encode())
+
+    async def _deployer(self, chain: ChainPlan) -> SessionDeployer:
+        """Return a chain's deployer, once its endpoints show what earlier runs have mined."""
+        at = self.started["chains"][str(chain.id)]
+
+        def record(block: int) -> None:
+            at["mined"] = block
+            replace_file(self.progress, json.dumps(self.started).encode() + b"\n")
+
+        deployer = SessionDeployer(self.session, chain.id, self.secret, record)
         if "mined" in at:
             await deployer.wait_for_block(at["mined"])
-        spec = await deploy_chain(
-            deployer,
-            network,
-            parameters,
-            hub=chain.id == plan.hub,
+        return deployer
+
+    async def _deploy_on(self, chain: ChainPlan, wallet: Deployer) -> ChainSpec:
+        at, version = self.started["chains"][str(chain.id)], self.started["version"]
+        existing = await self.session.read(chain.id, partial(existing_contracts, plan=chain))
+        return await deploy_chain(
+            wallet,
+            bytes.fromhex(self.started["network"]),
+            self.parameters,
+            hub=chain.id == self.plan.hub,
             venue=bool(chain.markets),
             markets=chain.new_markets(at.get("market_prices", [0] * len(chain.markets))),
             assets=(),
-            delays=plan.delays,
-            min_bond=plan.min_bond,
+            delays=self.plan.delays,
+            min_bond=self.plan.min_bond,
             existing=replace(existing, prices=tuple(at["prices"])),  # addresses depend on them
             start_block=at["block"],
-            finality_depth=finality_depth(timings[chain.id]),
+            finality_depth=finality_depth(self.timings[chain.id]),
             sequencer=chain.sequencer,
             fill_fee=chain.fill_fee,
-            order_delay_s=chain.order_delay(CONTRACT_VERSIONS[started["version"]]),
-            version=started["version"],
+            order_delay_s=chain.order_delay(CONTRACT_VERSIONS[version]),
+            version=version,
         )
-        specs.append(with_plan(plan, chain, spec))
-        session.report(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined")
-    return network_of(plan, network, started["genesis_time_ms"], specs, parameters.encode())
 
 
 async def _start_state(session: Session, plan: NetworkPlan, account: bytes) -> dict[str, Any]:
