@@ -5,7 +5,7 @@ that finalized the view (its quorum certificate) are a stronger proof, because a
 key cannot produce them.
 
 a committee change, or the revocation of a stolen key ─▶ the votes
-the epoch's key is revoked, or the contract reverts ───▶ store the root on the chain with the votes,
+the epoch's key is stolen, or the contract reverts ────▶ store the root on the chain with the votes,
   with "seal: needs votes"                               then submit the decision under that root
 otherwise ─────────────────────────────────────────────▶ the seal
 """
@@ -22,6 +22,8 @@ from keeper.contracts.records.committee import revoked
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
+from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.rotation import rotation_of
 from keeper.snapshot.seals import SealedView, SealedViews, voted_view
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SETTLEMENT_PROFILE
@@ -80,6 +82,12 @@ class Authorizations:
         self._network, self._archive, self._votes = network, archive, votes
         self._watchers, self._executor = watchers, executor
         self._sealed = SealedViews(network.id, archive)
+        self._stolen: tuple[int, ...] = ()
+
+    def on_final(self, snapshot: Snapshot) -> None:
+        """Note the stolen keys. Chains refuse their seals long before the revocation is final."""
+        rotation = rotation_of(snapshot.state)
+        self._stolen = rotation.stolen if rotation else ()
 
     def view(self, number: int) -> SealedView | None:
         """Return a view, or None while this node has no seal for it."""
@@ -88,12 +96,13 @@ class Authorizations:
     def view_for_leaf(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with a proof that this chain accepts; or None."""
         view = self._sealed.containing(leaf, from_view)
+        epoch = None if view is None else view.archived.header.epoch
         revoked_epochs = self._revoked_epochs(chain)
-        if not revoked_epochs or (
-            view is not None and view.archived.header.epoch not in revoked_epochs
-        ):
-            return view
-        return self.view_with_votes(leaf, from_view)
+        if epoch in revoked_epochs or (view is None and revoked_epochs):
+            return self.view_with_votes(leaf, from_view)
+        if epoch in self._stolen:
+            return self.view_with_votes(leaf, from_view) or view
+        return view
 
     def view_for_decision(self, decision: Decision) -> SealedView | None:
         """Return the view that authorizes a decision, or None while it is not available."""

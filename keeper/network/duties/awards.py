@@ -37,6 +37,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.due_queue import DueQueue
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
+from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -260,8 +261,9 @@ class AwardRunner:
             return None
         proven = view.prove(award.leaf)
         call = execute(proven.decision, proven.seal, proven.proof, award.task.size, self._account)
+        key = submission_id(award.task.id + bytes([rank]) + (b"late" if is_late else b""), view)
         request = LIQUIDATION_PROFILE.earning(award.task.bonus).request(
-            submission_id(award.task.id + bytes([rank]) + (b"late" if is_late else b""), view),
+            key if view.votes is None else keccak(key),  # with votes, it exceeds a key's 64 bytes
             call,
             award.last if is_late else window_end(award, rank),
             f"execute award of rank {rank}",

@@ -16,6 +16,7 @@ NEEDLESS = (
     TASK_DONE,
     "bonds: punished already",
     "breaker: old nonce",
+    "committee: no such key",
     "committee: not the next epoch",
     "committee: proposed already",
     "escrow: flow is settled",

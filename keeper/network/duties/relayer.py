@@ -153,6 +153,7 @@ class DecisionRelayer:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the outstanding decisions from a finalized view."""
+        self._authorizations.on_final(snapshot)
         self._final_s = time_s(self._network, snapshot.header.tick)
         outstanding = snapshot.state.outstanding
         if self._me is None:

@@ -22,6 +22,7 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
+from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.request import Status, TaskOutcome
 from tests.support.leaf_logs import LeafLogs
@@ -190,3 +191,27 @@ async def test_an_inherited_decision_without_a_seal_goes_with_votes(autojump_clo
     assert not keeper.sent
     await run_for(15, relayer)
     assert keeper.sent[CHAIN] == is_inherited
+
+
+async def test_a_stolen_keys_decisions_go_with_votes_before_its_revocation_is_final():
+    keeper = Keeper([decision := void(0)])
+    keeper.proofs.view_with_votes = lambda *_: "the votes"
+    epoch, state = keeper.snapshot.header.epoch, keeper.snapshot.state
+    for stolen in ((), (epoch,)):
+        rules = {**state.rules, "committee": Rotation(epoch, 0, stolen=stolen).encode()}
+        keeper.snapshot = replace(keeper.snapshot, state=replace(state, rules=rules))
+        keeper.relayer(me=0, size=4)
+        assert (keeper.proofs.view_for_decision(decision) == "the votes") is bool(stolen)
+
+
+async def test_a_winner_executes_its_award_with_votes(autojump_clock):
+    won, decision = award(0, CHAIN, (ME, WINNER))
+    keeper = Keeper([decision])
+    votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
+    keeper.proofs.view_for_leaf = lambda *_: SealedView(NETWORK.id, keeper.get(1), votes)
+    runner = AwardRunner(
+        NETWORK, keeper.proofs, keeper, keeper.watchers, ME, Metrics(), AsyncMock(), AsyncMock()
+    )
+    runner.on_state(AwardState(awards=(won,)))
+    await run_for(5, runner)
+    assert keeper.sent == {CHAIN: 1}
