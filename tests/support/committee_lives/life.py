@@ -308,7 +308,8 @@ class Life:
     async def restore_all(self) -> None:
         """All keepers return to backups of some earlier moment, and resume."""
         net, keepers = self._net, self._net.running
-        age = self._chance.randint(1, len(self._operators.backups[0]))
+        oldest = len(self._operators.backups[0])
+        age = oldest if self._plan.restores_oldest else self._chance.randint(1, oldest - 1)
         moments = {at: max(0, len(own) - age) for at, own in self._operators.backups.items()}
         await self._withdraw()
         await self._restore_all(keepers, moments, self._chance.choice((0, HOUR_S, DAY_S)))

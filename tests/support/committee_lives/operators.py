@@ -149,6 +149,8 @@ class Operators:
         options = f"--operator-key operator.key --bootstrap {peer} --address 127.0.0.1 --quick-keys"
         if (result := await self.attempt(keeper, f"{line} {options}"))[0]:
             raise RuntimeError(result[1])
+        settings = keeper.home / "keeper.toml"
+        settings.write_text(settings.read_text().replace("/ip4/0.0.0.0/", "/ip4/127.0.0.1/"))
 
     # advice
 

@@ -64,6 +64,11 @@ class Plan:
     has_follower: bool
     upgrades: bool
 
+    @property
+    def restores_oldest(self) -> bool:
+        """Whether all keepers return to their first backups, which lack the traders' credits."""
+        return self.seed // len(_MAIN) % 2 == 1
+
     @classmethod
     def of(cls, seed: int) -> "Plan":
         """Return the plan of a seed."""
