@@ -81,21 +81,20 @@ def is_same_alert(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
 
 
 def without_gas(chains: Sequence[WorldChain], donor: str, address: str) -> LastingFault:
-    """Empty an account. The owner sends the advised amount, or else the earlier balance."""
-    earlier: dict[int, int] = {}
+    """Empty an account. The owner sends the advised amount."""
 
     def begin() -> None:
         for chain in chains:
-            earlier[chain.id] = chain.balance(address)
             chain.anvil("anvil_setBalance", address, "0x0")
             chain.send(donor, donor)  # the next block has the new balance
 
     async def follow(text: str, command: str) -> bool:
-        step = re.match(r"Send (?:([\d.]+) ETH as )?gas on (.+) to", text)
-        named = [chain for chain in chains if step and step[2] == chain_name(chain.id)]
+        step = re.match(r"Send ([\d.]+) (?:ETH|native tokens)(?: as gas)? on (.+) to", text)
+        if step is None:
+            return False
+        named = [chain for chain in chains if step[2] == chain_name(chain.id)]
         for chain in named:
-            wei = int(float(step[1]) * _ETHER) if step and step[1] else earlier[chain.id]
-            chain.send(donor, command, wei=wei)
+            chain.send(donor, command, wei=int(float(step[1]) * _ETHER))
         return bool(named)
 
     return LastingFault(begin, follow)
