@@ -7,6 +7,8 @@ from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import FOUNDER_BOND
+from tests.support.campaign_fills import CHANGES
+from tests.support.campaign_flows import ENDINGS as FLOW_ENDINGS
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_orders import USER
 from tests.support.campaign_standby import ENDINGS
@@ -215,3 +217,45 @@ def test_control_an_unanswered_lender_withdrawal_is_found() -> None:
     run.now += 1
     with pytest.raises(Violation, match="to leave a house"):
         run.lenders.check()
+
+
+def test_each_change_before_a_fill_cancels_an_order_at_a_bounded_cost(monkeypatch) -> None:
+    run = Campaign(1, attacks=[])
+    for change, actor in zip(CHANGES, run.actors, strict=False):
+        cancelled = run.counts["cancelled"]
+        for _ in range(6):  # a price can also move in the trader's favour
+            if run.counts["cancelled"] == cancelled:
+                run.fills.move(1, actor, change)
+        assert run.counts["cancelled"] > cancelled, change
+    run.invariants.after_moves()
+    monkeypatch.setattr("tests.support.campaign_fills.FEE_PPM", 400)
+    assert run.fills.open(0, "ann")
+    run.price *= 2
+    with pytest.raises(Violation, match=r"^fills: .* above the credit"):
+        run.let_pass(12)
+
+
+def test_a_flow_pays_all_of_its_legs_or_none() -> None:
+    run = Campaign(1, attacks=[])
+    assert run.fills.open(0, "ann")
+    run.let_pass(60)
+    size = run.size(0, "ann")
+    for ending in FLOW_ENDINGS:
+        run.flows.move(0, "ann", ending)
+    assert run.size(0, "ann") == size - size // 2 > 0
+    with pytest.raises(Violation, match=r"^flows"):
+        run.flows.check_wallets(run.flows.swap(0), is_committed=True)
+
+
+def test_users_get_their_funds_while_keepers_are_absent_and_a_leaver_gets_its_bond() -> None:
+    run = Campaign(1, attacks=[])
+    for step in ("join", "post", "leave", "join", "vote twice"):
+        run.bonds.move(0, "ann", step)
+    for actor in run.actors[:4]:
+        run.fills.open(0, actor)
+    run.let_pass(60)
+    run.absence.move(0, "ann")
+    run.let_pass(8 * 24 * HOUR)
+    run.bonds.move(0, "ann", "join")
+    run.invariants.after_moves()
+    assert {"public", "slashed", "unbonded"} <= set(+run.counts)

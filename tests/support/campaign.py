@@ -8,7 +8,7 @@ second. Contracts run as bytecode, and decisions come from the real derivation. 
 only some kinds of attack, so that one defect does not hide the others.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from fractions import Fraction
 from functools import partial
 from random import Random
@@ -23,11 +23,15 @@ from keeper.devnet.litecoind import UNITS_PER_COIN, with_litecoin
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SETS
+from tests.support.campaign_absence import Absence
 from tests.support.campaign_attackers import Attackers
 from tests.support.campaign_backing import check_backing
 from tests.support.campaign_bitcoin import Coins
+from tests.support.campaign_bonds import Bonds
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
 from tests.support.campaign_committee import FOUNDERS
+from tests.support.campaign_fills import Fills
+from tests.support.campaign_flows import Flows
 from tests.support.campaign_insurance import FUND, InsuredRisks
 from tests.support.campaign_invariants import SAVED, Invariants, require
 from tests.support.campaign_key_thief import Thief
@@ -49,6 +53,8 @@ PEOPLE = ("ann", "bea", "cid", "dov", "eve", "fay", "gil", "hal", FOUNDERS[0])
 """The first actors. Each can make every move, and the last is also a member."""
 COIN_USD = 80
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "standby", "steal")
+INCIDENTS = ("absence", "cancellations", "flows", "unbonding")
+"""What needs no attacker, but today's contracts. A seed enables some of these too."""
 Move = Callable[[int, str], object]
 
 
@@ -59,7 +65,7 @@ class Campaign(ModelledNetwork):
         seed: of all random choices.
         rule_set: the keepers' rules.
         commit: the release whose contracts are deployed; empty for the working tree's.
-        attacks: names from `ATTACKS`; the seed chooses them if none are given.
+        attacks: names from `ATTACKS` and `INCIDENTS`; the seed chooses them if none are given.
     """
 
     def __init__(
@@ -72,6 +78,9 @@ class Campaign(ModelledNetwork):
         self.random = Random(seed)
         possible = [name for name in ATTACKS if name != "standby" or (rule_set > 2 and not commit)]
         chosen = [name for name in possible if self.random.random() < 0.6]
+        if not commit:
+            incidents = Random(f"incidents {seed}")
+            chosen += [name for name in INCIDENTS if incidents.random() < 0.6]
         self.attacks = chosen if attacks is None else attacks
         self.price = 2_000
         self.alive_since = START
@@ -88,7 +97,10 @@ class Campaign(ModelledNetwork):
         self.risks = InsuredRisks(self)
         self.orders = Orders(self)
         self.standby = StandbyOrders(self) if "standby" in self.attacks else None
+        self.fills, self.bonds = Fills(self), Bonds(self)
+        self.flows, self.absence = Flows(self), Absence(self)
         for at, chain in enumerate(self.chains):
+            chain.observe = None if commit else partial(self._observe, at)
             for account in (pool_account(self.network, chain.spec.id), self.insurance):
                 self.fund(at, account, FUND)
             for actor in PEOPLE:
@@ -119,6 +131,14 @@ class Campaign(ModelledNetwork):
 
     def _is_late(self) -> bool:
         return self.random.random() < 0.2
+
+    def _observe(self, at: int, _time: int, topics: Sequence[bytes], data: bytes) -> None:
+        self.fills.observe(at, topics, data)
+        self.bonds.observe(at, topics, data)
+
+    def _fill_oldest(self, at: int, account: bytes) -> str:
+        fill = partial(super()._fill_oldest, at, account)
+        return self.fills.judged(at, account, fill) if self.chains[at].observe else fill()
 
     def deposit(self, at: int, actor: str, amount: int = 0) -> None:
         """Deposit new dollars for a person; a random amount if none is given."""
@@ -192,6 +212,10 @@ class Campaign(ModelledNetwork):
             attackers.gamble: 1,
         }
         attacks: dict[str, dict[Move, float]] = {
+            "absence": {self.absence.move: 0.5},
+            "cancellations": {self.fills.move: 4},
+            "flows": {self.flows.move: 2},
+            "unbonding": {self.bonds.move: 3},
             "bond": {attackers.bond: 1},
             "coins": {self.move_coins: 8},
             "dust": {attackers.dust: 2},

@@ -40,6 +40,8 @@ START, HOUR = 1_700_000_000, 3_600
 CAP = 20_000 * USD
 """The hourly limit of what a seal alone may move in one contract."""
 EXIT_S, BIG_S, PUBLIC_S = 72 * HOUR, 2 * HOUR, HOUR
+ESCAPE_S = 168 * HOUR
+FEE_PPM, BONUS_PPM = 500, 25_000
 USDC = symbol("USDC")
 FEEDS = {ETH_USD: ("ETH feed", 2_000 * E8), BTC_USD: ("BTC feed", 40_000 * E8)}
 """The alias and the first price of each market's feed."""
@@ -110,7 +112,7 @@ def deploy(
         day = 24 * HOUR
         bonds = env.deploy("Bonds", snapshots, deployer, 10**18, 14 * day, day, 7 * day, 10**5)
     awards = env.deploy("Awards", snapshots, bonds)
-    env.deploy("Escrow", snapshots, 168 * HOUR)
+    env.deploy("Escrow", snapshots, ESCAPE_S)
     feed_of = {
         one: env.deploy("DevFeed", *FEEDS[one], alias=FEEDS[one][0]) for one in terms.markets
     }
@@ -119,7 +121,7 @@ def deploy(
     if not released:
         later.append(env.deploy("Rounds"))
     house = account_id(contract_address(deployer, env.nonce(deployer)))
-    rates = (30_000, 500, 25_000, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
+    rates = (30_000, FEE_PPM, BONUS_PPM, 10_000, terms.skew_scale, terms.threshold_ppm, 500_000)
     traded = [
         (one, feed, terms.feed_age_s, 8, initial_ppm, *rates)
         for (one, feed), initial_ppm in zip(feed_of.items(), terms.initial_ppm, strict=False)
@@ -136,7 +138,7 @@ def deploy(
     )
     env.deploy("House", snapshots)
     token = env.deploy("DevToken", "Dollar", "USDC", 6)
-    env.deploy("Intents", snapshots, 168 * HOUR, *([] if commit else [[(token, USD)]]))
+    env.deploy("Intents", snapshots, ESCAPE_S, *([] if commit else [[(token, USD)]]))
     delays, limits = (BIG_S, EXIT_S, 14 * 24 * HOUR), [(token, terms.hourly_limit)]
     env.deploy("Vault", snapshots, *delays, limits, [env.at["Perps"]], *([] if commit else [ZERO]))
     for name in ("Vault", "Perps"):

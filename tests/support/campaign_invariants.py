@@ -17,6 +17,9 @@
 | debt | A debt without a position that is worth closing is written off. |
 | backing | No view commits more than an account is worth (campaign_backing.py). |
 | insurance | Insurance pays only for listed risks, within their bounds (campaign_insurance.py). |
+| fills | A cancelled order costs only its fees, and a fill keeps its terms (campaign_fills.py). |
+| flows | A flow pays all of its legs or none, in time (campaign_flows.py). |
+| absence | Users get their funds back without keepers, and only once (campaign_absence.py). |
 | service | An account without obligations withdraws in time, except during a breaker or a halt. |
 """
 

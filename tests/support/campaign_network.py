@@ -386,10 +386,13 @@ class ModelledNetwork(ABC):
             chain.revoked.add(int(decision.fields[0]))  # type: ignore[arg-type]  # its layout
         self.counts[decision.kind] += 1
 
+    def _fill_oldest(self, at: int, account: bytes) -> str:
+        return self.send(at, "Perps", "fill", account, self.id("passer-by"))
+
     def _fill(self, at: int) -> None:
         """Fill the orders that have a price by now, and fire the triggers that are reached."""
         for actor in [actor for order_chain, actor in sorted(self.ordered) if order_chain == at]:
-            while not self.send(at, "Perps", "fill", self.id(actor), self.id("passer-by")):
+            while not self._fill_oldest(at, self.id(actor)):
                 self.counts["filled"] += 1
             if not self.chains[at].env.call("Perps", "waiting", self.id(actor)).value:
                 self.ordered.remove((at, actor))

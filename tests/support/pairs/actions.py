@@ -90,6 +90,12 @@ class Owner:
         yield from _until(lambda: not net.pay(flow, self.who, leg))
         yield from _until(lambda: net.position(at, self.who))
 
+    def close(self, at: int) -> Steps:
+        """Order the close of the position, until the venue has filled or cancelled that order."""
+        net = self.net
+        yield from _until(lambda: net.order(at, self.who, net.size(at, self.who), closes=True))
+        yield from _until(lambda: not net.read(at, "waiting", self.account))
+
     def wind_down(self, at: int) -> Steps:
         """Close the position at the last price of its retired feed."""
         call = "Perps", "wind_down", self.account, ETH_USD
@@ -199,6 +205,7 @@ ACTIONS: dict[str, Callable[[Owner], Steps]] = {
     "lose B": partial(Owner.open, at=B, loses=True),
     "stop A": partial(Owner.stop, at=A),
     "flow A": partial(Owner.flow, at=A),
+    "close A": partial(Owner.close, at=A),
     "wind down A": partial(Owner.wind_down, at=A),
     "lend A": partial(Owner.lend, at=A),
     "lend B": partial(Owner.lend, at=B),

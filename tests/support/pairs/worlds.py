@@ -99,7 +99,10 @@ WORLDS = {
     "winner": World(position_usd=12_000, rise=1.25, impossible=("exit",)),
     "loser": World(position_usd=-12_000, rise=1.25, impossible=("exit",)),
     "retired": World(
-        actions=("wind down A", "credit B", "lose B", "lend A", "lend B", "withdraw USDC", "exit"),
+        actions=(
+            *("close A", "wind down A", "credit B", "lose B"),
+            *("lend A", "lend B", "withdraw USDC", "exit"),
+        ),
         position_usd=12_000,
         rise=1.1,
         has_retired_feed=True,
