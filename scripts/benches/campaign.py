@@ -47,6 +47,8 @@ def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
     at_least("campaign.triggered", total["triggered"], "triggers", moves // 2_000)
     for name in ("duties", "fills", "penalties", "withdrawals", "forgeries"):
         at_least(f"campaign.standby.{name}", total[f"standby {name}"], "times", moves // 2_000)
+    for name in ("cancelled", "flows", "absences", "public", "slashed", "unbonded"):
+        at_least(f"campaign.incidents.{name}", total[name], "times", moves // 5_000)
     for name in ("written off", "flagged", "coin payments across a rotation", "dusted"):
         figure(f"campaign.{name.replace(' ', '_')}", total[name], "times")
     for kind in KINDS:

@@ -13,6 +13,7 @@ from fractions import Fraction
 from functools import partial
 from random import Random
 
+from keeper.chain.index.observation import SeenPrice
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.common.units import PPM
@@ -46,6 +47,7 @@ from tests.support.contracts import (
 )
 
 LOOK_S = HOUR // 4
+MAX_FROZEN_LOOKS = 12
 LEAVE_S = 4 * HOUR
 """A lender who leaves is paid by then: keepers may wait two hours for insurance, and a loan that
 the request follows must be priced first."""
@@ -53,7 +55,7 @@ PEOPLE = ("ann", "bea", "cid", "dov", "eve", "fay", "gil", "hal", FOUNDERS[0])
 """The first actors. Each can make every move, and the last is also a member."""
 COIN_USD = 80
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "standby", "steal")
-INCIDENTS = ("absence", "cancellations", "flows", "unbonding")
+INCIDENTS = ("absence", "cancellations", "flows", "frozen feed", "unbonding")
 """What needs no attacker, but today's contracts. A seed enables some of these too."""
 Move = Callable[[int, str], object]
 
@@ -83,6 +85,8 @@ class Campaign(ModelledNetwork):
             chosen += [name for name in INCIDENTS if incidents.random() < 0.6]
         self.attacks = chosen if attacks is None else attacks
         self.price = 2_000
+        self._frozen: SeenPrice | None = None
+        """The last round of the feeds of ether, while they publish nothing."""
         self.alive_since = START
         """When the keepers were last absent for more than half an hour."""
         chains = [
@@ -129,6 +133,12 @@ class Campaign(ModelledNetwork):
     def _marks(self) -> dict[bytes, int]:
         return {ETH_USD: self.price * E8, USDC: E8, LTC: COIN_USD * E8}
 
+    def _readings(self, at: int) -> list[SeenPrice]:
+        frozen = self._frozen
+        return [
+            frozen if frozen and seen.market == ETH_USD else seen for seen in super()._readings(at)
+        ]
+
     def _is_late(self) -> bool:
         return self.random.random() < 0.2
 
@@ -165,7 +175,8 @@ class Campaign(ModelledNetwork):
                 self.alive_since = self.now
             for at, chain in enumerate(self.chains):
                 chain.go_on(self.now)
-                self.send(at, "ETH feed", "set_answer", self.price * E8, sender="deployer")
+                if not self._frozen:
+                    self.send(at, "ETH feed", "set_answer", self.price * E8, sender="deployer")
                 self._fill(at)
             if self.coins:
                 self.coins.go_on(self.now)
@@ -215,6 +226,7 @@ class Campaign(ModelledNetwork):
             "absence": {self.absence.move: 0.5},
             "cancellations": {self.fills.move: 4},
             "flows": {self.flows.move: 2},
+            "frozen feed": {self._freeze_feeds: 1},
             "unbonding": {self.bonds.move: 3},
             "bond": {attackers.bond: 1},
             "coins": {self.move_coins: 8},
@@ -244,6 +256,26 @@ class Campaign(ModelledNetwork):
 
     def _halt(self, at: int, actor: str) -> None:
         self.chains[at].halted_until = self.now + self.random.randint(60, 2 * HOUR)
+
+    def _freeze_feeds(self, at: int, actor: str) -> None:
+        """Stop the feeds of ether. Once they are stale, the price moves and traders spend."""
+        self.let_pass(12)
+        self._frozen = SeenPrice(ETH_USD, self.price * E8, self.now)
+        for _ in range(MAX_FROZEN_LOOKS):
+            if not self.snapshot.state.prices[ETH_USD].stale:
+                self.disturbed = self.calm_since = self.now + LOOK_S
+                self.let_pass(LOOK_S)
+        require(self.snapshot.state.prices[ETH_USD].stale, "status", "a frozen price is not stale")
+        self.price = self.price * self.random.choice([95, 105]) // 100
+        for trader in self.actors:
+            if self.size(at, trader) or trader == actor:
+                self.spend(at, trader)
+        self.lenders.leave(at, actor)
+        for _ in range(3):
+            self.disturbed = self.calm_since = self.now + LOOK_S
+            self.let_pass(LOOK_S)
+        self._frozen = None
+        self.let_pass(12)
 
     def _trade(self, at: int, actor: str) -> None:
         """Open or grow a position, with new credit or with what is left of the old."""

@@ -102,7 +102,7 @@ class Fills:
             run.chains[at].halted_until = run.now + 2 * HOUR
             run.let_pass(2 * HOUR)
         elif change == "pause":
-            self._pause(at, draw.choice([bytes(32), ETH_USD]))
+            self._pause(at, actor, draw.choice([bytes(32), ETH_USD]))
         else:
             run.let_pass(60)
             self._close_twice(at, actor, change)
@@ -131,9 +131,11 @@ class Fills:
         run.ordered.add((at, actor))
         return True
 
-    def _pause(self, at: int, scope: bytes) -> None:
+    def _pause(self, at: int, actor: str, scope: bytes) -> None:
         run = self.run
         run.send(at, "Breaker", "pause", scope, sender="deployer")
+        run.spend(at, actor)
+        run.lenders.leave(at, actor)
         for _ in range(run.random.choice([1, 6])):
             run.disturbed = run.calm_since = run.now + 300
             run.let_pass(300)

@@ -1,7 +1,8 @@
 """The campaign's loans: any actor lends to both pools, and withdraws from time to time.
 
 A withdrawal request must be paid in time, unless open positions need the funds, a breaker stops
-withdrawals, or a chain has halted.
+withdrawals, or a chain has halted. Until then, its status is never that it has ended, and names a
+reason once the request has waited for long.
 """
 
 from typing import TYPE_CHECKING
@@ -10,10 +11,15 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
 from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
+from keeper.snapshot import account_requests
+from keeper.snapshot.outcomes import RecentOutcomes, RequestKind, RequestState
+from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import require
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
+
+UNEXPLAINED_S = 2 * HOUR
 
 
 class Lenders:
@@ -25,6 +31,7 @@ class Lenders:
         """The time of each pending withdrawal request, by chain and lender."""
         self.held_until: dict[tuple[int, str], int] = {}
         """The same → when open positions needed the money last."""
+        self._unexplained_since: dict[tuple[int, str], int] = {}
 
     def lend(self, at: int, actor: str, amount: int = 0) -> None:
         """Lend an amount, or else half, nearly all or all of an account's dollars."""
@@ -54,10 +61,32 @@ class Lenders:
             if shares.answered > since and not lender.leaving and not queued:
                 del self.leaving[at, actor]
                 self.held_until.pop((at, actor), None)
+                self._unexplained_since.pop((at, actor), None)
                 run.counts["left"] += 1
-            elif 2 * at_risk(spec, table) > run.balance(at, pool_account(run.network, spec.id)):
+                continue
+            self._check_status(at, actor, since)
+            if 2 * at_risk(spec, table) > run.balance(at, pool_account(run.network, spec.id)):
                 self.held_until[at, actor] = run.now
             else:
                 waited = run.now - max(since, run.calm_since, self.held_until.get((at, actor), 0))
                 late = f"{actor} has waited {waited} s to leave a house"
                 require(waited <= self.answer_s, "service", late)
+
+    def _check_status(self, at: int, actor: str, since: int) -> None:
+        """Check what a keeper says about a request that is still open."""
+        run, snapshot = self.run, self.run.snapshot
+        if snapshot.cache is None or run.network.rule_set < 6:
+            return
+        ledger = decode(snapshot.state.rules[LEDGER_STATE])
+        inputs = snapshot.cache.context, run.chains[at].spec, ledger, run.id(actor)
+        for row in account_requests.pool_requests(*inputs, RecentOutcomes()):
+            if row.kind is not RequestKind.LEAVE or row.time < since:
+                continue
+            has_ended = row.state in (RequestState.SERVED, RequestState.REFUSED)
+            require(not has_ended, "status", f"{actor} is still leaving, but is told {row}")
+            if row.reason or row.state is not RequestState.WAITING:
+                self._unexplained_since.pop((at, actor), None)
+                continue
+            first = self._unexplained_since.setdefault((at, actor), run.now)
+            waited = run.now - max(first, run.alive_since, run.disturbed)
+            require(waited <= UNEXPLAINED_S, "status", f"{actor} is told no reason for {waited} s")
