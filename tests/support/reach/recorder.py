@@ -6,8 +6,8 @@
 tests do not count. Each process appends an item at its first sight, also a forked copy.
 
 Anvil and py-evm show every call of a transaction. revm shows only the outermost call and the logs,
-so the events are recorded too. A call counts only if it has lasting effect, and only in today's
-code of a contract.
+so `_INNER_CALLS` infers the others. A call counts only if it succeeds, and only in today's code of
+a contract.
 """
 
 import os
@@ -23,6 +23,18 @@ ARTIFACTS = Path(__file__).resolve().parents[3] / "keeper" / "contracts" / "arti
 Log = tuple[bytes, tuple[bytes, ...], bytes]
 """The address, the topics and the data."""
 
+_INNER_CALLS = {
+    ("Awards.execute", "Perps.Position"): "Perps.liquidate",
+    ("Escrow.pay", "Perps.Ordered"): "Perps.open_for",
+    ("Escrow.pay", "Perps.Ordered to close"): "Perps.reduce_for",
+    ("Escrow.prepare", "Perps.Promised"): "Perps.promise",
+    ("Perps.fill", "Perps.Position"): "Perps.carry_out",
+    ("Standby.claim", "DevToken.Transfer"): "Standby.pay_step",
+    ("Standby.fill", "DevToken.Approval"): "Standby.repay_step",
+    ("Vault.release", "DevToken.Transfer"): "Breaker.let_out",
+}
+"""A call on revm and one of its events → the inner call that this proves."""
+
 _seen = set[str]()
 
 
@@ -36,39 +48,48 @@ def note(item: str) -> None:
 
 @cache
 def _contracts() -> dict[bytes, dict[bytes, str]]:
-    """Return, by runtime code, the items of a contract's selectors and its events' topics."""
+    """Return, by runtime code, the names of a contract's selectors and of its events' topics."""
     # A benchmark installs its clock before it imports the product.
-    from keeper.common.hashing import keccak  # noqa: PLC0415
-    from keeper.contracts import abi_type, artifact  # noqa: PLC0415
-    from keeper.contracts.releases import runtime_layout  # noqa: PLC0415
+    from keeper.common.hashing import keccak
+    from keeper.contracts import abi_type, artifact
+    from keeper.contracts.releases import runtime_layout
 
     contracts = {}
     for path in ARTIFACTS.glob("*.json"):
-        compiled, items = artifact(path.stem), {}
+        compiled, names = artifact(path.stem), {}
         for entry in compiled.abi:
             if entry["type"] in ("function", "event"):
                 types = ",".join(map(abi_type, entry["inputs"]))
                 digest = keccak(f"{entry['name']}({types})".encode())
                 key = digest if entry["type"] == "event" else digest[:4]
-                items[key] = f"{entry['type']} {compiled.name}.{entry['name']}"
-        contracts[runtime_layout(compiled.bytecode)[0]] = items
+                names[key] = f"{compiled.name}.{entry['name']}"
+        contracts[runtime_layout(compiled.bytecode)[0]] = names
     return contracts
 
 
-def _note_in(code: bytes, key: bytes) -> str:
-    """Note and return the function or event of deployed code, if that code is a contract's."""
-    for runtime, items in _contracts().items():
-        if key in items and code.startswith(runtime):
-            note(items[key])
-            return items[key]
+def _name_in(code: bytes, key: bytes) -> str:
+    """Return the name of a selector or topic; an empty string if the code is no contract's."""
+    for runtime, names in _contracts().items():
+        if key in names and code.startswith(runtime):
+            return names[key]
     return ""
 
 
-def _note_logs(logs: Iterable[Log], code_at: Callable[[bytes], bytes]) -> None:
+def _note_call(code: bytes, data: bytes) -> str:
+    if name := _name_in(code, data[:4]):
+        note(f"function {name}")
+    return name
+
+
+def _note_logs(logs: Iterable[Log], code_at: Callable[[bytes], bytes], call: str = "") -> None:
     for address, topics, data in logs:
-        is_fill = topics and _note_in(code_at(address), topics[0]) == "event Perps.Filled"
-        if is_fill and (why := data[-32:].rstrip(b"\0")):
+        event = _name_in(code_at(address), topics[0]) if topics else ""
+        if event == "Perps.Filled" and (why := data[-32:].rstrip(b"\0")):
             note(f"cancellation {why.decode()}")
+        if event == "Perps.Ordered" and any(data[-64:-32]):
+            event += " to close"
+        if inner := _INNER_CALLS.get((call, event)):
+            note(f"function {inner}")
 
 
 def note_revm_call(evm: Any, to: bytes, data: bytes, logs: Iterable[Log]) -> None:
@@ -78,14 +99,13 @@ def note_revm_call(evm: Any, to: bytes, data: bytes, logs: Iterable[Log]) -> Non
         return bytes(evm.get_code("0x" + address.hex()) or b"")
 
     _watch_product()
-    _note_in(code_at(to), data[:4])
-    _note_logs(logs, code_at)
+    _note_logs(logs, code_at, _note_call(code_at(to), data))
 
 
 def note_computation(computation: Any) -> None:
     """Note a successful call on py-evm, and those within it."""
     _watch_product()
-    _note_in(bytes(computation.msg.code), bytes(computation.msg.data[:4]))
+    _note_call(bytes(computation.msg.code), bytes(computation.msg.data))
     for child in computation.children:
         if not child.is_error:
             note_computation(child)
@@ -119,7 +139,7 @@ class AnvilBlocks:
             if trace.get("error") or path[:-1] in failed:  # a caller precedes its calls
                 failed.add(path)
             elif trace["type"] == "call":
-                _note_in(self._code_at(_bytes(action["to"])), _bytes(action["input"][:10]))
+                _note_call(self._code_at(_bytes(action["to"])), _bytes(action["input"][:10]))
         if any(len(path) > 1 for path in failed):  # a cancellation is an inner call that fails
             logs = (
                 (_bytes(log["address"]), tuple(map(_bytes, log["topics"])), _bytes(log["data"]))
@@ -155,10 +175,10 @@ def _watch(owner: Any, name: str, items_of: Callable[..., Iterable[str]]) -> Non
 @cache
 def _watch_product() -> None:
     """Note the rules' refusals and the bad conditions of this process from now on."""
-    from keeper.common.condition import State  # noqa: PLC0415
-    from keeper.node.monitoring.conditions import Alert, Monitor  # noqa: PLC0415
-    from keeper.snapshot import account_requests, outcomes  # noqa: PLC0415
-    from keeper.snapshot.clearing import credit, release  # noqa: PLC0415
+    from keeper.common.condition import State
+    from keeper.node.monitoring.conditions import Alert, Monitor
+    from keeper.snapshot import account_requests, outcomes
+    from keeper.snapshot.clearing import credit, release
 
     def refusals(request: str, *reasons: object) -> list[str]:
         return [f"refusal {request} {reason}" for reason in reasons if reason]

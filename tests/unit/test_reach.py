@@ -1,0 +1,34 @@
+"""The states of `scripts/bench reach`, its excuses, and the merging of its records."""
+
+import json
+
+from scripts.benches.reach import CHECKERS, read_records
+from tests.support.faults.stories import STORIES
+from tests.support.reach.excuses import CASES, HARMLESS
+from tests.support.reach.states import all_states
+
+
+def test_every_excuse_names_an_existing_state_once():
+    excused = [state for states in (*HARMLESS.values(), *CASES.values()) for state in states]
+    assert set(excused) - all_states() == set()
+    assert len(excused) == len(set(excused))
+
+
+def test_every_case_names_a_checker_and_an_existing_story():
+    for checker, *options in map(str.split, CASES):
+        assert checker in CHECKERS
+        assert checker != "faults" or options[options.index("--story") + 1] in STORIES
+
+
+def test_a_cancellation_is_found_in_each_contract_that_the_venue_calls():
+    reasons = ("perps: above the credit", "perps: stale price", "breaker: stopped")
+    assert {f"cancellation {reason}" for reason in reasons} <= all_states()
+    assert "cancellation perps: not due" not in all_states()
+
+
+def test_a_record_of_an_unknown_commit_counts_only_without_since(tmp_path, capsys):
+    (tmp_path / "pairs.unknown").write_text("function Vault.exit\n")
+    assert read_records(tmp_path, "") == {"function Vault.exit"}
+    assert json.loads(capsys.readouterr().out)["value"] == 1
+    assert read_records(tmp_path, "HEAD") == set()
+    assert "since HEAD\n    pairs\n" in capsys.readouterr().err
