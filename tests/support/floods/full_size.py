@@ -163,6 +163,9 @@ class JunkLogs:
         topics = (query.get("topics") or [None])[0]
         if topics and to_hex(DEPOSITED_TOPIC) not in topics:
             return
+        if "blockHash" in query:
+            number = anvil.call("eth_getBlockByHash", query["blockHash"], False)["number"]
+            query = {"fromBlock": number, "toBlock": number}
         first, last = (int(query[end], 16) for end in ("fromBlock", "toBlock"))
         numbers = range(max(first, self.blocks.start), min(last + 1, self.blocks.stop))
         if len(numbers) > 1:
@@ -206,6 +209,7 @@ async def junk_logs(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:
         began = time.process_time()
         await trio.sleep(20)
         view_s = (time.process_time() - began) / 20
+    sys.stderr.write(f"{users.results}\n")
     return {
         "logs": len(junk.served) * JUNK_PER_BLOCK,
         "liquidated_usd": users.results.liquidated_usd,

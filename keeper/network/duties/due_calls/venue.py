@@ -160,6 +160,7 @@ def _account(call: DueCall) -> bytes:
 def over_cap(cap: GasCap, fees: Fees, wei_per_usd: int) -> str:
     """Return why a call costs more than its cap at these fees, or no text."""
     price = fees.base + fees.tip
-    if cap.gas * GAS_LIMIT_PERCENT // 100 * price + fees.data <= cap.uusd * wei_per_usd // PPM:
+    gas = cap.gas * GAS_LIMIT_PERCENT // 100
+    if gas * price + fees.rollup_fee(gas) <= cap.uusd * wei_per_usd // PPM:
         return ""
     return f"the fee of {price / GWEI:.4g} gwei is more than this transaction may cost"
