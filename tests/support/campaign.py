@@ -53,9 +53,10 @@ LEAVE_S = 4 * HOUR
 the request follows must be priced first."""
 PEOPLE = ("ann", "bea", "cid", "dov", "eve", "fay", "gil", "hal", FOUNDERS[0])
 """The first actors. Each can make every move, and the last is also a member."""
+WHALE = "largest depositor"
 COIN_USD = 80
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "standby", "steal")
-INCIDENTS = ("absence", "cancellations", "flows", "frozen feed", "unbonding")
+INCIDENTS = ("absence", "cancellations", "flows", "frozen feed", "unbonding", "bank run")
 """What needs no attacker, but today's contracts. A seed enables some of these too."""
 Move = Callable[[int, str], object]
 
@@ -224,8 +225,9 @@ class Campaign(ModelledNetwork):
         }
         attacks: dict[str, dict[Move, float]] = {
             "absence": {self.absence.move: 0.5},
+            "bank run": {self._bank_run: 0.5},
             "cancellations": {self.fills.move: 4},
-            "flows": {self.flows.move: 2},
+            "flows": {self.flows.move: 2, self.orders.fill_signed: 1},
             "frozen feed": {self._freeze_feeds: 1},
             "unbonding": {self.bonds.move: 3},
             "bond": {attackers.bond: 1},
@@ -276,6 +278,17 @@ class Campaign(ModelledNetwork):
             self.let_pass(LOOK_S)
         self._frozen = None
         self.let_pass(12)
+
+    def _bank_run(self, at: int, actor: str) -> None:
+        """Let the largest depositor withdraw everything, and others follow it."""
+        if not self.fund(at, self.id(WHALE), 10 * FUND):
+            return
+        self.let_pass(24 * HOUR)
+        self.ask(at, WHALE, self.balance(at, self.id(WHALE)))
+        for follower in self.random.sample(self.actors, 6):
+            self.let_pass(2 * LOOK_S)
+            self._withdraw(at, follower)
+            self.lenders.leave(at, follower)
 
     def _trade(self, at: int, actor: str) -> None:
         """Open or grow a position, with new credit or with what is left of the old."""

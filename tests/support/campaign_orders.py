@@ -3,8 +3,10 @@
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from coincurve import PrivateKey
+
 from keeper.common.abi import word
-from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
+from keeper.contracts.order import GaslessOrder, OnchainOrder, OrderTerms, resolve
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid
 from keeper.snapshot.competition.order_state import OrderAward
 from tests.support.campaign_chains import HOUR
@@ -16,16 +18,16 @@ from tests.support.contracts import NETWORK, USD
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
 
-USER = "ordering user"
+USER, SIGNER = "ordering user", "signing user"
 PAID_S = 3 * HOUR
 """Deadline of a rebate while no breaker or halt holds it back."""
 ENDINGS = ("deliver", "deliver", "miss", "outsider")
 
 
-def open_order(
+def _funded_terms(
     run: ModelledNetwork, at: int, to: int, user: str, output_amount: int, *, spread: int
-) -> tuple[bytes, bytes]:
-    """Open an order from one chain to another; return its id and origin data."""
+) -> OrderTerms:
+    """Give a user an order's input, approve it, and return the order's terms."""
     input_amount = output_amount + spread
     env, other = run.chains[at].env, run.chains[to].env
     run.send(at, "DevToken", "mint", env.actor(user), input_amount)
@@ -36,9 +38,16 @@ def open_order(
         word(other.actor("recipient")),
         bytes(32),
     )
-    order = OrderTerms(
+    return OrderTerms(
         env.at["DevToken"], input_amount, *output, other.chain, word(other.at["Intents"])
     )
+
+
+def open_order(
+    run: ModelledNetwork, at: int, to: int, user: str, output_amount: int, *, spread: int
+) -> tuple[bytes, bytes]:
+    """Open an order from one chain to another; return its id and origin data."""
+    env, order = run.chains[at].env, _funded_terms(run, at, to, user, output_amount, spread=spread)
     call = OnchainOrder(env.now + 6 * HOUR, order.encode())
     nonce = env.call("Intents", "nonces", env.actor(user)).value
     place = (NETWORK, env.chain, env.at["Intents"])
@@ -127,6 +136,34 @@ class Orders:
             self.rebates[order] = rebate
         while self._award(order) is not None and run.now <= award.until:
             run.let_pass(8)  # without views in the window, the winner would be excused anyway
+
+    def fill_signed(self, at: int, actor: str) -> None:
+        """Open an order that its user has signed, and fill it before any auction."""
+        run, env = self.run, self.run.chains[at].env
+        if any(chain.halted for chain in run.chains):
+            return
+        run.counts["signed orders"] += 1
+        nonce, amount = run.counts["signed orders"], run.random.randint(100, 3_000) * USD
+        filler, settler, user = f"filler {nonce}", env.at["Intents"], env.actor(SIGNER)
+        terms = _funded_terms(run, at, 1 - at, SIGNER, amount, spread=USD).encode()
+        times = env.now + 60, env.now + 6 * HOUR
+        signed = GaslessOrder(settler, user, nonce, env.chain, *times, terms)
+        signature = PrivateKey(env.key(SIGNER)).sign_recoverable(signed.digest(), hasher=None)
+        struct = (settler, user, nonce, env.chain, *times, signed.order_data_type, terms)
+        args = struct, signature[:64] + bytes([27 + signature[64]]), b""
+        is_refused = [bool(run.send(at, "Intents", "openFor", *args)) for _ in range(2)]
+        require(is_refused == [False, True], "service", "a signed order must open exactly once")
+        place, order = (NETWORK, env.chain, settler), OnchainOrder(times[1], terms)
+        resolved = resolve(*place, user=user, nonce=nonce, order=order, open_deadline=times[0])
+        data = resolved.fill_instructions[0].origin_data
+        refused = fill_order(run, 1 - at, filler, resolved.order_id, data, amount)
+        require(not refused, "service", f"the fill of a signed order was refused: {refused}")
+        since = run.now
+        while not (paid := run.wallet(at, filler)):
+            waited = run.now - max(since, run.calm_since)
+            require(waited <= PAID_S, "service", f"{filler} is unpaid after {waited} s")
+            run.let_pass(600)
+        require(paid == amount + USD, "service", f"{filler} got {paid} for {amount}")
 
     def _auction(self, order: bytes, bids: dict[str, int]) -> OrderAward | None:
         if all(task.order != order for task in self.run.auctions.orders.tasks):

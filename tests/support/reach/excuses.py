@@ -37,6 +37,9 @@ HARMLESS: dict[str, tuple[str, ...]] = {
     "It logs the owner of an account, as each deposit and withdrawal does.": (
         "function Vault.register",
     ),
+    "It starts the timelock of a looser limit, which only a later call sets.": (
+        "function Breaker.announce",
+    ),
     "It changes who the governor is, and no limit, level or balance.": (
         _items("function", "Breaker.accept Breaker.hand_over")
     ),
