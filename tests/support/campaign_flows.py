@@ -5,7 +5,7 @@ payment, and a third party's position is reduced. Otherwise each keeps its dolla
 payer who did not lock loses its deposit to the other.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from keeper.common.abi import word
@@ -109,8 +109,8 @@ class Flows:
         for actor in run.actors:
             if (at, actor) not in run.ordered and (half := run.size(at, actor) // 2):
                 place = run.chains[at].spec.id, env.at["Escrow"], env.actor(actor)
-                trade = half, bytes(32), 0, env.at["Perps"], ETH_USD
-                flow.legs.append(FlowLeg(*place, env.at["DevToken"], *trade, index=2))
+                leg = FlowLeg(*place, env.at["DevToken"], half, bytes(32), index=2)
+                flow.legs.append(replace(leg, vault=env.at["Perps"], market=ETH_USD))
                 flow.payers.append(actor)
                 return actor
         return ""
