@@ -92,7 +92,8 @@ def member_report(
     # Corrections alternate with new answers, because anyone can cause either with small deposits.
     turns = zip_longest(corrections, _new_answers(setting, snapshot, chains, is_dust))
     entries = [entry for turn in turns for entry in turn if entry]
-    entries += [(key, confirmed[key]) for key in deposits]
+    for at, key in enumerate(deposits):  # the largest newcomer does not wait for small answers
+        entries.insert(0 if not at and key[2] in asking else len(entries), (key, confirmed[key]))
     view = snapshot.header.view
     room = limit - len(REPORT_CODEC.encode(MemberReport(tuple(chains), requests, view=view)))
     facts = _fitting(entries, room)
