@@ -29,7 +29,8 @@ IDLE_CHECK_S, ACTIVE_S = 40.0, 600.0
 """The logs are read at every new head. The checks for a lagging endpoint and a reorg cost two more
 requests, so after `ACTIVE_S` without orders or events they wait for a log, or for this long."""
 REREAD_S = 600.0
-"""The interval for starting again at the final block, since an endpoint may have withheld a log."""
+"""The interval for starting again at the final block, since an endpoint may have withheld a log.
+That waits while a flood is not final, because reading it again would hold up fills and reports."""
 MAX_AGE_S = 60.0
 """A member reports nothing of a chain on which it has read no new block for this long."""
 FINAL_READ_S = 6.0
@@ -111,7 +112,8 @@ class HeadLogs:
         self._active_at = now if self.venue.queues else self._active_at
         if head is None or final is None or head == self._searched:
             return
-        if self._rereads.is_due(REREAD_S):
+        is_flooded = self._events is not None and self._events.crowded_at > final.number
+        if self._rereads.is_due(REREAD_S) and not is_flooded:
             self.fee = await fill_fee(self._watcher.chain, venue) if venue else None
             self._read = None
             self._rereads.finish()

@@ -33,6 +33,8 @@ class RecentEvents:
         self._decimals = {token.address: token.decimals for token in spec.tokens}
         self.dropped: dict[bytes, int] = {}
         """The accounts with a stake or a trade whose logs were dropped, and the last such block."""
+        self.crowded_at = 0
+        """The last block at which logs were dropped."""
         self._clear()
 
     def _clear(self) -> None:
@@ -51,6 +53,7 @@ class RecentEvents:
                 self._add(log)
             if len(self.logs) > MAX_LOGS:
                 self._make_room()
+                self.crowded_at = log.block
         self.head = head
 
     def _add(self, log: IndexedLog) -> None:

@@ -281,6 +281,14 @@ def test_small_deposits_cannot_take_every_place(monkeypatch):
     assert list(report(read(*small, deposit(200 * USD)), agreed=agreed).facts) == [key(CONFIRMED)]
 
 
+def test_a_newcomer_does_not_wait_for_the_corrections_of_small_accounts(monkeypatch):
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", 400)
+    numbers = range(2, 9)
+    recent = read(*(deposit(9 * USD, at) for at in numbers), deposit(500 * USD), request())
+    agreed = {key(DEPOSITS, number): Fact(USD) for number in numbers}
+    assert key(CONFIRMED) in report(recent, agreed=agreed).facts
+
+
 def test_the_largest_account_is_corrected_first(monkeypatch):
     monkeypatch.setattr(member, "MAX_REPORT_BYTES", 200)
     numbers = range(1, 6)
