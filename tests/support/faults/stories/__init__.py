@@ -79,4 +79,6 @@ STORIES = {
     "uniswap-v4-orders": "order_funds:UniswapV4Orders",
     "bridge-outage": "bridge_outage:BridgeOutage",
     "interest-liquidation": "interest_liquidation:InterestLiquidation",
+    "helper-rescue": "repay_helper:HelperRescue",
+    "morpho-helper-rescue": "repay_helper:MorphoHelperRescue",
 }
