@@ -33,6 +33,7 @@ from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.conditions import Alert
 from tests.support.guard_pairs import KEEPER, LONG, SHORT, PairEnv
 from tests.support.hyperliquid import now
+from tests.support.reach import recorder
 from tests.support.stand_in_binance import StandInBinance
 
 GRACE_S, SETTLE_S, EVENTS = 15, 10, 6
@@ -76,6 +77,7 @@ class Life:
         self._history: list[str] = []
         self._due, self._due_at, self._settle_s = ZERO, 0.0, 0
         self._guard: Guard | None = None
+        recorder.watch_product()
         self._conditions, self._tracker = AccountConditions(), AlertTracker()
         self._notified: dict[str, Alert] = {}
         self._has_alert, self._silent_s = False, 0

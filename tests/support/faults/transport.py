@@ -21,6 +21,7 @@ import urllib3
 from trio.testing import memory_stream_pair
 
 from tests.support.faults import clock
+from tests.support.reach import recorder
 
 LATENCY_S = 0.1
 """The round trip to every service."""
@@ -162,6 +163,7 @@ class Network:
 
         vars(trio).update(open_tcp_stream=self._connect, open_tcp_listeners=self._listen)
         patch("requests.adapters.HTTPAdapter.send", send).start()
+        recorder.watch_product()  # a story with only exchanges has no chain that would start it
 
     def uninstall(self) -> None:
         """Restore trio's functions."""

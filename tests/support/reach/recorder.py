@@ -98,13 +98,13 @@ def note_revm_call(evm: Any, to: bytes, data: bytes, logs: Iterable[Log]) -> Non
     def code_at(address: bytes) -> bytes:
         return bytes(evm.get_code("0x" + address.hex()) or b"")
 
-    _watch_product()
+    watch_product()
     _note_logs(logs, code_at, _note_call(code_at(to), data))
 
 
 def note_computation(computation: Any) -> None:
     """Note a successful call on py-evm, and those within it."""
-    _watch_product()
+    watch_product()
     _note_call(bytes(computation.msg.code), bytes(computation.msg.data))
     for child in computation.children:
         if not child.is_error:
@@ -121,7 +121,7 @@ class AnvilBlocks:
 
     def note_new(self) -> None:
         """Note the blocks that have been mined since the last call, and at least the newest."""
-        _watch_product()
+        watch_product()
         head = int(self._call("eth_blockNumber"), 16)
         for number in range(min(self._next, head), head + 1):
             self._note_block(hex(number))
@@ -173,8 +173,10 @@ def _watch(owner: Any, name: str, items_of: Callable[..., Iterable[str]]) -> Non
 
 
 @cache
-def _watch_product() -> None:
+def watch_product() -> None:
     """Note the rules' refusals and the bad conditions of this process from now on."""
+    if not RECORD:
+        return
     from keeper.common.condition import State
     from keeper.node.monitoring.conditions import Alert, Monitor
     from keeper.snapshot import account_requests, outcomes
