@@ -30,6 +30,8 @@ class Accounts:
         self.token = cluster.spec.chain(self.hub).tokens[0].address
         self.vault = cluster.spec.chain(self.hub).vault
         self.perps = venue_chain(cluster).contract("Perps") or b""
+        self.honest: list[bytes] = []
+        """The accounts of the honest users, which anyone can read from the chains."""
 
     def trader(self, at: int, dollars: int, leverage_ppm: int, *, in_crowd: bool = False) -> Trader:
         """Return a trader whose long has this leverage at instant finality."""

@@ -48,14 +48,16 @@ class Lowered(NamedTuple):
 
 
 FLOODED = (
-    Lowered(f"{_DUTIES}.due_calls.schedule:BATCH_SIZE", 2, "dust orders"),
+    Lowered(f"{_DUTIES}.due_calls.schedule:BATCH_SIZE", 5, "dust orders"),
+    Lowered(f"{_DUTIES}.due_calls.schedule:BATCH_SIZE", 5, "mixed orders"),
     Lowered(f"{_DUTIES}.due_calls.venue:MAX_UNPAID", 2, "unpaid orders"),
     Lowered("keeper.transactions.lifecycle:MAX_IN_FLIGHT", 2, "small stops"),
     Lowered(f"{_DUTIES}.batches:MAX_CALLS", 2, "withdrawals"),
     Lowered(f"{_REPORTS}.events:MAX_LOGS", 40, "junk logs"),
     Lowered(f"{_REPORTS}.member:MAX_REPORT_BYTES", 700, "requests for credit"),
     Lowered(f"{_REPORTS}.member:MAX_REPORT_BYTES", 700, "small margin calls"),
-    Lowered(f"{_REPORTS}.facts:MAX_ANSWERS", 6, "small margin calls"),
+    Lowered(f"{_REPORTS}.member:MAX_REPORT_BYTES", 700, "settlements"),
+    Lowered(f"{_REPORTS}.facts:MAX_ANSWERS", 6, "small margin calls", "answers_full"),
     Lowered(f"{_REPORTS}.facts:MAX_CONFIRMED", 6, "newcomers"),
     Lowered("keeper.snapshot.bounds:MAX_EVALUATED", 6, "requests for credit"),
     Lowered(f"{_CLEARING}.credit:MAX_PER_VIEW", 3, "requests for credit"),
@@ -82,14 +84,16 @@ NOT_FLOODED = {
             f"{_CLEARING}.exit_challenge MAX_PER_VIEW",
             f"{_CLEARING}.transfer MAX_PER_VIEW",
             f"{_AUCTION}.orders MAX_TASKS MAX_EVALUATED MAX_PASSED MAX_OPEN",
-            f"{_AUCTION}.duties PLACES MAX_EVALUATED MAX_OPEN",
+            f"{_AUCTION}.duties PLACES MAX_EVALUATED",
             f"{_SETTLEMENT}.attest MAX_PER_VIEW",
             f"{_SETTLEMENT}.flow MAX_FLOWS MAX_EVALUATED_FLOWS MAX_PER_VIEW",
             f"{_SETTLEMENT}.flow_sample MAX_LARGEST",
         )
     ),
-    "Each entry needs a funded account, and a refused request locks and loses nothing.": _names(
-        f"{_SETTLEMENT}.openings MAX_OPENINGS", f"{_SETTLEMENT}.reductions MAX_COUNTED_CLOSES"
+    "Each entry needs locked funds, and a request that is refused loses nothing.": _names(
+        f"{_AUCTION}.duties MAX_OPEN",
+        f"{_SETTLEMENT}.openings MAX_OPENINGS",
+        f"{_SETTLEMENT}.reductions MAX_COUNTED_CLOSES",
     ),
     "Each entry is a payment on Bitcoin, and a full queue raises `backlog` or `overdue_work`.": (
         _names(

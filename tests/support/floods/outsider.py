@@ -111,13 +111,34 @@ def _stops(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[B
         yield BatchCall(accounts.perps, triggers.set_call(it.index, stop), gas=GAS)
 
 
+def _mixed_orders(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
+    """Fire triggers that close dust, beside closes that the venue refuses."""
+    dust = Trigger(0, Side.BELOW, 2 * PRICE_E8, share_ppm=5_000)
+    for it in _in_turn(crowd[::2], wave):
+        yield BatchCall(accounts.perps, triggers.set_call(it.index, dust), gas=GAS)
+        yield accounts.at_venue("trigger", it.account, dust.slot)
+    yield from _refused_closes(accounts, crowd[1::2], wave)
+
+
+def _settlements(accounts: Accounts, crowd: Sequence[Trader], _: int) -> Iterator[BatchCall]:
+    """Log every position again, also those of the honest users."""
+    for account in (*(it.account for it in crowd), *accounts.honest):
+        yield accounts.at_venue("settle", account, MARKET)
+
+
+def _gifts(accounts: Accounts, _: Sequence[Trader], __: int) -> Iterator[BatchCall]:
+    return (accounts.at_vault("deposit_for", at, accounts.token, 1) for at in accounts.honest[:2])
+
+
 CHAIN_FLOODS = {
-    "junk logs": ChainFlood([empty_requests, _dust_deposits]),
+    "junk logs": ChainFlood([empty_requests, _dust_deposits, _gifts]),
     "newcomers": ChainFlood([_least_deposits, _first_requests]),
     "requests for credit": ChainFlood([_requests], SAFE_PPM, every_s=0),
     "withdrawals": ChainFlood([_withdrawals], SAFE_PPM),
     "dust orders": ChainFlood([dust_closes], SAFE_PPM),
     "unpaid orders": ChainFlood([_refused_closes], SAFE_PPM),
+    "mixed orders": ChainFlood([_mixed_orders], SAFE_PPM),
+    "settlements": ChainFlood([_settlements], RISKY_PPM, every_s=0),
     "small stops": ChainFlood([_stops], SAFE_PPM),
     "small margin calls": ChainFlood([_answers], RISKY_PPM, every_s=0),
 }

@@ -34,7 +34,8 @@ from tests.support.floods.accounts import (
     Accounts,
 )
 
-DEPOSIT_USD = 50_000
+DEPOSIT_USD, SMALL_USD = 50_000, 140
+"""The second is less than each of the outsider's accounts has."""
 ANSWERS = ((26, 100), (36, DEPOSIT_USD))
 """The time and the dollars of each deposit with which a trader answers its margin call."""
 FALL_S, WATCH_S = 58, 28
@@ -55,7 +56,7 @@ class Results:
     told: list[str] = field(default_factory=list)
     """The actions whose user was told why they fail."""
     liquidated_usd: float = 0
-    """The value that keepers closed of the account that answered its margin call."""
+    """The value that keepers closed of the accounts that answered their margin calls."""
     bids: tuple[int, int] = (0, 0)
     """The copies of members' bids that arrived at the other members, and those that were due."""
     banned: int = 0
@@ -102,7 +103,7 @@ def counting_bids(members: Sequence[KeeperProcess], results: Results) -> Iterato
 
 
 class Users:
-    """Six traders with $50,000 each, a follower, and a client of the HTTP API."""
+    """Six large traders, a small one, a follower, and a client of the HTTP API."""
 
     def __init__(self, cluster: Cluster, feeds: Feeds) -> None:
         self.cluster, self.feeds, self.accounts = cluster, feeds, Accounts(cluster)
@@ -110,12 +111,15 @@ class Users:
             self.accounts.trader(at, DEPOSIT_USD, RISKY_PPM if at < 2 else SAFE_PPM)
             for at in range(6)
         )
+        self.closing = self.accounts.trader(6, SMALL_USD, RISKY_PPM)
+        self.accounts.honest = [it.account for it in (self.answering, self.closing, self.failing)]
         self.results = Results()
 
     async def prepare(self, crowd: Sequence[Trader] = ()) -> None:
         """Make the deposits and positions final, with those of the outsider's accounts."""
         cluster, accounts = self.cluster, self.accounts
-        holders = TraderActions(cluster, [self.answering, self.failing, self.stopped, *crowd])
+        honest = self.answering, self.closing, self.failing, self.stopped
+        holders = TraderActions(cluster, [*honest, *crowd])
         funded = TraderActions(cluster, [self.opening, self.leaving, *holders.traders])
         await funded.fund()
         await funded.deposit()
@@ -171,10 +175,18 @@ class Users:
                             nursery.start_soon(timed, name)
                 watching.cancel_scope.cancel()
         closed = self.answering.size - await accounts.size(self.answering)
+        closed += max(0, self._kept_size - await accounts.size(self.closing))
         self.results.liquidated_usd = closed * self.feeds.prices["ETH-USD"] / 10**16
+
+    @property
+    def _kept_size(self) -> int:
+        """What the small trader keeps when it answers its margin call with a close."""
+        return self.closing.size // 5
 
     async def _answer_and_fall(self) -> None:
         accounts, began = self.accounts, trio.current_time()
+        close = accounts.at_venue("order", 0, MARKET, self.closing.size - self._kept_size, True, 0)
+        await accounts.send(self.closing, close)
         for at_s, dollars in ANSWERS:
             await trio.sleep_until(began + at_s)
             answer = accounts.at_vault("deposit", 0, accounts.token, dollars * USD)

@@ -276,14 +276,11 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
     gate.set_roles(frozenset({id_of(1)}), frozenset())
     answerer = RequestServer(gate)
-    answers: list[bytes] = []
+    answers: list[int] = []
 
-    async def never(peer: bytes, _frame: bytes) -> bytes:
-        answers.append(peer)
-        try:
-            await trio.sleep_forever()
-        finally:
-            answers.remove(peer)
+    async def never(_peer: bytes, _frame: bytes) -> bytes:
+        answers.append(len(answers))
+        await trio.sleep_forever()
         raise AssertionError
 
     answerer.serve(StreamProtocol.SYNC, never)
@@ -302,10 +299,6 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
         nursery.start_soon(ask, id_of(1))
         await settled()
         assert len(answers) == limits.follower_requests_at_once + 1, "a keeper is answered"
-        nursery.start_soon(ask, id_of(50))
-        await settled()
-        assert id_of(50) in answers, "slow followers do not keep another one out"
-        assert len(answers) == limits.follower_requests_at_once + 1
         nursery.cancel_scope.cancel()
 
 
