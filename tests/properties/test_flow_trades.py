@@ -44,7 +44,7 @@ class Net(Economy):
         chain, sent = self.chains[LARGE], []
         venue = VenueHead(chain.spec, chain.table, {})
         for call in (
-            *fills(chain.spec, venue, self.id("member"), lambda *_: 0),
+            *fills(chain.spec, venue, self.id("member"), lambda *_: 0, {}),
             *self.noted.calls(chain.spec.id),
             *market_calls(self.setting, self.snapshot, chain.spec, chain.table),
         ):

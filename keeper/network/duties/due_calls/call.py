@@ -158,8 +158,10 @@ class DueCall:
         delay_s: the wait before the first member's turn.
         turn_s: added to each turn, if the other members cannot see at once that it was sent.
         urgent: it is simulated in every block, however long it has reverted.
-        value_uusd: that of the triggers which it fires or fills. The highest goes first.
-        stake_uusd: that of all orders which it fills, and decides among the rest; 0 if unknown.
+        value_uusd: that of the triggers which it fires or fills.
+        stake_uusd: that of all orders which it fills; 0 if unknown.
+        opening_uusd: that of its largest opening.
+        opened: a number that is lower for the calls whose first opening is older.
         cap: replaces the fee cap of its function's profile.
         is_duty: it is overdue work if it waits.
     """
@@ -177,6 +179,8 @@ class DueCall:
     urgent: bool = field(default=False, compare=False)
     value_uusd: int = field(default=0, compare=False)
     stake_uusd: int = field(default=0, compare=False)
+    opening_uusd: int = field(default=0, compare=False)
+    opened: int = field(default=0, compare=False)
     cap: GasCap | None = field(default=None, compare=False)
     is_duty: bool = field(default=True, compare=False)
 

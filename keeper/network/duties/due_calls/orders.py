@@ -10,7 +10,7 @@ within a daily budget. Dust is left to its owner. A paid order must not wait for
 takes the unpaid ones ahead of it along, at a cap in proportion to its own value.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from keeper.common.units import PPM
 from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
@@ -25,16 +25,25 @@ FILL_GAS = 165_000
 CANCEL_GAS = 86_000
 _ORDER_CAP_UUSD = TRADE_PROFILE.cap_usd * PPM
 
+OrderAges = Mapping[tuple[bytes, int], int]
+"""An order's account and number → the count of the listing that first had it."""
 Valuation = Callable[[bytes, int], int]
 """Returns the µUSD that a size is worth in a market, rounded up; 0 without a price."""
 
 
-def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> Iterator[DueCall]:
-    """Yield a call for each account with pending orders. Its value is that of its triggers."""
+def fills(
+    spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation, ages: OrderAges
+) -> Iterator[DueCall]:
+    """Yield a call for each account with pending orders. `ages` ranks the orders by their time."""
     address = spec.contract("Perps") or b""
     for account, (finished, placed) in venue.queues.items():
         queue = venue.queue(account)
         values = [(order.side, value(order.market, order.size)) for order in queue if order]
+        openings = {
+            number: value(order.market, order.size)
+            for number, order in enumerate(queue, finished + 1)
+            if order and not order.closes
+        }
         yield DueCall(
             spec.id,
             address,
@@ -46,6 +55,8 @@ def fills(spec: ChainSpec, venue: VenueHead, payee: bytes, value: Valuation) -> 
             urgent=True,
             value_uusd=sum(uusd for side, uusd in values if side is not None),
             stake_uusd=sum(uusd for _, uusd in values) if all(queue) else 0,
+            opening_uusd=max(openings.values(), default=0),
+            opened=ages.get((account, min(openings, default=0)), 0),
         )
 
 

@@ -11,6 +11,7 @@ Each function and chain has its own schedule, so that no flood or halted chain d
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import nsmallest
+from itertools import zip_longest
 
 from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -19,13 +20,14 @@ from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFun
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
-"""Calls simulated in one poll. Half are the most valuable new ones. The rest are this member's own
-and the least recently simulated.
+"""Calls simulated in one poll.
 
-Flood: each account with $100 can list a call. Dust is simulated last.
+Flood: each account with $100 can list a call. Five rankings share the places, so that no kind of
+order displaces another: the largest openings, the oldest openings, the largest triggers, the
+largest queues, and the least recently simulated calls, with dust last.
 """
 BATCHES_PER_POLL = 4
-"""A poll simulates further batches, up to this many, while most calls of one have become due."""
+"""A poll simulates further batches, up to this many, while many calls of one have become due."""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
 QUIET_FILL_AGES_S = range(28, 46)
@@ -35,8 +37,8 @@ TRIGGER_FILL_AGES_S = range(-8, 46)
 """The same for a trigger's order, which the next round can price and whose owner bears each second.
 Two members simulate it, because one may be down."""
 NEW_CALL_S = 120
-"""Urgent calls up to this age get half of a batch, because thousands of older orders can wait in a
-stopped market."""
+"""Urgent calls up to this age have rankings of their own, because thousands of older orders can
+wait in a stopped market."""
 
 
 @dataclass(slots=True)
@@ -84,9 +86,6 @@ class CallSchedule:
             is_dust = 0 < entry.call.stake_uusd < DUST_UUSD
             return entry.is_left or bool(entry.held_by) or is_dust, entry.simulate_at + turn_s
 
-        def rank_of_new(entry: _ScheduledCall) -> tuple[bool, int, int, tuple[bool, float]]:
-            return entry.is_due, -entry.call.value_uusd, -entry.call.stake_uusd, rank(entry)
-
         waiting = [
             entry
             for call, entry in self._entries.items()
@@ -96,13 +95,28 @@ class CallSchedule:
             # The cap of a queue rises when a later order in it gets its price.
             and not (entry.held_by and (call.times == 1 or not call.urgent))
         ]
-        new = (
+        new = [
             entry
             for entry in waiting
             if entry.call.urgent and not entry.is_left and now - entry.listed_at <= NEW_CALL_S
+        ]
+
+        def first(has: Callable[[DueCall], int], key: Callable[[DueCall], int]) -> list[DueCall]:
+            """Return the new calls that have something, by a key. Those known as due come last."""
+            entries = (entry for entry in new if has(entry.call))
+            best = nsmallest(BATCH_SIZE, entries, lambda it: (it.is_due, key(it.call), rank(it)))
+            return [entry.call for entry in best]
+
+        rankings = (
+            first(lambda call: call.opening_uusd, lambda call: -call.opening_uusd),
+            # An order has its price no later than a newer one, so newer ones cannot hide it.
+            first(lambda call: call.opening_uusd >= DUST_UUSD, lambda call: call.opened),
+            first(lambda call: call.value_uusd, lambda call: -call.value_uusd),
+            first(lambda _: True, lambda call: -call.stake_uusd),
+            [entry.call for entry in nsmallest(BATCH_SIZE, waiting, rank)],
         )
-        chosen = nsmallest(BATCH_SIZE // 2, new, rank_of_new) + nsmallest(BATCH_SIZE, waiting, rank)
-        return list(dict.fromkeys(entry.call for entry in chosen))[:BATCH_SIZE]
+        chosen = dict.fromkeys(call for turn in zip_longest(*rankings) for call in turn if call)
+        return list(chosen)[:BATCH_SIZE]
 
     def simulated(
         self,
@@ -156,7 +170,7 @@ class CallSchedule:
             entry.held_by = hold(entry.call) if entry.is_due else ""
             if entry.is_due and not entry.held_by:
                 due.append(entry.call)
-        due.sort(key=lambda call: (-call.value_uusd, -call.stake_uusd))
+        due.sort(key=lambda call: -max(call.value_uusd, call.stake_uusd))
         self._turns.set_ready(due, now)
         started = []
         for call in due:

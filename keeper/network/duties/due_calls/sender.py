@@ -263,7 +263,7 @@ class DueCallSender:
                 return
             due = schedule.due
             await self._simulate_batch(chain, name, calls, seen, now)
-            if name != "fill" or 2 * (schedule.due - due) < max(2, len(calls)):
+            if name != "fill" or 4 * (schedule.due - due) < max(4, len(calls)):
                 return
 
     async def _simulate_batch(

@@ -14,7 +14,7 @@ from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
-from keeper.network.duties.due_calls.orders import assumed_fees, fill_cap, fills
+from keeper.network.duties.due_calls.orders import OrderAges, assumed_fees, fill_cap, fills
 from keeper.network.duties.due_calls.triggers import fires_at_wrong_price, firings
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.settings.network import ChainSpec
@@ -28,7 +28,7 @@ paid order does.
 """
 FIRST_VIEW_S = 30.0
 """A member that has just started waits this long for agreed prices before it fires without them."""
-OPENING_S = MIN_CREDIT_LEFT_S - 35
+OPENING_S = MIN_CREDIT_LEFT_S - 40
 """An older opening is overdue. The alert is then raised before its credit can expire."""
 
 
@@ -52,6 +52,7 @@ class VenueCalls:
         self._listed_from: object = None
         self.firings: Sequence[DueCall] = ()
         self.fills: Sequence[DueCall] = ()
+        self._ages: OrderAges = {}
         self._caps: dict[DueCall, tuple[int, GasCap]] = {}
         """A fill → the length of its queue at the last simulation, and its cap."""
 
@@ -68,7 +69,9 @@ class VenueCalls:
         self.firings = list(firings(self._spec, venue, prices, self._value))
         self.fills = []
         if self._logs.fee is not None:
-            self.fills = list(fills(self._spec, venue, self._payee, self._value))
+            newest = 1 + max(self._ages.values(), default=0)
+            self._ages = {order: self._ages.get(order, newest) for order in venue.pending_orders()}
+            self.fills = list(fills(self._spec, venue, self._payee, self._value, self._ages))
         self._caps = {
             call: known
             for call in self.fills
@@ -92,7 +95,7 @@ class VenueCalls:
             if cap.is_unpaid and cap.uusd
         ]
         for is_duty, uusd, call in nlargest(MAX_UNPAID, rows, lambda row: row[:2]):
-            yield replace(call, urgent=False, value_uusd=uusd, is_duty=is_duty)
+            yield replace(call, urgent=False, value_uusd=uusd, stake_uusd=0, is_duty=is_duty)
 
     def openings(self, why_waiting: Callable[[DueCall], str]) -> Iterator[PendingWork]:
         """Yield the pending openings, without dust. An expired credit cancels one for free."""

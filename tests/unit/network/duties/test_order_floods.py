@@ -5,7 +5,7 @@ import trio
 
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S, ORDERED_TOPIC
 from keeper.network.duties.due_calls import schedule
-from keeper.network.duties.due_calls.call import NO_PRICE_YET, DueCall, GasCap
+from keeper.network.duties.due_calls.call import KINDS, NO_PRICE_YET, DueCall, GasCap
 from keeper.network.duties.due_calls.sender import POLL_S
 from keeper.network.duties.due_calls.submission import by_transaction
 from keeper.node.monitoring import overdue
@@ -77,3 +77,15 @@ def test_many_plain_fills_share_transactions_in_the_order_of_their_value():
     caps[fills[39]] = GasCap(20, 1, times=2)
     groups = [fills[:1], fills[1:17], fills[17:33], fills[33:39], fills[39:]]
     assert by_transaction(caps) == groups
+
+
+@pytest.mark.parametrize("decoy", ["value_uusd", "stake_uusd", "opening_uusd"])
+def test_no_kind_of_larger_order_keeps_an_older_opening_from_being_simulated(decoy):
+    def fill(number, **terms):
+        return DueCall(1, b"", "fill", (account_id(number),), urgent=True, **terms)
+
+    calls = schedule.CallSchedule(KINDS["fill"], me=0, size=4)
+    opening = fill(0, opening_uusd=10**9, stake_uusd=10**9, opened=1, first=1)
+    terms = {"stake_uusd": 10**10, "opened": 2, decoy: 10**10}
+    calls.update([*(fill(number, **terms) for number in CROWD), opening], now=0)
+    assert opening in calls.to_simulate("head", now=1)
