@@ -17,7 +17,7 @@ MAX_LOGS = 200_000
 """About 100 MB: 40 trades a second for 20 minutes.
 
 Flood: anyone can exceed it for $20 of gas. Logs that others supersede are dropped first, and then
-the accounts with the least at stake per log.
+the accounts with the least at stake.
 """
 
 Stake = Callable[[bytes], int]
@@ -33,6 +33,8 @@ class RecentEvents:
         self._decimals = {token.address: token.decimals for token in spec.tokens}
         self.dropped: dict[bytes, int] = {}
         """The accounts with a stake or a trade whose logs were dropped, and the last such block."""
+        self._confirmations = 0
+        """The depth that `confirmed` last asked for."""
         self.crowded_at = 0
         """The last block at which logs were dropped."""
         self._clear()
@@ -86,13 +88,15 @@ class RecentEvents:
             if id(log) in kept:
                 self._add(log)
 
-    @staticmethod
-    def _unsuperseded(logs: deque[IndexedLog]) -> list[IndexedLog]:
-        """Return the last request, and each block's last log of each other kind."""
-        last = {}
+    def _unsuperseded(self, logs: deque[IndexedLog]) -> list[IndexedLog]:
+        """Return the few logs of an account from which its facts follow, now and later."""
+        traded, deep, last = _last_trade(logs), self.logs[-1].block - self._confirmations, {}
         for log in logs:
-            block = 0 if log.topics[0] == CREDIT_REQUESTED_TOPIC else log.block
-            last[log.address, log.topics, block] = log
+            if log.topics[0] == DEPOSITED_TOPIC:
+                period = max(log.block, deep)
+            else:
+                period = log.topics[0] != CREDIT_REQUESTED_TOPIC and log.block <= traded
+            last[log.address, log.topics, period] = log
         return list(last.values())
 
     def _rank(self, account: bytes, logs: list[IndexedLog]) -> tuple[bool, int, int]:
@@ -103,7 +107,7 @@ class RecentEvents:
             for log in logs
             if log.topics[0] == DEPOSITED_TOPIC
         )
-        return stake > 0, stake // len(logs), max(deposits, default=0) // len(logs)
+        return stake > 0, stake, max(deposits, default=0)
 
     def prune(self, block: int) -> None:
         """Drop the logs up to a block."""
@@ -125,6 +129,7 @@ class RecentEvents:
         """Return a copy without the blocks after one, which are then read again."""
         copy = RecentEvents(self._spec, self.since, self._stake)
         copy.dropped = {account: min(last, block) for account, last in self.dropped.items()}
+        copy._confirmations = self._confirmations
         copy.extend((log for log in self.logs if log.block <= block), block)
         return copy
 
@@ -153,7 +158,7 @@ class RecentEvents:
         A sum below its token's amount in `dust` is left out without being decoded.
         """
         least = {word(token): amount.to_bytes(32) for token, amount in (dust or {}).items()}
-        last = self.head - confirmations
+        self._confirmations, last = confirmations, self.head - confirmations
         deep = (
             log
             for log in self._deposits
@@ -169,19 +174,28 @@ class RecentEvents:
         }
 
 
+def _last_trade(logs: Iterable[IndexedLog]) -> int:
+    """Return the block of the last change of a position's size, or of its first log; else 0."""
+    sizes, block = dict[bytes, bytes](), 0
+    for log in logs:
+        if log.topics[0] == POSITION_TOPIC and sizes.get(log.topics[2]) != log.data[:32]:
+            sizes[log.topics[2]], block = log.data[:32], log.block
+    return block
+
+
 def _trades(logs: deque[IndexedLog]) -> Fact | None:
     """Return an account's state after the block of its last trade, or None without a trade.
 
-    Later results are left out. Anyone can pay an account a fill fee in every block, and members at
-    different heads would then never agree.
+    Later logs are left out. Anyone can settle an account or pay it a fill fee in every block, and
+    members at different heads would then never agree.
     """
-    last = {log.topics[2]: log for log in logs if log.topics[0] == POSITION_TOPIC}
-    if not last:
+    if not (block := _last_trade(logs)):
         return None
-    block = max(log.block for log in last.values())
+    until = [log for log in logs if log.block <= block]
+    last = {log.topics[2]: log for log in until if log.topics[0] == POSITION_TOPIC}
     positions = tuple(
         (market, signed(log.data, 0), signed(log.data, 1), signed(log.data, 2))
         for market, log in sorted(last.items())
     )
-    results = [log for log in logs if log.topics[0] == REALISED_TOPIC and log.block <= block]
+    results = [log for log in until if log.topics[0] == REALISED_TOPIC]
     return Fact(block, positions, tuple(signed(log.data, 0) for log in results[-1:]))

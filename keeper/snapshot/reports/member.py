@@ -85,7 +85,7 @@ def member_report(
     is_dust, stake = _dust_test(snapshot, amounts), stakes_in(snapshot)
     corrections = sorted(
         (entry for entry in _corrections(agreed, chains, confirmed) if not is_dust(*entry)),
-        key=lambda entry: (-stake(entry[0][2]), entry),
+        key=lambda entry: (entry[1].level > agreed[entry[0]].level, -stake(entry[0][2]), entry),
     )
     asking = {account for _, account, _, _ in waiting}
     deposits = _new_deposits(rules_of(setting.rule_set), agreed, values, asking)
@@ -97,11 +97,10 @@ def member_report(
     view = snapshot.header.view
     room = limit - len(REPORT_CODEC.encode(MemberReport(tuple(chains), requests, view=view)))
     facts = _fitting(entries, room)
-    # Silence confirms a fact. That is harmless only where the sum of the deposits has risen.
+    # Silence confirms a fact, which must not happen after a reorg. One that is only outdated may
+    # stand, because anyone could otherwise end all of a chain's facts with many small changes.
     unconfirmed = {
-        key[1]
-        for key, fact in corrections
-        if key not in facts and (key[0] is FactKind.TRADES or fact.level < agreed[key].level)
+        key[1] for key, fact in corrections if key not in facts and fact.level <= agreed[key].level
     }
     confirms = tuple(sorted(chains.keys() - unconfirmed))
     return REPORT_CODEC.encode(MemberReport(confirms, requests, facts, view))
@@ -197,11 +196,11 @@ def _corrections(
 ) -> Iterator[tuple[FactKey, Fact]]:
     """Yield what this member sees instead of each agreed fact that it does not see.
 
-    An agreed deposit stands if its account's logs were dropped, because only a reorg can undo it.
+    An agreed fact stands if its account's logs were dropped, because only a reorg can undo it.
     """
     for key, fact in agreed.items():
         kind, chain, account, _, _ = key
-        if chain in chains and (kind is FactKind.TRADES or account not in chains[chain].dropped):
+        if chain in chains and account not in chains[chain].dropped:
             own = confirmed if kind is FactKind.CONFIRMED else chains[chain].facts_of(account)
             if (seen := own.get(key, NO_FACT)) != fact:
                 yield key, seen

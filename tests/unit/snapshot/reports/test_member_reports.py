@@ -168,6 +168,29 @@ def test_junk_logs_do_not_hide_an_answer(monkeypatch, junk, answered_in):
     assert not recent.dropped
 
 
+def settlement(block, market=ETH):
+    """Return a log that repeats the size of `trade()`."""
+    return log(B, "Perps", (POSITION_TOPIC, 1, market), 1, -block, block, block=BLOCK + block)
+
+
+@pytest.mark.parametrize("most", [6, 100])
+def test_settlements_change_no_fact(monkeypatch, most):
+    monkeypatch.setattr(events, "MAX_LOGS", most)
+    recent = read(trade(), *map(settlement, range(2, 30)))
+    assert recent.facts_of(padded(1)) == read(trade()).facts_of(padded(1))
+
+
+def test_gifts_to_an_account_do_not_get_it_dropped(monkeypatch):
+    monkeypatch.setattr(events, "MAX_LOGS", 20)
+    recent = RecentEvents(CURRENT.chain(B), BLOCK, lambda account: 100 * USD + account[-1])
+    recent.extend((deposit(USD, number)[1] for number in range(2, 12)), BLOCK + 1)
+    for block in range(2, 99):
+        recent.extend([deposit(block, block=block)[1]], BLOCK + block)
+        assert recent.confirmed(3).get(key(CONFIRMED), Fact(block - 3)) == Fact(block - 3)
+    assert key(CONFIRMED) in recent.confirmed(3)
+    assert not recent.dropped
+
+
 def test_the_account_with_the_least_at_stake_is_dropped_whole_and_named(monkeypatch):
     monkeypatch.setattr(events, "MAX_LOGS", 10)
     equity = {padded(number): number * 1_000 * USD for number in range(1, 12)}
@@ -303,12 +326,14 @@ def test_the_largest_account_is_corrected_first(monkeypatch):
     [
         (DEPOSITS, 6, 40, (B,)),
         (DEPOSITS, 8, 40, ()),
-        (TRADES, 1, 40, ()),
+        (TRADES, 1, 40, (B,)),
+        (TRADES, BLOCK + 1, 40, ()),
+        (TRADES, BLOCK + 2, 40, ()),
         (DEPOSITS, 8, 400, (B,)),
         (TRADES, 1, 400, (B,)),
     ],
 )
-def test_a_correction_without_room_withholds_confirmation_unless_deposits_rose(
+def test_a_correction_without_room_withholds_confirmation_only_after_a_reorg(
     monkeypatch, kind, level, room, confirms
 ):
     monkeypatch.setattr(member, "MAX_REPORT_BYTES", room)
