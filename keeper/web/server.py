@@ -25,8 +25,8 @@ log = structlog.get_logger(__name__)
 
 REQUEST_TIMEOUT_S = 5.0
 """The timeout for one request and its response."""
-MAX_CLIENTS = 64
-"""The limit on concurrent requests: enough for scrapers and a few browsers.
+MAX_CLIENTS = 256
+"""The limit on concurrent requests: enough for a burst of traders' clients.
 
 Flood: anyone who reaches the port can open idle connections. The oldest request of the busiest
 address is closed.

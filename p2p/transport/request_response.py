@@ -93,9 +93,9 @@ async def send_request(
 class RequestServer:
     """The server for all request protocols.
 
-    Invariants: at most `requests_at_once` handlers run for one peer, and at most
-    `follower_requests_at_once` slow or large responses for all followers (peers without a bond),
-    because each may hold an unread 1 MiB.
+    Invariants: at most `requests_at_once` handlers run for one peer. All followers (peers
+    without a bond) together have at most `follower_requests_at_once` places at each handler that
+    waits, and as many large responses, because each may hold an unread 1 MiB.
     """
 
     def __init__(self, gate: Gate) -> None:
@@ -103,6 +103,7 @@ class RequestServer:
         self._gate = gate
         self._handlers: dict[StreamProtocol, Handler] = {}
         self._running: Counter[bytes] = Counter()
+        self._waiting: Counter[StreamProtocol] = Counter()
         self._follower_slots = FairSlots[bytes](gate.limits.follower_requests_at_once)
 
     def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
@@ -135,29 +136,47 @@ class RequestServer:
             if not admitted:
                 await self._reply(stream, REFUSAL, b"rate")
                 return
-            await self._respond(peer, stream, handler(peer, request))
+            answer = await self._result(protocol, peer, handler(peer, request))
+            if answer is None or len(answer) > limits.response_bytes:
+                await self._reply(stream, REFUSAL, b"busy" if answer is None else b"large")
+            else:
+                await self._respond(peer, stream, answer)
         finally:
             self._running[peer] -= 1
             if not self._running[peer]:
                 del self._running[peer]
 
-    async def _respond(
-        self, peer: bytes, stream: INetStream, result: bytes | Awaitable[bytes]
-    ) -> None:
-        """Send a handler's result. A follower needs a slot unless it is ready and small."""
-        is_light = isinstance(result, bytes) and len(result) <= self._gate.limits.request_bytes
-        needs_slot = not is_light and self._gate.role(peer) is Role.FOLLOWER
-        scope = self._follower_slots.enter(peer, math.inf) if needs_slot else trio.CancelScope()
+    async def _result(
+        self, protocol: StreamProtocol, peer: bytes, result: bytes | Awaitable[bytes]
+    ) -> bytes | None:
+        """Return a handler's result, or None if too many followers wait for that handler."""
+        if not inspect.isawaitable(result):
+            return result
+        is_follower = self._gate.role(peer) is Role.FOLLOWER
+        if is_follower and self._waiting[protocol] >= self._gate.limits.follower_requests_at_once:
+            if inspect.iscoroutine(result):
+                result.close()
+            return None
+        self._waiting[protocol] += is_follower
         try:
-            with scope:
-                answer = await result if inspect.isawaitable(result) else result
-                if len(answer) > self._gate.limits.response_bytes:
-                    await self._reply(stream, REFUSAL, b"large")
-                else:
-                    await self._reply(stream, RESPONSE, answer)
+            return await result
         finally:
-            self._follower_slots.leave(scope)
-        if scope.cancelled_caught:
+            self._waiting[protocol] -= is_follower
+
+    async def _respond(self, peer: bytes, stream: INetStream, answer: bytes) -> None:
+        """Send a response. A follower's large one needs a slot, which a slow reader can lose."""
+        if (
+            len(answer) <= self._gate.limits.request_bytes
+            or self._gate.role(peer) is not Role.FOLLOWER
+        ):
+            await self._reply(stream, RESPONSE, answer)
+            return
+        with self._follower_slots.enter(peer, math.inf) as slot:
+            try:
+                await self._reply(stream, RESPONSE, answer)
+            finally:
+                self._follower_slots.leave(slot)
+        if slot.cancelled_caught:
             await reset(stream)
 
     async def _reply(self, stream: INetStream, status: bytes, body: bytes) -> None:
