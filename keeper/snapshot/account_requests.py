@@ -26,6 +26,7 @@ from keeper.snapshot.clearing.credit import credit_refusal, credits_in_flight
 from keeper.snapshot.clearing.lenders import delay_of, pricing_delay
 from keeper.snapshot.clearing.outstanding import asset_of
 from keeper.snapshot.clearing.release import blocked_until, release_refusal
+from keeper.snapshot.clearing.stopped_feeds import awaits_wind_down
 from keeper.snapshot.decision_fields import ReleaseFields, fields_of
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.objects import AccountRequest
@@ -115,6 +116,11 @@ def pool_requests(
     shares = ledger.pool_shares.get(spec.id, PoolShares())
     requests = requests_of(spec, context.tables[spec.id], account)
     committed = {request.place for request in shares.committed if request.account == account}
+
+    def delayed(row: AccountRequest, reason: Refusal | None) -> AccountRequest:
+        is_stopped = reason is Refusal.STALE_PRICE and awaits_wind_down(context, shares)
+        return with_fields(row, reason=reason, awaits_wind_down=is_stopped)
+
     for request in requests:
         row = AccountRequest(
             RequestKind.LEAVE if request.part else RequestKind.LEND,
@@ -126,10 +132,10 @@ def pool_requests(
         )
         outcome = memory.of(spec.id, request)
         if request.at >= shares.answered:
-            yield with_fields(row, reason=delay_of(context, spec, shares, request))
+            yield delayed(row, delay_of(context, spec, shares, request))
         elif request.place in committed:
             delay = pricing_delay(context, shares, account)
-            yield with_fields(row, state=RequestState.ACCEPTED, reason=delay)
+            yield delayed(with_fields(row, state=RequestState.ACCEPTED), delay)
         elif outcome and outcome.reason:
             servable = None if request.part else outcome.servable
             yield with_fields(
@@ -148,7 +154,7 @@ def pool_requests(
             reason = _LEAVING_REASONS.get(state) if request.part else None
             if reason is Refusal.NO_LIQUIDITY:
                 reason = pricing_delay(context, shares) or reason
-            yield with_fields(row, state=state, reason=reason)
+            yield delayed(with_fields(row, state=state), reason)
 
 
 def _shows_results(context: Context, spec: ChainSpec, ledger: LossLedger, account: bytes) -> bool:

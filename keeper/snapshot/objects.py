@@ -119,12 +119,18 @@ class AccountRequest(ApiObject):
     token: str = ""  # the symbol of a withdrawal's token
     vault: str = ""  # the address of a withdrawal's vault
     blocked_until: int = 0  # Unix seconds until which the account's withdrawals are blocked
+    awaits_wind_down: bool = False  # whether `stale_price` means a stopped feed of the pool's venue
 
     @property
     def cause(self) -> str:
         """Why it waits or was refused, as a clause; empty if that is not known."""
         if self.blocked_until:
             return blocked_text(self.blocked_until)
+        if self.awaits_wind_down:
+            return (
+                "a price feed of the venue has stopped; it resumes, or keepers close its positions"
+                " after three days"
+            )
         return self.reason.text if self.reason else ""
 
 

@@ -42,7 +42,7 @@ class RequestState(StrEnum):
 
 
 class Refusal(StrEnum):
-    """Why a request waits, or why it was refused."""
+    """Why a request waits, or why it was refused. Released clients reject any other value."""
 
     NOT_FINAL = "not_final"
     NOT_DOLLARS = "not_dollars"
@@ -52,7 +52,6 @@ class Refusal(StrEnum):
     EXITING = "exiting"
     OPEN_REQUEST = "open_request"
     STALE_PRICE = "stale_price"
-    STOPPED_FEED = "stopped_feed"
     BREAKER = "breaker"
     BAD_DEBT = "bad_debt"
     POOL_UNCOVERED = "pool_uncovered"
@@ -74,10 +73,6 @@ _TEXTS = {
     Refusal.EXITING: "the account is exiting a vault",
     Refusal.OPEN_REQUEST: "a request for credit or a withdrawal was open",
     Refusal.STALE_PRICE: "a price is missing, stale or in doubt",
-    Refusal.STOPPED_FEED: (
-        "a price feed of the venue has stopped; it resumes, or keepers close its positions after"
-        " three days"
-    ),
     Refusal.BREAKER: "a circuit breaker has stopped such requests, or holds back collateral",
     Refusal.BAD_DEBT: "the pool's value depends on bad debts",
     Refusal.POOL_UNCOVERED: "the pool does not cover its positions",

@@ -38,7 +38,8 @@ def last_request(net, who):
     context, spec = net.snapshot.cache.context, net.chains[LARGE].spec
     ledger = decode(net.snapshot.state.rules[LEDGER_STATE])
     *_, last = pool_requests(context, spec, ledger, net.id(who), RecentOutcomes())
-    return last.state, last.reason
+    assert ("feed of the venue has stopped" in last.cause) == last.awaits_wind_down
+    return last.state, last.reason, last.awaits_wind_down
 
 
 def with_stale_token(rule_set=NEWEST_RULE_SET):
@@ -122,7 +123,7 @@ def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():
     net.lend(LARGE, "newcomer", LENT)
     net.wait(4)
     for who in ("leaver", "newcomer"):
-        assert last_request(net, who) == (RequestState.WAITING, Refusal.STOPPED_FEED)
+        assert last_request(net, who) == (RequestState.WAITING, Refusal.STALE_PRICE, True)
     net.let_retire()
     assert net.position(LARGE, "trader")
     net.let_pass(1)

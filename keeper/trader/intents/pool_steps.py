@@ -111,7 +111,7 @@ def _record(step: PoolStep, found: AccountRequest, statement: Statement) -> None
         case RequestState.ACCEPTED | RequestState.WAITING if (
             found.reason and found.reason is not Refusal.NOT_FINAL
         ):
-            progress.delay = f"the request waits: {found.reason.text}"
+            progress.delay = f"the request waits: {found.cause}"
         case RequestState.ACCEPTED:
             progress.delay = "keepers have accepted the request, and serve it once that is final"
         case RequestState.WAITING:
