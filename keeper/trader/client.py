@@ -437,7 +437,7 @@ class Client:
         Below the level, the client restores `target`, which is 20 % higher by default. It deposits
         at most `budget` dollars from the wallet and then, with `reduce`, shrinks the positions.
         At the price `stop` or `take`, it closes the position in `market`, or the only one.
-        With `close_other_side`, it closes the side of a hedge that a trigger has left open.
+        With `close_other_side`, it closes the side of a hedge that is left open alone.
         """
         stop_e8, take_e8 = (
             0 if price is None else arguments.units(arguments.usd(price), PRICE_DECIMALS, option)

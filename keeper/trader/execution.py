@@ -5,8 +5,8 @@ funds.
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from keeper.trader.account.order_queue import wait_for_orders
 from keeper.trader.account.pending import read_position
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import TriggerPrices
+from keeper.trader.account.unsent import UnsentOpening, announced, unsent_openings, wait_until_sent
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.trader.connection.waits import waits_on
@@ -76,6 +77,10 @@ class IntentExecution:
     state_dir: Path
     notify: protection.Notification | None = None
     bridges: Callable[[], Sequence[NamedBridge]] = list
+    _ahead: list[UnsentOpening] = field(default_factory=list, init=False)
+    """The openings of the commands that began before this one."""
+    _unsent: ExitStack = field(default_factory=ExitStack, init=False)
+    """Lists this intent's opening until it is sent. A plan has at most one."""
 
     @cached_property
     def _steps(self) -> list[Step]:
@@ -100,6 +105,16 @@ class IntentExecution:
         if intent.state in FINAL_STATES:
             return
         self._save("running")
+        self._ahead = unsent_openings(self.connection)
+        with self._unsent:
+            for step in self._steps:
+                is_planned = step.record.state == "planned"
+                if isinstance(step, TradeStep) and is_planned and not step.terms.close:
+                    opening = ChainId(step.record.chain), step.terms.market, int(step.terms.size)
+                    self._unsent.enter_context(announced(self.connection, *opening))
+            self._run_steps(wait=wait)
+
+    def _run_steps(self, *, wait: bool) -> None:
         for step in self._steps:
             try:
                 if step.record.state in ("planned", "sent"):
@@ -111,7 +126,7 @@ class IntentExecution:
                 return
             if step.record.state != "done":
                 break
-            self._save("running", condition=intent.condition)
+            self._save("running", condition=self.intent.condition)
         self._conclude()
 
     def refresh(self) -> None:
@@ -143,6 +158,7 @@ class IntentExecution:
         self._save("failed", "discarded; what was sent stays in effect", "discarded")
 
     def _fail(self, step: Step, error: RefusedError | ConfigError) -> None:
+        self._unsent.close()
         step.record.state = "failed"
         if isinstance(error, RefusedError) and error.reason:
             step.progress.reason = error.reason
@@ -283,6 +299,8 @@ class IntentExecution:
                 keeps_triggers=bool(terms.keeps_triggers),
                 limit_at=None if terms.slippage_ppm is None else partial(self._new_limit, step),
             )
+        if not terms.close:
+            self._unsent.close()
         step.progress.request = trade
         self._sent(step)
         return trade
@@ -294,10 +312,16 @@ class IntentExecution:
         self._save("running", step.record.text)
         return limit
 
+    def _openings_ahead(self, step: TradeStep) -> list[UnsentOpening]:
+        """Return the openings of earlier commands that a step's position has yet to get."""
+        place, unsent = (step.record.chain, step.terms.market), unsent_openings(self.connection)
+        return [one for one in self._ahead if (one.chain, one.market) == place and one in unsent]
+
     def _size_left(self, step: TradeStep) -> int:
         """Return the size of a close that follows pending orders, any of which can be cancelled."""
         connection, chain = self.connection, self.connection.chain(step.record.chain)
         if step.progress.sent_size is None:
+            wait_until_sent(connection, chain.id, self._openings_ahead(step))
             wait_for_orders(connection, chain)
             market = perps.read_market(connection, chain, step.terms.market)
             held = abs(read_position(connection, market).filled)
@@ -321,8 +345,20 @@ class IntentExecution:
         if not any(other.record.chain == chain.id for other in later):
             texts.append(self._holding(step))
             if step.terms.close:
+                self._refuse_reopening(step)
                 release_after_close(self.connection, chain)
         step.progress.outcome = "; ".join(filter(None, texts))
+
+    def _refuse_reopening(self, step: TradeStep) -> None:
+        """Fail a full close whose plan did not know of an opening that is still to come."""
+        if self._openings_ahead(step):
+            connection, chain = self.connection, self.connection.chain(step.record.chain)
+            market = perps.read_market(connection, chain, step.terms.market)
+            if not read_position(connection, market).filled:
+                raise RefusedError(
+                    "the position is closed, but an earlier command is about to open it again",
+                    remedy="end that command, or close again",
+                )
 
     def _fill(self, step: TradeStep) -> list[str]:
         """See a step's order filled, and return the parts of its outcome."""

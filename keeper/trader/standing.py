@@ -41,7 +41,7 @@ from keeper.trader.history.fills import DEFAULT_ENTRIES, HistoryReader
 from keeper.trader.history.triggers import TriggerEvents
 from keeper.trader.vault.balances import amount_text
 from keeper.trader.vault.unpaid_withdrawals import unpaid_withdrawals
-from keeper.trader.venue.feed_checks import doubt_text
+from keeper.trader.venue.feed_checks import doubt_text, wind_down_text
 from keeper.trader.venue.holdings import flow_warnings
 
 
@@ -56,8 +56,16 @@ def standing(history: HistoryReader, statement: Statement) -> MarginAccountState
         state = replace(state, warnings=(f"{doubt}; these figures may be wrong", *state.warnings))
     charges = (f"{charge}; the equity counts it already" for charge in state.charges)
     closes = (str(trade) for trade in state.pending if trade.flow and trade.closes)
-    texts = (*charges, *flow_warnings(state.pending), *closes)
-    state = replace(state, warnings=(*texts, *state.warnings))
+    texts = (
+        wind_down_text(connection, statement),
+        *charges,
+        *flow_warnings(state.pending),
+        *closes,
+    )
+    state = replace(state, warnings=(*filter(None, texts), *state.warnings))
+    served = statement.after_requests()
+    if served.legs != statement.legs:
+        state = replace(state, health_after_requests_ppm=served.estimated().state.health_ppm)
     if isinstance(margin := statement.keepers_margin(), str):
         state = replace(state, keepers_health_unknown=margin if statement.traded else "")
     elif margin.requirement:

@@ -1,7 +1,10 @@
 """Orders, closes and previews beside pending orders and a flow's locked legs, at real venues."""
 
 import json
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import msgspec
@@ -12,6 +15,7 @@ from keeper.cli.main import app
 from keeper.contracts.records.escrow import PREPARED_TOPIC
 from keeper.snapshot.objects import LockedLeg
 from keeper.trader import Client, RefusedError, StillPendingError
+from keeper.trader.account.state import pending_orders
 from keeper.trader.connection import session
 from keeper.trader.page.forms import AnyForm
 from keeper.trader.venue.opening_turn import opening_turn
@@ -127,6 +131,104 @@ def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(net, fi
     assert intent.detail.endswith(f"the account holds no position in ETH-USD on chain {VENUE}")
 
 
+@contextmanager
+def waiting_for_credit(net, monkeypatch, command):
+    """Run a command in a thread. Keepers work only while the test's own thread waits."""
+    client, keeper = net
+    is_waiting, own, new = threading.Event(), threading.current_thread(), keeper._new
+    work = session.time.sleep
+
+    def answerable(chain, contract, event):  # a venue changes no credit before its orders end
+        is_held = event == "CreditRequested" and pending_orders(client.connection, chain)
+        return [] if is_held else new(chain, contract, event)
+
+    def sleep(seconds):
+        if threading.current_thread() is own:
+            work(seconds)
+        time.sleep(0.05)
+
+    def progress(line):
+        if "keepers to grant the credit" in line:
+            is_waiting.set()
+
+    with monkeypatch.context() as patch, ThreadPoolExecutor() as threads:
+        patch.setattr(keeper, "_new", answerable)
+        patch.setattr(session, "time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep))
+        running = threads.submit(command, progress)
+        try:
+            assert is_waiting.wait(60)
+            yield
+        finally:
+            while not running.done():
+                sleep(0)
+        running.result()
+
+
+@pytest.mark.parametrize("is_intent", [False, True])
+def test_a_full_close_follows_an_opening_that_waits_for_credit(
+    net, folder, monkeypatch, tmp_path, is_intent
+):
+    client, _ = net
+    order(client, 1)
+
+    def add(progress):
+        other = Client(folder, KEY, timeout=60, progress=progress)
+        other.execute(plan(other, "long", "4")[0]) if is_intent else order(other, 4)
+
+    with waiting_for_credit(net, monkeypatch, add):
+        elsewhere = Client(folder, KEY, state_dir=tmp_path / "elsewhere")
+        cautions = plan(elsewhere, "close", "100%")[0].cautions
+        intent, preview = plan(client, "close", "100%")
+        assert preview.size == -5 * E8
+        assert "a running command to open a long of 4" in str(intent.notes)
+        assert "a request for credit is open" in str(cautions)
+        assert client.execute(intent).state == "completed"
+    assert (held(client), client.show().pending) == (0, ())
+
+
+def test_a_full_close_fails_if_an_opening_has_begun_since_its_preview(net, folder, monkeypatch):
+    client, keeper = net
+    order(client, 1)
+    intent, _ = plan(client, "close", "100%")
+
+    def add(progress):
+        order(Client(folder, KEY, timeout=60, progress=progress), 4)
+
+    with waiting_for_credit(net, monkeypatch, add), monkeypatch.context() as patch:
+        new = keeper._new
+        patch.setattr(keeper, "_new", lambda *at: [] if "CreditRequested" in at else new(*at))
+        intent = client.execute(intent)
+    assert (intent.state, "about to open it again" in intent.detail) == ("failed", True)
+
+
+def test_five_orders_in_a_row_need_three_credits_and_a_fifth_credit_names_its_wait(
+    net, monkeypatch
+):
+    client, keeper = net
+    link = client.connection
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    final = {chain.id: link.final_head(chain.id) for chain in link.chains}
+    monkeypatch.setattr(session.Connection, "final_head", lambda _, chain: final[chain])
+    for _ in range(5):
+        order(client, "0.5")
+    assert len(keeper.credits) == 3
+    usual = client.preview("ETH-USD", 4, chain=VENUE)
+    client.credit(700, chain=VENUE)
+    slow = client.preview("ETH-USD", 4, chain=VENUE)
+    assert (usual.warning, "4 earlier ones are not final" in slow.warning) == ("", True)
+    assert slow.wait_s > usual.wait_s
+
+
+def test_show_gives_the_health_after_an_open_withdrawal(net):
+    client, keeper = net
+    order(client, 1)
+    assert client.show().health_after_requests_ppm is None
+    client.withdraw(3_000, chain=HUB, wait=False)
+    promised = client.show().health_after_requests_ppm
+    keeper.work()
+    assert promised == pytest.approx(client.show().health_ppm, rel=0.01)
+
+
 def test_a_full_close_behind_a_close_that_is_cancelled_leaves_nothing(net):
     client, _ = net
     order(client, 2)
@@ -151,7 +253,7 @@ def test_a_reversal_whose_opening_is_cancelled_says_that_nothing_is_held(net, mo
     intent, work = plan(client, "reverse", "100%")[0], keeper.work
 
     def fall():
-        if any(trade.size < 0 for trade in client.show().pending):
+        if any(trade.size < 0 and not trade.is_unsent for trade in client.show().pending):
             keeper.prices[VENUE] = 2_900
         work()
 

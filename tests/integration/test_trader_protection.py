@@ -1,12 +1,16 @@
 """A hedge whose triggers fire apart, and a protection that cannot act, at two real venues."""
 
 import time
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
 
 from keeper.chain.port import Fees
-from keeper.common.units import PPM
+from keeper.common.amounts import dollars
+from keeper.common.units import PPM, symbol
+from keeper.contracts import encode_call
+from keeper.contracts.records.perps import FEED_RETIRED_S
 from keeper.contracts.triggers import gas_cap_uusd
 from keeper.network.duties.due_calls.call import GasCap
 from keeper.network.duties.due_calls.orders import FILL_GAS
@@ -14,6 +18,8 @@ from keeper.network.duties.due_calls.venue import over_cap
 from keeper.trader import Client
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.statement import read_statement
+from keeper.trader.account.unsent import announced
+from keeper.trader.connection.session import ContractCall
 from keeper.trader.protection import watch as protection
 from keeper.trader.venue.trigger_limits import limit_of
 from keeper.trader.venue.trigger_outlook import TriggerOutlook
@@ -145,6 +151,55 @@ def test_a_protection_reports_the_open_side_and_closes_it_only_if_asked(net, mon
     assert sizes(client) == {OTHER_VENUE: -E8 if closes else -3 * E8}
 
 
+def test_a_stopped_feed_is_named_before_its_wind_down_and_the_open_side_after_it(net):
+    client, keeper = net
+    link = client.connection
+    client.order("ETH-USD", 2, chain=VENUE)
+    client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
+    assert "STOPPED FEED" not in str(client.show().warnings)
+    for chain in link.chains:
+        link.request(
+            chain.id, "evm_mine", link.head(chain.id).timestamp + FEED_RETIRED_S + 60, decode=str
+        )
+    keeper.publish(OTHER_VENUE, 3_240)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    (warning,) = (text for text in client.show().warnings if "STOPPED FEED" in text)
+    assert "close the long there at its last price of $3,000.00 on 20" in warning
+    assert "the short" not in warning
+    assert warning in client.plan_protection(close_other_side=True).cautions
+    call = encode_call("Perps", "wind_down", link.account, symbol("ETH-USD"))
+    link.send(VENUE, [ContractCall(link.address(link.chain(VENUE), "Perps"), call)], "")
+    assert f"the equity is then {dollars(client.show().equity_uusd)[:-2]}" in warning
+    assert "a wind-down closed the ETH-USD long" in unhedged(client)[0]
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_the_other_side_stays_while_an_opening_is_still_to_come(net, monkeypatch, is_local):
+    client, keeper = net
+    hedge(client)
+    touch(client, keeper)
+    link, plan = client.connection, client.plan_protection(close_other_side=True)
+    with ExitStack() as stack:
+        if is_local:
+            stack.enter_context(announced(link, VENUE, "ETH-USD", 2 * E8))
+        else:
+            call = encode_call("Perps", "request_credit", link.index, 500 * PPM)
+            keeper.work = wait
+            link.send(VENUE, [ContractCall(link.address(link.chain(VENUE), "Perps"), call)], "")
+        statuses, _ = watch(client, monkeypatch, plan, wait, wait)
+    assert ("a running command" if is_local else "a request for credit") in statuses[-1][1]
+    assert sizes(client) == {OTHER_VENUE: -2 * E8}
+
+
+def test_a_plan_says_that_it_closes_a_side_which_is_already_open(net):
+    client, keeper = net
+    hedge(client)
+    touch(client, keeper)
+    cautions = str(client.plan_protection(close_other_side=True).cautions)
+    assert "this command closes that size in 30 s" in cautions
+    assert "hedge it again" not in cautions
+
+
 def test_the_other_side_is_left_to_its_own_fired_trigger(net, monkeypatch):
     client, keeper = net
     hedge(client)
@@ -165,10 +220,11 @@ def test_events_that_lag_close_nothing_and_are_not_taken_for_an_intact_hedge(net
     logs = AccountLogs(client.connection)
     old = {chain.id: logs.read(chain) for chain in client.connection.chains}
     touch(client, keeper)
-    monkeypatch.setattr(AccountLogs, "read", lambda _, chain, first=None: old[chain.id])
-    statuses, _ = watch(client, monkeypatch, client.plan_protection(close_other_side=True), wait)
+    with monkeypatch.context() as patch:
+        patch.setattr(AccountLogs, "read", lambda _, chain, first=None: old[chain.id])
+        statuses, _ = watch(client, patch, client.plan_protection(close_other_side=True), wait)
     assert statuses[-1][0] == "unprotected"
-    assert "unknown whether a trigger has closed one side" in statuses[-1][1]
+    assert "unknown whether one side of a hedge" in statuses[-1][1]
     assert sizes(client) == {OTHER_VENUE: -2 * E8}
 
 

@@ -1,8 +1,9 @@
 """Read the trades that an account can no longer withdraw, and that have not changed a position yet.
 
-These are the orders in its venues' queues, and its locked legs of flows. A venue shows only the
-length of a queue, so the orders come from its events. An escrow's events are not indexed by their
-payer, so keepers name the locks up to the cut, and the escrow confirms each one.
+These are the orders in its venues' queues, this computer's unsent openings, and its locked legs of
+flows. A venue shows only the length of a queue, so the orders come from its events. An escrow's
+events are not indexed by their payer, so keepers name the locks up to the cut, and the escrow
+confirms each one.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,6 +22,7 @@ from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.markets import Market, market_terms
 from keeper.trader.account.sealed import SealedState
 from keeper.trader.account.state import Newest, PendingTrade, pending_orders, read_venue
+from keeper.trader.account.unsent import UnsentOpening, unsent_openings
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection, hex_of
 
@@ -55,6 +57,7 @@ class VenuePosition:
 def read_position(connection: Connection, market: Market) -> VenuePosition:
     """Read a position from its own chain alone. Orders whose events fail are left out."""
     chain, name = market.chain, symbol(market.name)
+    unsent = _unsent_trades(connection, chain, unsent_openings(connection))
     head = connection.head(chain.id).number
     count = pending_orders(connection, chain)
     ((filled, _, _),) = read_venue(connection, chain, "position", connection.account, name)
@@ -63,10 +66,15 @@ def read_position(connection: Connection, market: Market) -> VenuePosition:
     except FlowkeeperError as error:
         connection.progress(f"warning: the pending orders are unknown: {error}")
         orders = []
-    return VenuePosition(market.name, filled, tuple(orders))
+    return VenuePosition(market.name, filled, (*orders, *unsent))
 
 
-def add_pending(logs: AccountLogs, newest: Newest, sources: Sequence[SealedState]) -> None:
+def add_pending(
+    logs: AccountLogs,
+    newest: Newest,
+    sources: Sequence[SealedState],
+    unsent: Sequence[UnsentOpening],
+) -> None:
     """Add the pending trades to `newest`, with the credit that they need."""
     connection, trades = logs.connection, list[PendingTrade]()
     for venue in newest.state.venues:
@@ -76,6 +84,7 @@ def add_pending(logs: AccountLogs, newest: Newest, sources: Sequence[SealedState
         try:
             head = newest.heads[chain.id].number
             trades += _orders(logs, chain, venue.pending_orders, head, held)
+            trades += _unsent_trades(connection, chain, unsent)
             if (held or venue.credit_expiry or venue.pending_orders) and chain.contract("Escrow"):
                 trades += _locked_trades(logs, chain, sources)
         except FlowkeeperError as error:
@@ -112,6 +121,14 @@ def _orders(
                 if not _has_ended(ends.get(unsigned(log.data, 0)), events, held)
             ]
     raise UnreachableError("the endpoint's events lack a pending order", where=f"chain {chain.id}")
+
+
+def _unsent_trades(
+    connection: Connection, chain: ChainSpec, unsent: Sequence[UnsentOpening]
+) -> list[PendingTrade]:
+    own = (one for one in unsent if one.chain == chain.id)
+    trades = (_trade(connection, chain, symbol(one.market), one.size, closes=False) for one in own)
+    return [replace(trade, is_unsent=True) for trade in trades]
 
 
 def _has_ended(end: Log | None, events: Sequence[Log], held: dict[bytes, int]) -> bool:

@@ -128,12 +128,13 @@ class UnpaidWithdrawal:
 
 @dataclass(frozen=True, slots=True)
 class PendingTrade:
-    """An order in a venue's queue, or a flow's locked leg. The amounts are at the venue's price.
+    """An order in a venue's queue or about to be sent, or a flow's locked leg.
 
     Args:
         size: the signed size to open, or the positive size to close.
-        margin_uusd: the initial margin of that size.
+        margin_uusd: the initial margin of that size. All amounts are at the venue's price.
         flow: the ID of the flow that has locked it; empty once it is an order.
+        is_unsent: whether a running command of this computer has yet to send it.
     """
 
     chain: ChainId
@@ -146,6 +147,7 @@ class PendingTrade:
     fees_uusd: int
     placed_by: Literal["owner", "trigger", "flow"] = "owner"
     flow: str = ""
+    is_unsent: bool = False
 
     def change_of(self, held: int) -> int:
         """Return the signed change that the venue would make to a position."""
@@ -157,6 +159,7 @@ class PendingTrade:
         action = "close" if self.closes else f"open a {'long' if self.size > 0 else 'short'} of"
         source = "a" if self.placed_by == "owner" else f"a {self.placed_by}'s"
         kind = "locked leg" if self.flow else "pending order"
+        kind = "running command" if self.is_unsent else kind
         amount = format_units(abs(self.size), self.decimals)
         return f"{source} {kind} to {action} {amount} {self.market} on chain {self.chain}"
 
@@ -204,6 +207,7 @@ class MarginAccountState:
     keeper, or the "final_state" of the `unread_chains`.
 
     The figures count the expected `charges`. The `pending` trades are not among the `positions`.
+    `health_after_requests_ppm` also counts open loans and withdrawals, and is None without any.
 
     Keepers liquidate by `keepers_health_ppm`, which differs from `health_ppm` while events are
     `in_flight`. `keepers_health_unknown` and `in_flight_unknown` say why either could not be read.
@@ -240,6 +244,7 @@ class MarginAccountState:
     total_profit_unknown: str = ""
     pending: tuple[PendingTrade, ...] = ()
     charges: tuple[ExpectedCharge, ...] = ()
+    health_after_requests_ppm: int | None = None
 
     def json(self) -> dict[str, Any]:
         """Return the values of `keeper trade account show --json`, apart from its history."""
@@ -261,6 +266,7 @@ class Newest:
         credit_nonces: the last request for credit that each venue shows as answered.
         realised: the sum of the account's results at each venue.
         fees_ppm: the trading fee of each position's market, by chain and market.
+        published: the time of the latest answer of each position's feed, or 0 if it has none.
         pending_unknown: why the state may lack some pending trades, or an empty text.
     """
 
@@ -279,6 +285,7 @@ class Newest:
     credit_nonces: dict[ChainId, int] = field(default_factory=dict)
     realised: dict[ChainId, int] = field(default_factory=dict)
     fees_ppm: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
+    published: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
     pending_unknown: str = ""
 
     @property
@@ -430,9 +437,10 @@ def _add_position(
     newest.fees_ppm[chain.id, market] = fee_ppm
     name = symbol_text(market)
     triggers = tuple(read_triggers(connection, chain, connection.account, name, place, size))
-    own = 0
+    own = published = 0
     with suppress(RefusedError):  # the feed is switched off
-        own = connection.feed_round(chain.id, bytes.fromhex(feed[2:]))[0]
+        own, published = connection.feed_round(chain.id, bytes.fromhex(feed[2:]))
+    newest.published[chain.id, market] = published if own > 0 else 0
     return PerpPosition(
         chain.id, name, decimals, size, price, profit, triggers=triggers, venue_price_e8=own
     )

@@ -45,6 +45,7 @@ from keeper.trader.account.recent import (
 from keeper.trader.account.sealed import Missing as Missing
 from keeper.trader.account.sealed import SealedState, balance_key
 from keeper.trader.account.state import Newest, read_newest
+from keeper.trader.account.unsent import unsent_openings
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection
 
@@ -67,7 +68,9 @@ def read_statement(
         ask: without it, the keepers' last answers are used while they are fresh.
         with_requests: without it, requests and pending trades are not read, which saves queries.
     """
-    replies, newest = ask_keepers(connection, ask=ask), read_newest(connection)
+    replies = ask_keepers(connection, ask=ask)
+    unsent = unsent_openings(connection) if with_requests else []
+    newest = read_newest(connection)
     final = cache(partial(read_final, connection, newest))
     answers = [sealed_by(connection, newest, reply, final) for reply in replies]
     sources = [answer for answer in answers if isinstance(answer, SealedState)]
@@ -75,7 +78,7 @@ def read_statement(
     logs = logs or AccountLogs(connection)
     events = _read_events(logs, newest, sources or [final()], with_requests=with_requests)
     if with_requests:
-        add_pending(logs, newest, sources or [final()])
+        add_pending(logs, newest, sources or [final()], unsent)
     reading = partial(continued, connection, newest, events=events, with_requests=with_requests)
     readings = list(map(reading, sources))
     agreeing = max(

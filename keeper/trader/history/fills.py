@@ -83,14 +83,14 @@ class ProfitTotals:
     Args:
         trades_uusd: the realised results with funding, after trading fees.
         discount_uusd: the cost of paying with other tokens than dollars.
-        borrowing_fee_uusd: None for an account that has lent, or has been liquidated.
+        borrowing_fee_uusd: None for an account that has lent. It includes the keepers' corrections
+            of a liquidation, such as the debt from an outvoted feed.
         pools_uusd: a lender's result from its loans, after that fee; None for other accounts.
         lent_uusd: the present value of the loans.
         profit_uusd: the trades and the pools' result, less the discount, the fee and the charges.
         spread_uusd: the cost of fills at quiet feeds, which `trades_uusd` includes; None if unread.
-        fee_and_charges_uusd: after a liquidation, the borrowing fee with the keepers' charge for an
-            outvoted feed, less any refund or write-off. Keepers book these as one sum.
-        expected_charges_uusd: such charges for liquidations that are not final.
+        may_include_charges: whether a liquidation is final, so that the fee may have corrections.
+        expected_charges_uusd: the keepers' charges for liquidations that are not final.
     """
 
     trades_uusd: int
@@ -100,7 +100,7 @@ class ProfitTotals:
     lent_uusd: int
     profit_uusd: int
     spread_uusd: int | None = None
-    fee_and_charges_uusd: int | None = None
+    may_include_charges: bool = False
     expected_charges_uusd: int = 0
 
 

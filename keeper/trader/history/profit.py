@@ -8,8 +8,7 @@ No contract knows the borrowing fee. Keepers book it like a loss, so it is the r
     booked = realised results − unsettled results − (payouts − payments, as they settled)
 
 A loan is booked in the same way, so a lender's fee merges with the result of its loans. So do the
-keepers' corrections of a liquidation: the debt from an outvoted feed, a refund or a write-off. The
-remainder is then not called a borrowing fee.
+keepers' corrections of a liquidation: the debt from an outvoted feed, a refund or a write-off.
 """
 
 import time
@@ -289,8 +288,8 @@ def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals
     return ProfitTotals(
         trades_uusd=trades,
         discount_uusd=discounts,
-        borrowing_fee_uusd=None if is_lender or is_liquidated else booked,
-        fee_and_charges_uusd=booked if is_liquidated and not is_lender else None,
+        borrowing_fee_uusd=None if is_lender else booked,
+        may_include_charges=is_liquidated,
         pools_uusd=lent - booked if is_lender else None,
         lent_uusd=lent,
         profit_uusd=trades - discounts - booked - expected + lent,

@@ -1,6 +1,7 @@
-"""Find the side of a hedge that stays open after a trigger has closed the other side.
+"""Find the side of a hedge that stays open after a close that the owner did not order.
 
-Each venue has its own feed, so triggers at one price can fire apart. Only the venues' events are
+Each venue has its own feed, so triggers at one price can fire apart, and a wind-down closes only
+the side at a stopped feed. A liquidation has the same events as that. Only the venues' events are
 used, so every machine finds the same. The *unhedged* size is what such closes added to the net
 position. It shrinks with each change in the other direction. It ends when the owner adds to the
 open side or changes one of its triggers, which shows that the owner means to keep it.
@@ -27,33 +28,40 @@ from keeper.contracts.triggers import DUST_UUSD
 from keeper.trader.account.logs import AccountLogs, ChainLogs
 from keeper.trader.account.state import PerpPosition, read_venue
 from keeper.trader.account.statement import Statement
-from keeper.trader.account.triggers import TriggerKind, has_triggers, trigger_text
+from keeper.trader.account.triggers import trigger_text
 from keeper.trader.connection.session import Connection
 from keeper.trader.history.triggers import TriggerEvents
 
 MAX_EVENTS = 64
 """The newest events of a market that are replayed. Each costs one request for its time."""
-UNKNOWN = "it is unknown whether a trigger has closed one side of a hedge"
+UNKNOWN = "it is unknown whether one side of a hedge has been closed"
+CONFIRM_S = 30
+"""How long a protection must find a side open before it closes it. Meanwhile its own feed usually
+reaches its trigger too, and a short reorg or one wrong answer has passed."""
+_FORCED = "a liquidation or a wind-down"
 
 
 @dataclass(frozen=True, slots=True)
 class _MarketEvent:
-    """A signed `change` of a position, an order that `opens` a size, or a changed trigger."""
+    """A signed `change` of a position, an order that `opens` a size, or a changed trigger.
+
+    `cause` names what made a close that the owner did not order.
+    """
 
     block: BlockRef
     change: int = 0
-    placed_by: TriggerKind | None = None
+    cause: str = ""
     opens: int = 0
     changes_trigger: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class UnhedgedSide:
-    """The unhedged `size` of some `positions`, since a trigger's close in the block `closed_in`."""
+    """The unhedged `size` of some `positions`, since a `cause` closed the other side."""
 
     positions: tuple[PerpPosition, ...]
     size: int
-    kind: TriggerKind
+    cause: str
     closed_in: BlockRef
 
     @property
@@ -61,13 +69,16 @@ class UnhedgedSide:
         """Whether a trigger of the open side has fired too."""
         return any(one.is_fired for held in self.positions for one in held.triggers)
 
-    def __str__(self) -> str:
+    def text(self, *, closes: bool) -> str:
+        """Return the warning, for a command that `closes` this size or for any other."""
         held = self.positions[0]
         side, other = ("long", "short") if held.size > 0 else ("short", "long")
         chains = " and ".join(str(position.chain) for position in self.positions)
         advice = "close it, hedge it again, or change one of its triggers to keep it"
+        if closes:
+            advice = f"this command closes that size in {CONFIRM_S} s; stop the command to keep it"
         return (
-            f"UNHEDGED: {trigger_text(self.kind)} closed the {held.market} {other} on chain"
+            f"UNHEDGED: {self.cause} closed the {held.market} {other} on chain"
             f" {self.closed_in.chain}, and {format_units(self.size, held.decimals)} of the {side}"
             f" on chain {chains} is still open; "
         ) + ("its own trigger has fired" if self.is_fired else advice)
@@ -87,24 +98,25 @@ def unhedged_sides(
     """
     connection, positions = logs.connection, statement.state.positions
     venues = [chain for chain in connection.venues if chain.id in statement.traded]
-    if not positions or len(venues) < 2 or not any(has_triggers(connection, at) for at in venues):
+    # Without orders, a venue's events do not tell the owner's trades from others.
+    has_orders = any(connection.spec.contracts_on(at.id).delays_orders for at in venues)
+    if not positions or len(venues) < 2 or not has_orders:
         return []
     read = {chain.id: logs.read(chain) for chain in venues}
     for chain, block in (since or {}).items():
         if chain in read and (read[chain].unread or 0) > block:
             raise UnreachableError(f"the events of chain {chain} are not all read")
-    topics = {log.topics[0] for one in read.values() for log in one.since(0)}
-    if TRIGGER_SET_TOPIC not in topics and not any(held.triggers for held in positions):
-        return []
     markets = dict.fromkeys(held.market for held in positions)
     by_market = ([held for held in positions if held.market == name] for name in markets)
     return [side for held in by_market if (side := _in_market(connection, statement, read, held))]
 
 
-def unhedged_warnings(logs: AccountLogs, statement: Statement) -> list[str]:
+def unhedged_warnings(
+    logs: AccountLogs, statement: Statement, *, closes: bool = False
+) -> list[str]:
     """Return a warning for each open side, or the cause for which they are unknown."""
     try:
-        return list(map(str, unhedged_sides(logs, statement)))
+        return [side.text(closes=closes) for side in unhedged_sides(logs, statement)]
     except FlowkeeperError as error:
         return [f"{UNKNOWN}: {error}"]
 
@@ -122,19 +134,19 @@ def _in_market(
         for chain, logs in read.items()
         if logs.runs
     ]
-    if not any(event.placed_by for of_chain in events for event in of_chain):
+    if not any(event.cause for of_chain in events for event in of_chain):
         return None
     starts = (connection.head(at, one.unread).timestamp for at, one in read.items() if one.unread)
     timeline = list(_newest_first(connection, events, sizes, max(starts, default=0)))
     size, close = _replay(timeline[::-1])
-    if close is None or close.placed_by is None:
+    if close is None:
         return None
     side = _sign(close.change)
     size = min(size, side * sum(sizes.values()))
     if size <= 0 or 0 < size * held[0].price_e8 < DUST_UUSD * 10 ** (held[0].decimals + 2):
         return None
     positions = tuple(position for position in held if position.size * side > 0)
-    return UnhedgedSide(positions, size, close.placed_by, close.block)
+    return UnhedgedSide(positions, size, close.cause, close.block)
 
 
 def _events(
@@ -156,14 +168,18 @@ def _events(
         topic, is_in_market = log.topics[0], log.data[32:64] == market
         if topic == POSITION_TOPIC and log.topics[2] == market:
             before, size = size, signed(log.data, 0)
-            events.append(_MarketEvent(log.block, 0 if before is None else size - before))
+            change = 0 if before is None else size - before
+            has_orders = connection.spec.contracts_on(log.block.chain).delays_orders
+            is_forced = has_orders and abs(size) < abs(before or 0)  # unless a fill follows
+            events.append(_MarketEvent(log.block, change, _FORCED if is_forced else ""))
         elif topic == ORDERED_TOPIC and is_in_market:
             orders[unsigned(log.data, 0)] = log.data
             if not unsigned(log.data, 3):
                 events.append(_MarketEvent(log.block, opens=signed(log.data, 2)))
         elif topic == FILLED_TOPIC and is_in_market and signed(log.data, 2) and events:
             kind = TriggerEvents(orders.get(unsigned(log.data, 0), b"")).placed_by()
-            events[-1] = replace(events[-1], change=signed(log.data, 2), placed_by=kind)
+            cause = trigger_text(kind) if kind else ""
+            events[-1] = replace(events[-1], change=signed(log.data, 2), cause=cause)
         elif topic == TRIGGER_SET_TOPIC and log.transaction not in trades:
             chain = connection.chain(log.block.chain)
             names = names or list(read_venue(connection, chain, "markets")[0])
@@ -203,7 +219,7 @@ def _newest_first(
 def _replay(
     timeline: Sequence[tuple[_MarketEvent, Mapping[ChainId, int]]],
 ) -> tuple[int, _MarketEvent | None]:
-    """Return the unhedged size after some events, and the trigger's close that last raised it."""
+    """Return the unhedged size after some events, and the close that last raised it."""
     size, close = 0, None
     for event, before in timeline:
         side = _sign(event.change)
@@ -213,7 +229,7 @@ def _replay(
                 size -= abs(event.change)
             if size <= 0 or kept * close.change > 0:
                 size, close = 0, None
-        if event.placed_by and any(held * side > 0 for held in before.values()):
+        if event.cause and any(held * side > 0 for held in before.values()):
             net = side * sum(before.values())
             if added := max(0, net + abs(event.change)) - max(0, net):
                 size = added + (size if close and _sign(close.change) == side else 0)

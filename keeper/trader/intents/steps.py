@@ -252,7 +252,7 @@ class ExitTerms(StepTerms, frozen=True, kw_only=True):
 class MonitorTerms(StepTerms, frozen=True, kw_only=True):
     """A protection. A `floor_ppm` of 1,000,000 asks for no health level.
 
-    With `closes_other_side`, it closes the side of a hedge that a trigger has left open.
+    With `closes_other_side`, it closes the side of a hedge that is left open alone.
     """
 
     floor_ppm: int

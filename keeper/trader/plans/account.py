@@ -89,7 +89,7 @@ class AccountPlanner(Planner):
         statement = None
         with suppress(FlowkeeperError):  # the review reads again, and reports a failure
             statement = read_statement(self.connection)
-            self.add_pending(statement.state.pending)
+            self.add_pending(statement.state)
             statement = statement.after_openings()
         review = review_trades(self.connection, trades, triggers, force=force, statement=statement)
         self.add_review(review)

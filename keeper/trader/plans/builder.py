@@ -19,7 +19,7 @@ from keeper.trader.intents.transfers.routing import (
 )
 from keeper.trader.plans.preview import step_duration_s
 from keeper.trader.vault import settler
-from keeper.trader.venue.holdings import flow_warnings, pending_notes
+from keeper.trader.venue.holdings import credit_warnings, flow_warnings, pending_notes
 from keeper.trader.venue.trigger_review import TriggerReview
 
 
@@ -52,9 +52,10 @@ class PlanBuilder:
             self.warn(caution)
         self.notes += review.notes
 
-    def add_pending(self, pending: Sequence[account.PendingTrade]) -> None:
+    def add_pending(self, state: account.MarginAccountState) -> None:
         """Name the trades that will change the account beside this plan."""
-        self.add_review(TriggerReview(pending_notes(pending), flow_warnings(pending)))
+        cautions = [*flow_warnings(state.pending), *credit_warnings(state)]
+        self.add_review(TriggerReview(pending_notes(state.pending), cautions))
 
     def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0

@@ -47,7 +47,8 @@ class PositionPlanner(PlanBuilder):
         target = -target if size.strip().startswith("-") else target
         inputs = read_statement(self.connection)
         state, closes = inputs.state, []
-        if any(venue.pending_orders for venue in state.venues):
+        is_opening = any(trade.is_unsent for trade in state.pending)
+        if is_opening or any(venue.pending_orders for venue in state.venues):
             raise RefusedError(
                 "the account has pending orders",
                 remedy="wait for their fills or run `keeper trade account fill`, and try again",
@@ -66,7 +67,7 @@ class PositionPlanner(PlanBuilder):
                 retained -= closed
             if closed:
                 closes.append((market, closed))
-        self.add_pending(state.pending)
+        self.add_pending(state)
         risk = closing.close_risk(inputs, closes)
         if risk.text and self.check and (rounds := planned_rounds(risk.reading, closes)):
             self._add_unwinding(closes, size_by_chain, slippage_ppm, rounds)
@@ -180,6 +181,7 @@ class PositionPlanner(PlanBuilder):
             inputs = read_statement(self.connection)
             credit = perps.credit_for(self.connection, inputs, market, size, closed)
             self.warn(credit.warning if credit else "")
+            self.warn(credit.delay if credit else "")
         terms = TradeTerms(
             market=market.name,
             size=Units(size),

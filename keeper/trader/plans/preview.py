@@ -44,7 +44,7 @@ class OrderPreview:
         missing_collateral_uusd: if this is positive, the client refuses the order.
         wait_s: the expected time until the fill, including any wait for credit.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
-        warning: names a conflict with an open withdrawal or loan, or a close's stopped market.
+        warning: names a conflict with an open request, a slow credit, or a close's stopped market.
         unknown: that of `MarginAccountState`.
         payment: how losses are paid, if the account holds other tokens than dollars.
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
@@ -146,7 +146,7 @@ def _preview(
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=queue_s + len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
-        warning=(credit.warning if credit else "") or stop,
+        warning="; ".join(filter(None, (credit.warning, credit.delay, stop))) if credit else stop,
         unknown=inputs.state.unknown,
         payment=payment_text(inputs),
         discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),

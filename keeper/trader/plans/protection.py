@@ -76,7 +76,7 @@ class ProtectionPlanner(PlanBuilder):
             closes_other_side=close_other_side or None,
         )
         if close_other_side:
-            goals.append("close the other side of a hedge once a trigger has closed one side")
+            goals.append("close the other side of a hedge once a trigger or keepers close one side")
             text = f"{text}; {goals[-1]}"
         if exits:
             text = f"{text}; {exits}"
@@ -111,5 +111,6 @@ class ProtectionPlanner(PlanBuilder):
             self.warn(f"the wallet holds only {dollars(held_uusd)} of the budget")
         if connection.wallet:
             self.warn("NOT AUTOMATIC: keep the page open, and confirm each action in your wallet")
-        for warning in unhedged_warnings(AccountLogs(connection), statement):
+        closes = bool(step.terms.closes_other_side)
+        for warning in unhedged_warnings(AccountLogs(connection), statement, closes=closes):
             self.warn(warning)

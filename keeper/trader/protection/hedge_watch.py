@@ -1,5 +1,6 @@
-"""Report the side of a hedge that a trigger has left open, and close it if the owner asked."""
+"""Report the side of a hedge that is left open alone, and close it if the owner asked."""
 
+import math
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
@@ -12,16 +13,13 @@ from keeper.trader.account.state import pending_orders
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import has_order, has_triggers
 from keeper.trader.connection.waits import fill_s
-from keeper.trader.history.unhedged import UNKNOWN, UnhedgedSide, unhedged_sides
+from keeper.trader.history.unhedged import CONFIRM_S, UNKNOWN, UnhedgedSide, unhedged_sides
 from keeper.trader.intents.steps import MonitorStep
 from keeper.trader.protection.closes import PENDING, close_all, has_unmined_order
 from keeper.trader.protection.fired_stops import OVERDUE_S
 from keeper.trader.venue import perps
 from keeper.trader.venue.flow_triggers import is_reserved
-
-CONFIRM_S = 30
-"""How long every check must find a side open before it is closed. Meanwhile its own feed usually
-reaches its trigger too, and a short reorg or one wrong answer has passed."""
+from keeper.trader.venue.holdings import credit_warnings
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +39,7 @@ class HedgeWatch:
         self._step, self._act = step, act
         self._held: Hashable = None
         self._changed_at = 0.0
+        self._opening, self._opening_at = "", -math.inf
         self._is_intact = False
         self._blocks: dict[ChainId, int] = {}
         self._first_seen: dict[BlockRef, float] = {}
@@ -68,16 +67,22 @@ class HedgeWatch:
             venue = self._connection.chain(side.positions[0].chain)
             is_closing = side.is_fired and open_s <= fill_s(self._connection, venue) + OVERDUE_S
             if closes and not is_closing and open_s >= CONFIRM_S:
-                if not (problem := self._close(side, inputs)):
+                if not (problem := self._close(side, inputs, now)):
                     continue
                 problems.append(f"the other side of the hedge is not closed: {problem}")
-            texts.append(str(side))
+            texts.append(side.text(closes=bool(closes)))
             announced += [] if is_closing else [side.closed_in]
         return HedgeCheck("; ".join(texts), tuple(announced), "; ".join(problems))
 
-    def _close(self, side: UnhedgedSide, inputs: Statement) -> str:
+    def _close(self, side: UnhedgedSide, inputs: Statement, now: float) -> str:
         """Close the unhedged size if a new reading agrees, and return why that was not done."""
         connection, market = self._connection, side.positions[0].market
+        state = read_statement(connection, self._logs, ask=False).state
+        unsent = (one for one in state.pending if one.is_unsent and one.market == market)
+        if openings := [*(f"the account has {one}" for one in unsent), *credit_warnings(state)]:
+            self._opening, self._opening_at = "; ".join(openings), now
+        if now < self._opening_at + CONFIRM_S:  # an order follows its credit after some seconds
+            return self._opening
         # A pending order may be that of the side's own trigger, or one that hedges it again.
         if has_unmined_order(connection, inputs) or any(
             has_order(connection, chain, connection.account, market)
@@ -101,7 +106,9 @@ class HedgeWatch:
                 left -= size
         if (risk := close_risk(inputs, orders)).is_confirmed:
             return risk.text
-        self._act(f"a trigger has closed one side of the hedge in {market}; closing the other side")
+        self._act(
+            f"{side.cause} has closed one side of the hedge in {market}; closing the other side"
+        )
         errors = close_all(connection, orders)
         self._step.progress.reductions += len(orders) - len(errors)
         if not errors:

@@ -18,6 +18,7 @@ from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.steps import MonitorStep
 from keeper.trader.vault.settler import lacks_gas
+from keeper.trader.venue.feed_checks import wind_down_text
 
 _LEAST_DEPOSIT_UUSD = PPM
 """A smaller rest of a wallet or of the budget protects nothing."""
@@ -78,6 +79,8 @@ def obstacles(connection: Connection, step: MonitorStep, inputs: Statement) -> l
         )
     if text := _gas_warning(connection, step, inputs.state, closes):
         found.append(ActionObstacle("gas", text, True))
+    if text := wind_down_text(connection, inputs):
+        found.append(ActionObstacle("stopped feed", text, False))
     return found + [
         ActionObstacle(f"{held.market} on {held.chain}", text, False)
         for held in closes

@@ -15,8 +15,10 @@ from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
-from keeper.settings.waits import Waits
+from keeper.settings.waits import DECISION_S, Waits
+from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.snapshot.reports.answers import answered_legs, is_priced
@@ -28,7 +30,7 @@ from keeper.trader.account.state import needed_credit, pending_orders, read_venu
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
-from keeper.trader.connection.waits import waits_on
+from keeper.trader.connection.waits import final_in_s, waits_on
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,7 @@ class CreditPlan:
         missing: the collateral that the account lacks even then.
         wait_s: the expected time until the credit is in force.
         warning: names a conflict with an open withdrawal.
+        delay: names the cause if earlier credits hold this one back.
     """
 
     limit: int
@@ -58,6 +61,7 @@ class CreditPlan:
     missing: int
     wait_s: int
     warning: str = ""
+    delay: str = ""
 
 
 def unseen_loss(connection: Connection, chain: ChainSpec, *, is_granted: bool = False) -> int:
@@ -83,10 +87,36 @@ def without_unused(statement: Statement, limits: Mapping[Place, int]) -> dict[Pl
     return {place: limit for place, limit in needed.items() if limit < limits[place]}
 
 
+def unfinal_credits(inputs: Statement, chain: ChainId) -> list[int]:
+    """Return the block of each request above the cut whose credit a venue has, oldest first."""
+    if chain not in inputs.events or chain not in inputs.sealed.cut:
+        return []
+    # The words of a `CreditRequested` event are: limit, nonce.
+    return [
+        log.block.number
+        for log in inputs.events[chain].since(inputs.sealed.cut[chain] + 1)
+        if log.topics[0] == CREDIT_REQUESTED_TOPIC
+        and unsigned(log.data, 0)
+        and unsigned(log.data, 1) <= inputs.newest.credit_nonces.get(chain, 0)
+    ]
+
+
 def plan_credit(
     connection: Connection, inputs: Statement, chain: ChainSpec, needed: int, spare: int = 0
 ) -> CreditPlan:
     """Plan a credit of `needed`, and of as much of `spare` as delays nothing."""
+    plan = _plan_by_collateral(connection, inputs, chain, needed, spare)
+    if len(blocks := unfinal_credits(inputs, chain.id)) < MAX_PER_ACCOUNT:
+        return plan
+    heads = connection.final_head(chain.id), inputs.heads[chain.id]
+    final_s = final_in_s(waits_on(connection, chain.id), blocks[-MAX_PER_ACCOUNT], *heads)
+    delay = f"keepers grant no further credit while {MAX_PER_ACCOUNT} earlier ones are not final"
+    return replace(plan, wait_s=max(plan.wait_s, final_s + DECISION_S), delay=delay)
+
+
+def _plan_by_collateral(
+    connection: Connection, inputs: Statement, chain: ChainSpec, needed: int, spare: int
+) -> CreditPlan:
     place, waits = (chain.id, connection.address(chain, "Perps")), waits_on(connection, chain.id)
     others = {other: limit for other, limit in inputs.credits.items() if other != place}
     if inputs.shortfall(limits := others | {place: needed}):
@@ -180,9 +210,8 @@ def set_credit(connection: Connection, chain: ChainSpec, limit: int, *, check: b
     inputs = read_statement(connection)
     place = (chain.id, connection.address(chain, "Perps"))
     refuse_uncovered(chain, limit, inputs.missing({**inputs.credits, place: limit}))
-    return request_credit(
-        connection, chain, limit, plan_credit(connection, inputs, chain, limit).wait_s, check=True
-    )
+    plan = plan_credit(connection, inputs, chain, limit)
+    return request_credit(connection, chain, limit, plan.wait_s, check=True, cause=plan.delay)
 
 
 def _kept_credit(connection: Connection, chain: ChainSpec) -> int:
@@ -246,8 +275,11 @@ def request_credit(
     expected_s: int = 0,
     *,
     check: bool = False,
+    cause: str = "",
 ) -> Credit:
     """Request a credit limit in µUSD, and wait until the keepers have granted it.
+
+    `cause` is the reason for `expected_s`, if that is longer than usual.
 
     Raises:
         RefusedError: it was replaced, or with `check`, the collateral no longer covers it.
@@ -294,5 +326,5 @@ def request_credit(
         "the request stays open; keepers grant it once the deposit is final, the collateral"
         " covers it, prices are fresh, and no exit or circuit breaker is active",
         expected_s=expected_s,
-        cause=lambda: delay.text,
+        cause=lambda: delay.text or cause,
     )

@@ -6,8 +6,9 @@ from contextlib import suppress
 from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.trader.account.pending import read_position
-from keeper.trader.account.state import PendingTrade
+from keeper.trader.account.state import MarginAccountState, PendingTrade
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue.perps import read_market
 
@@ -35,6 +36,19 @@ def flow_warnings(pending: Iterable[PendingTrade]) -> list[str]:
         " stop loss. No close ends the flow, so close that position once it is open"
         for one in pending
         if one.placed_by == "flow" and not one.closes
+    ]
+
+
+def credit_warnings(state: MarginAccountState) -> list[str]:
+    """Return a warning for each request for credit that shows an opening of an unknown size."""
+    known = {trade.chain for trade in state.pending if trade.is_unsent}
+    return [
+        f"a request for credit is open on chain {request.chain}, so another computer may be about"
+        " to open a position there"
+        for request in state.requests
+        if request.kind is RequestKind.CREDIT
+        and request.reason in (None, Refusal.NOT_FINAL)
+        and request.chain not in known
     ]
 
 

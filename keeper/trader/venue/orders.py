@@ -1,5 +1,6 @@
 """Review and send one order without an intent, as `Client.order` does."""
 
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -10,10 +11,11 @@ from keeper.trader.account.markets import Market
 from keeper.trader.account.state import read_venue
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
+from keeper.trader.account.unsent import announced
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import release_after_close
-from keeper.trader.venue.holdings import flow_warnings, holding_text, pending_notes
+from keeper.trader.venue.holdings import credit_warnings, flow_warnings, holding_text, pending_notes
 from keeper.trader.venue.order_outcomes import follow_order
 from keeper.trader.venue.trigger_review import TriggerReview, review_trades
 
@@ -64,7 +66,9 @@ class DirectOrder:
             close=self.close, worst_e8=worst_e8, check=check, renew=wait, triggers=self.triggers,
             keeps_triggers=keeps,
         )  # fmt: skip
-        trade = place()
+        opening = self.market.chain.id, self.market.name, self.size
+        with nullcontext() if self.close else announced(connection, *opening):
+            trade = place()
         if wait:
             trade, warning = follow_order(
                 connection, trade, place, self.triggers, keeps_triggers=keeps
@@ -85,8 +89,9 @@ class DirectOrder:
         except FlowkeeperError as error:  # another chain's outage must not prevent a close
             return TriggerReview(cautions=[f"the health after this close is unknown: {error}"])
         pending = statement.state.pending
+        openings = *flow_warnings(pending), *credit_warnings(statement.state)
         return replace(
             review,
-            cautions=[*filter(None, [risk]), *flow_warnings(pending), *review.cautions],
+            cautions=[*filter(None, [risk]), *openings, *review.cautions],
             notes=[*pending_notes(pending), *review.notes],
         )

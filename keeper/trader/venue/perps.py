@@ -45,6 +45,9 @@ from keeper.trader.venue.opening_turn import opening_turn
 SLACK_PPM, SPARE_PPM = 2_500, 20_000
 """The moves of the price between a request for credit and the fill that the credit must cover, and
 that it also covers if the collateral allows."""
+SERIES_CREDITS, SERIES_ORDERS = 2, 3
+"""With so many unfinal credits, the next covers so many orders if the collateral allows, because
+keepers grant only a few credits in a finality period."""
 MAX_CREDIT_REQUESTS = 3
 """For one order. A request is repeated if the price has moved beyond the spare credit."""
 CREDIT_LEFT_S = 60
@@ -146,7 +149,8 @@ def _plan_credit(
 ) -> credit.CreditPlan:
     use = read_credit_use(connection, market, closed, inputs.state.pending)
     needed = use.after(market, size, SLACK_PPM)
-    wanted = use.after(market, size, SPARE_PPM)
+    is_series = len(credit.unfinal_credits(inputs, market.chain.id)) >= SERIES_CREDITS
+    wanted = use.after(market, size * (SERIES_ORDERS if is_series else 1), SPARE_PPM)
     lost = credit.unseen_loss(connection, market.chain)
     place = market.chain.id, connection.address(market.chain, "Perps")
 
@@ -174,14 +178,17 @@ def _obtain_credit(connection: Connection, market: Market, size: int, *, check: 
     if not check:  # without an estimate, spare credit could exceed the collateral
         credit.request_credit(connection, chain, credit_needed(connection, market, size))
         return
-    plan = _plan_credit(connection, read_statement(connection), market, size)
+    inputs = read_statement(connection)
+    sent = tuple(one for one in inputs.state.pending if not one.is_unsent)  # this one has the turn
+    inputs = replace(inputs, state=replace(inputs.state, pending=sent))
+    plan = _plan_credit(connection, inputs, market, size)
     credit.refuse_uncovered(chain, plan.limit, plan.missing)
     if plan.warning:
         connection.progress(f"warning: {plan.warning}")
     for (other, _), limit in plan.lowered.items():
         connection.progress(f"unused credit on chain {other} blocks the order; lowering it")
         credit.lower_credit(connection, connection.chain(other), limit)
-    credit.request_credit(connection, chain, plan.limit, plan.wait_s, check=True)
+    credit.request_credit(connection, chain, plan.limit, plan.wait_s, check=True, cause=plan.delay)
 
 
 def place_order(
@@ -249,7 +256,7 @@ def _must_wait(connection: Connection, market: Market, size: int) -> bool:
     queue = read_queue(connection, market.chain)
     if not queue.count or queue.stalled:  # the venue refuses an opening behind a stalled order
         return False
-    orders = read_position(connection, market).orders
+    orders = [one for one in read_position(connection, market).orders if not one.is_unsent]
     if not orders or any(order.closes or order.placed_by != "owner" for order in orders):
         return True
     return _credit_is_tight(connection, market, size, pending=orders)

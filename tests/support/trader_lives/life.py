@@ -243,11 +243,12 @@ class Life:
         if self._has_lent or self.watcher.open_requests or "BTC" in self.start.collateral:
             return
         if "totals" in (history := await self.owner.history()):
-            fee = (history["totals"] or {}).get("borrowing_fee_uusd")
+            totals = history["totals"] or {}
+            fee = totals.get("borrowing_fee_uusd")
             truth, in_ether = self.checker.borrowing_fees, (await self.checker.profit())[1]
-            if fee is None and not self.checker.liquidations():  # a wind-down has no charge
-                fee = (history["totals"] or {}).get("fee_and_charges_uusd")
-            if fee is not None or not self.checker.liquidations():
+            if totals and fee is None:
+                self.checker.require(False, "Sum", f"the totals lack the borrowing fee: {totals}")
+            elif not (self.checker.liquidations() and totals.get("may_include_charges", True)):
                 self.checker.check_amount("the history's borrowing fee", fee, truth, in_ether)
 
     async def crash(self) -> None:

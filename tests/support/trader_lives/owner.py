@@ -83,7 +83,9 @@ class Owner:
         """Return the JSON of the whole history."""
         return await self.use(lambda client: asdict(client.history(1_000)))
 
-    async def press(self, form: str, **fields: object) -> Attempt:
+    async def press(
+        self, form: str, confirmed: Callable[[], None] = lambda: None, /, **fields: object
+    ) -> Attempt:
         """Fill in one of the page's forms, confirm it, and wait for the result."""
         attempt = Attempt({"form": form} | {key: str(value) for key, value in fields.items()})
 
@@ -91,6 +93,7 @@ class Owner:
             intent, preview = msgspec.convert(attempt.form, AnyForm).plan(client)
             attempt.preview = preview and asdict(preview)
             planned: TraderIntent = intent
+            confirmed()
             return planned
 
         return await self.execute(attempt, plan)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
@@ -75,9 +76,9 @@ class Untidy:
         held = self._checker.position(venue, market) or self.random.choice((1, -1))
         return "long" if held > 0 else "short"
 
-    async def _press(self, order: Order) -> Attempt:
+    async def _press(self, order: Order, confirmed: Callable[[], None] = lambda: None) -> Attempt:
         fields = dict(zip(("chain", "market", "side", "size"), order, strict=True))
-        attempt = await self._owner.press("trade", **fields)
+        attempt = await self._owner.press("trade", confirmed, **fields)
         self._checker.check_end(attempt)
         return attempt
 
@@ -121,11 +122,25 @@ class Untidy:
         while self._checker.orders() == orders and not is_over.is_set():  # noqa: ASYNC110
             await trio.sleep(TICK_S / 2)
 
+    async def _confirm(self, nursery: trio.Nursery, order: Order) -> None:
+        """Confirm an order, and return once its command runs or has ended."""
+        is_running = trio.Event()
+
+        async def press() -> None:
+            await self._press(order, is_running.set)
+            is_running.set()
+
+        nursery.start_soon(press)
+        await is_running.wait()
+
     async def _close_behind(self, order: Order) -> None:
-        """Close a whole position while an order for it is pending."""
+        """Close a whole position while an order for it is pending, or is not even sent."""
         checker, (venue, market, _, _) = self._checker, order
         async with self._life.trading(), trio.open_nursery() as nursery:
-            await self._start(nursery, order, [])
+            if order[2] != "close" and self.random.random() < 0.7:
+                await self._confirm(nursery, order)
+            else:
+                await self._start(nursery, order, [])
             close = await self._press((venue, market, "close", "100%"))
         checker.check_effect(close, not checker.position(venue, market))
 
@@ -278,6 +293,31 @@ class Untidy:
 
     # ------------------------------------------------------------------ second thoughts
 
+    async def _withdraw_as_shown(self) -> None:
+        """Require the health that `show` has promised while a withdrawal was open."""
+        checker, owner, watcher = self._checker, self._owner, self._life.watcher
+        if not await self._life.settle():
+            return
+        row = max((await owner.show())["balances"], key=lambda one: one["withdrawable"])
+        chain, token = row["chain"], row["token"]
+        amount = format_units(row["withdrawable"] // 5, row["decimals"])
+        watcher.begin_request()
+        try:
+            await owner.use(lambda one: one.withdraw(amount, token, chain=chain, wait=False))
+            promised = (await owner.show())["health_after_requests_ppm"]
+            await self._world.skip()
+            await self._until(lambda: checker.balance(chain, token) < row["deposited"])
+            await self._world.skip()
+        except FlowkeeperError as error:
+            checker.note(f"the withdrawal: {error}")
+            return
+        finally:
+            watcher.open_requests -= 1
+        is_paid = checker.balance(chain, token) <= row["deposited"] - row["withdrawable"] // 5
+        if is_paid and (health := await self._life.settle()):
+            checker.note(f"a withdrawal of {amount} {token} has left a health of {health:.3f}")
+            checker.compare_health("health_after_requests_ppm", promised, health)
+
     async def waver(self) -> None:
         """Order with a limit that fails, and take back a withdrawal and an exit."""
         checker, world, owner = self._checker, self._world, self._owner
@@ -286,6 +326,7 @@ class Untidy:
             attempt = await owner.press("trade", **fields, slippage="0.01")  # below the spread
             checker.check_effect(attempt, checker.position(venue) != size)
         await self._life.finish_requests()
+        await self._withdraw_as_shown()
         for chain, token in [one for one in checker.places() if checker.balance(*one)][:1]:
             paid = checker.withdrawn(chain, token)
             try:

@@ -125,6 +125,8 @@ class Watcher:
             is_unreported = reading.unfinal and max(truths) * PPM >= ENDANGERED_PPM
             if not (is_unreported and (not shown or shown > max(truths) * PPM)):
                 self._compare("the page's keepers_health_ppm", reading, shown, *truths)
+            elif _has_one_change(reading) and (final := reading.shown["health_ppm"]):
+                self._compare("the page's keepers_health_ppm", reading, shown, *truths, final / PPM)
 
     def compare_final(self, health: float) -> list[tuple[Reading, float]]:
         """Judge the readings that promised the member's present health; return their errors."""
@@ -145,6 +147,13 @@ class Watcher:
         else:
             source = f"{name} of {(clock.now() - reading.time) / 60:.1f} min ago"
             self._checker.compare_health(source, shown, *truths)
+
+
+def _has_one_change(reading: Reading) -> bool:
+    """Return whether `health_ppm` bounds the keepers' health, which omits changes that lower it."""
+    kinds = [event["kind"] for event in reading.shown["in_flight"]]
+    changes = [kind for kind in kinds if kind not in ("credit", "order")]
+    return changes in (["deposit"], ["trade"]) and not reading.shown["requests"]
 
 
 def _health(context: Context, account: bytes, charges: answers.Charges) -> float | None:

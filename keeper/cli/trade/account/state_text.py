@@ -58,6 +58,8 @@ def print_state(state: MarginAccountState) -> None:
     if state.health_ppm != state.keepers_health_ppm:
         label = "health without bitcoin" if "coins" in state.unknown else "health once all is final"
         rows.append((label, _health(state.health_ppm)))
+    if state.health_after_requests_ppm is not None:
+        rows.append(("health after open requests", _health(state.health_after_requests_ppm)))
     rows += (
         [("in flight", f"unknown: {state.in_flight_unknown}")] if state.in_flight_unknown else []
     )
@@ -221,10 +223,8 @@ def _total_rows(totals: ProfitTotals) -> list[tuple[str, str]]:
     spread = f", after a spread of {dollars(totals.spread_uusd)}" if totals.spread_uusd else ""
     rows = [("trades, after their fees", dollars(totals.trades_uusd) + spread)]
     if totals.borrowing_fee_uusd is not None:
-        rows.append(("borrowing fee", dollars(-totals.borrowing_fee_uusd)))
-    if totals.fee_and_charges_uusd is not None:
-        label = "borrowing fee and keepers' charges for liquidations"
-        rows.append((label, dollars(-totals.fee_and_charges_uusd)))
+        charges = " and keepers' charges for liquidations" if totals.may_include_charges else ""
+        rows.append((f"borrowing fee{charges}", dollars(-totals.borrowing_fee_uusd)))
     if totals.expected_charges_uusd:
         rows.append(("expected charges for liquidations", dollars(-totals.expected_charges_uusd)))
     if totals.pools_uusd is not None:

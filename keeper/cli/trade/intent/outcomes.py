@@ -236,7 +236,7 @@ def protect(
     close_other_side: Annotated[
         bool,
         typer.Option(
-            "--close-other-side", help="Close the side of a hedge that a trigger has left open."
+            "--close-other-side", help="Close the side of a hedge that is left open alone."
         ),
     ] = False,
     receivers: Receivers = None,

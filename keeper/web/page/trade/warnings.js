@@ -1,6 +1,6 @@
 // Shows what needs the trader's attention: conditions while they last, and events until they are
 // dismissed.
-import { $, html, keep, write } from "../common.js";
+import { $, health, html, keep, write } from "../common.js";
 import { outcome } from "./activity.js";
 import { TRIGGERS, chainName, date, price, title } from "./format.js";
 
@@ -23,6 +23,8 @@ function conditions({
 }) {
   return [
     ...(account?.warnings ?? []),
+    account?.health_after_requests_ppm &&
+      `the health is ${health(account.health_after_requests_ppm)} once the open requests are served`,
     error && `the account cannot be read: ${error}`,
     ...(lags.value ?? []),
     ...(exit.value ?? []),

@@ -183,7 +183,9 @@ def test_the_gain_of_an_account_that_keepers_omit_is_no_fee(history_of):
 
 
 @pytest.mark.parametrize("is_final", [False, True])
-def test_the_charge_for_an_outvoted_liquidation_is_no_borrowing_fee(history_of, is_final):
+def test_the_charge_for_an_outvoted_liquidation_is_marked_in_the_borrowing_fee(
+    history_of, is_final
+):
     chains = Chains()
     fill = FILLED_TOPIC, b"", 1, 0, 10 * UNIT, 2_000 * E8
     chains.add(2, (POSITION_TOPIC, ETH, 10 * UNIT, 0), (REALISED_TOPIC, b"", 0), fill, chain=B)
@@ -195,8 +197,8 @@ def test_the_charge_for_an_outvoted_liquidation_is_no_borrowing_fee(history_of, 
     else:
         statement = sealed(position(6), unsettled(-5), charges=(award,))
     totals = history_of(chains, statement).totals
-    parts = totals.borrowing_fee_uusd, totals.fee_and_charges_uusd, totals.expected_charges_uusd
-    assert parts == ((None, 1_305 * USD, 0) if is_final else (5 * USD, None, 1_300 * USD))
+    parts = totals.borrowing_fee_uusd, totals.may_include_charges, totals.expected_charges_uusd
+    assert parts == ((1_305 * USD, True, 0) if is_final else (5 * USD, False, 1_300 * USD))
     assert totals.profit_uusd == -1_305 * USD
 
 

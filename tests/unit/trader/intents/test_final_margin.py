@@ -16,6 +16,7 @@ from tests.support.clearing_model import USD, B
 from tests.support.statements import cash, position, statement_of
 
 HELD = [cash(3_000), position(1)]
+CONNECTION = Mock(venues=[])
 
 
 @pytest.mark.parametrize(
@@ -38,7 +39,7 @@ def test_the_status_follows_the_final_blocks(monkeypatch, final, unknown, status
     monkeypatch.setattr(protection, "AccountLiquidations", Mock(return_value=watch))
     step, lines = IntentStep("monitor", 0, "", {"duration_s": 0, "floor_ppm": 2 * USD}), []
     with suppress(RefusedError):
-        protection.monitor(None, read_step(step), lambda *line: lines.append(line))
+        protection.monitor(CONNECTION, read_step(step), lambda *line: lines.append(line))
     condition, detail = lines[0]
     assert detail.startswith(status)
     conditions = {"NOT CONFIRMED": "unconfirmed", "NOT PROTECTED": "unprotected"}
@@ -62,5 +63,5 @@ def test_a_frozen_endpoint_is_notified_once_even_after_another_warning(monkeypat
         monkeypatch.setattr(protection, name, value)
     step = IntentStep("monitor", 0, "", {"duration_s": 300, "floor_ppm": 2 * USD})
     with pytest.raises(RefusedError, match="its endpoint lags"):
-        protection.monitor(None, read_step(step), Mock(), lambda _, body: bodies.append(body))
+        protection.monitor(CONNECTION, read_step(step), Mock(), lambda _, body: bodies.append(body))
     assert ["lags" in body for body in bodies] == [False, True]

@@ -1,0 +1,68 @@
+"""Let this computer's commands see each other's openings before a venue has them.
+
+An opening can wait for minutes, for earlier orders and for its credit. Its command keeps a file
+locked meanwhile, so the opening of a command that was killed does not count.
+"""
+
+import fcntl
+import secrets
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+
+import msgspec
+
+from keeper.common.units import ChainId
+from keeper.trader.connection.session import Connection
+
+
+class UnsentOpening(msgspec.Struct, frozen=True, order=True):
+    """A signed size that a running command is going to order."""
+
+    chain: ChainId
+    market: str
+    size: int
+    id: str
+
+
+@contextmanager
+def announced(connection: Connection, chain: ChainId, market: str, size: int) -> Iterator[None]:
+    """List an opening inside the context. Without a writable state folder, nothing is listed."""
+    opening = UnsentOpening(chain, market, size, secrets.token_hex(6))
+    with ExitStack() as stack:
+        if folder := connection.state_dir:
+            path = folder / f"unsent-{connection.index}-{opening.id}.json"
+            with suppress(OSError):
+                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+                file = stack.enter_context(path.with_suffix(".new").open("wb", buffering=0))
+                fcntl.flock(file, fcntl.LOCK_EX)
+                file.write(msgspec.json.encode(opening))
+                path.with_suffix(".new").rename(path)
+                stack.callback(path.unlink, missing_ok=True)
+        yield
+
+
+def unsent_openings(connection: Connection) -> list[UnsentOpening]:
+    """Return the account's listed openings. Read them before a queue, so that none is missed."""
+    openings, folder = [], connection.state_dir
+    for path in folder.glob(f"unsent-{connection.index}-*.json") if folder else ():
+        with suppress(OSError, msgspec.DecodeError), path.open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                openings.append(msgspec.json.decode(file.read(), type=UnsentOpening))
+            else:
+                path.unlink()
+    return sorted(openings)
+
+
+def wait_until_sent(
+    connection: Connection, chain: ChainId, openings: Collection[UnsentOpening]
+) -> None:
+    """Wait until the commands of some openings have sent them, or have ended."""
+
+    def are_sent() -> bool | None:
+        connection.head(chain)  # the page can stop a job only at a request
+        return set(openings).isdisjoint(unsent_openings(connection)) or None
+
+    if openings:
+        connection.wait("another command to send its opening", are_sent, "end that command")
