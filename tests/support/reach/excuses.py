@@ -47,9 +47,7 @@ HARMLESS: dict[str, tuple[str, ...]] = {
 """A reason why states move no money and decide no status → those states."""
 
 CASES: dict[str, tuple[str, ...]] = {
-    "faults --story duty --only sweep --fault no-gas@*": ("alert duty",),
     "faults --story policy --only sweep --fault policy-does-not-load@*": ("alert policy",),
-    "faults --story stop-loss --only pinned": _items("alert", "head_logs orders_unread"),
     "pairs --world usdc --rule-set 5": ("refusal pool open_request",),
     "trader_lives": ("function Breaker.propose_parameters",),
 }
