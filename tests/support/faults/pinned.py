@@ -40,7 +40,8 @@ PINNED: dict[str, tuple[str, ...]] = {
     "stop-loss": (
         "kill-before@venue@eth_call:feaf968c@19.82+5 logs-pruned@venue@*@24.86+37",
         "unknown-error@venue@eth_getLogs:fe903668@20+inf@network/duties/head_logs.py:_read_checked",
-        "unknown-error@venue@eth_call:eff4b60d@20+inf@network/duties/due_calls/sender.py:_simulate",
+        "unknown-error@venue@eth_call:eff4b60d@20+inf"
+        "@network/duties/due_calls/sender.py:_simulate_batch",
     ),
     "member": (
         "too-many-logs@*@*@19+0",
