@@ -134,8 +134,10 @@ def run(
         log_writer = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=log_writer, plain=log_plain)
         settings = config.load(home.resolve())
+        if follow:  # in mode "off" the keeper only follows the chains
+            settings = replace(settings, node=replace(settings.node, mode="off"))
         if not settings.standalone:  # a standalone keeper's guard must start without its policy
-            PolicyControl().check_configured(settings)
+            settings = PolicyControl().checked(settings)
         own_keys = keys.load_from_config(settings)
         spec = None if settings.standalone else network.load(settings.network_file)
         kdf_cost = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
@@ -157,9 +159,6 @@ def run(
         signals = _Signals(settings.home, reloads=spec is None and not follow)
 
         async def run_node(current: config.Config) -> None:
-            # In mode "off" the keeper only follows the chains.
-            if follow:
-                current = replace(current, node=replace(current.node, mode="off"))
             policies = PolicyControl()
 
             def make() -> "Node | StandaloneNode":

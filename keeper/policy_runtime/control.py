@@ -318,21 +318,30 @@ class PolicyControl:
                     return PolicySpec(_label(copies[0]), copies[0].source, values)
             raise
 
-    def check_configured(self, settings: config.Config) -> None:
+    def checked(self, settings: config.Config) -> config.Config:
         """Find each configured policy now, because a member first needs it when its epoch begins.
 
+        Return the settings without the missing policies that are switched off.
+
         Raises:
-            ConfigError: a policy or its file of settings cannot be found or read.
+            ConfigError: another policy or its file of settings cannot be found or read.
         """
         for kind in settings.policy_modes:
             try:
                 self.configured_spec(settings, kind)
             except (LookupError, OSError, ValueError) as error:
+                if settings.mode_of(kind) == "off":
+                    log.warning("policy_left_out", kind=kind, error=str(error))
+                    names = {one: name for one, name in settings.policies.items() if one != kind}
+                    values = {one: rows for one, rows in settings.policy.items() if one != kind}
+                    settings = msgspec.structs.replace(settings, policies=names, policy=values)
+                    continue
                 raise ConfigError(
                     f"the {kind} policy cannot be loaded: {error}",
                     where=str(settings.home / "keeper.toml"),
                     remedy="correct [policies]; `keeper policy list` shows the installed ones",
                 ) from error
+        return settings
 
     def as_running(self, settings: config.Config) -> config.Config:
         """Return a node's settings with the policies that were swapped or configured since."""

@@ -1,6 +1,7 @@
 """A policy's files are also found in the home, and a member does not start without them."""
 
 import pytest
+from msgspec.structs import replace
 
 from keeper.cli import run
 from keeper.common.errors import ConfigError
@@ -45,3 +46,9 @@ def test_a_member_does_not_start_without_a_policy(home, kind, name, cause, monke
     configure(home, kind, name)
     with pytest.raises(ConfigError, match=f"the {kind} policy cannot be loaded: .*{cause}"):
         run.run(home)
+
+
+@pytest.mark.parametrize("kind", ["protection", "liquidation"])
+def test_a_missing_policy_that_is_switched_off_is_left_out(home, kind):
+    settings = replace(configure(home, kind, "gone.py:Gone"), modes={kind: "off"})
+    assert kind not in PolicyControl().checked(settings).policies
