@@ -132,6 +132,11 @@ class Receipt:
     data_gas: int = 0
 
     @property
+    def execution_gas(self) -> int:
+        """Return the gas that predicts a later call's. Gas for data follows Ethereum's fees."""
+        return self.gas_used - self.data_gas
+
+    @property
     def fee(self) -> Wei:
         """Return the total fee paid."""
         return Wei(self.gas_used * self.gas_price + self.data_fee)

@@ -312,7 +312,7 @@ class _ActExecution:
         if self._live:
             self.acts.end(plan.task)
         if isinstance(self.venue, IndexedVenue) and outcome.succeeded:
-            self.venue.gas.learn(receipts[0].gas_used)
+            self.venue.gas.learn(receipts[0].execution_gas)
         return self._with_earnings(result, receipts, keeps_collateral=False)
 
     async def _simulate(self, single_call: Whole) -> Simulation:
@@ -379,7 +379,7 @@ class _ActExecution:
         keeps_collateral = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
         result = ActResult(plan.task, tuple(outcomes), (), self.started.act.profit, 0)
         if isinstance(self.venue, IndexedVenue) and result.succeeded:
-            self.venue.gas.learn_separate(sum(receipt.gas_used for receipt in receipts))
+            self.venue.gas.learn_separate(sum(receipt.execution_gas for receipt in receipts))
         return self._with_earnings(result, receipts, keeps_collateral=keeps_collateral)
 
     async def _submit(

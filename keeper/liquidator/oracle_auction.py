@@ -282,7 +282,8 @@ class OracleAuctionBidder:
         # `coins` are the prices of the tokens that a liquidation can move.
         earned = profit([receipt], sender, self._venue.coins).usd_e6
         if receipt.succeeded:
-            self._venue.gas.learn(receipt.gas_used)  # a bid cannot be simulated before its price
+            # A bid cannot be simulated before its price.
+            self._venue.gas.learn(receipt.execution_gas)
             earned -= ceil_div(bid.tip * native_price_of(self._venue), WEI_PRICE_PER_MICRO_USD)
         status = "won" if receipt.succeeded else "reverted"
         self.ended[status] += 1

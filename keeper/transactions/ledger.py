@@ -427,8 +427,7 @@ class TransactionLedger:
             ),
         )
         succeeded = _status(change.state, mined[3], change.reason) is Status.SUCCEEDED
-        # The gas for data follows another chain's fees, so it predicts no later call's gas.
-        used = receipt.gas_used - receipt.data_gas if receipt is not None and succeeded else None
+        used = receipt.execution_gas if receipt is not None and succeeded else None
         self._gas_changed |= gas_history.update(
             rows, change.key, used, change.state in CLOSED_STATES
         )

@@ -59,4 +59,4 @@ def test_a_receipts_fee_includes_the_operator_fee_of_its_fork(fork, for_gas):
 
 def test_arbitrums_gas_for_data_is_paid_and_known():
     receipt = codec.receipt(CHAIN, RECEIPT | {"gasUsedForL1": "0x3e8"})
-    assert (receipt.fee, receipt.data_gas) == (21_000 * 7, 1_000)
+    assert (receipt.fee, receipt.execution_gas) == (21_000 * 7, 20_000)
