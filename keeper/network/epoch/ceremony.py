@@ -49,6 +49,8 @@ RECORD_TIMEOUT_S = 5.0
 
 RETRY_S = 2.0
 """The pause between two ceremonies, and between two rounds of requests for a record."""
+HELLO_SPREAD_NS = 86_400 * 10**9
+"""Operators start one resharing within a day of each other."""
 
 GeneratedKey = tuple[KeyShare, Recovery]
 
@@ -299,18 +301,24 @@ def supersedes(other: GeneratedKey, share: KeyShare, record: Recovery | None) ->
     """Return whether a ceremony came after that of a share of the same key, and of its record.
 
     A resharing names the shares that it replaces. Two that are further apart are ordered by the
-    median of the times with which the members' hellos begin, so no faulty clock decides.
+    median of the times with which the members' hellos begin, so no faulty clock decides. Hellos
+    under rule set 1 have no time, and give no order.
     """
     other_share, other_record = other
     if other_record.terms.old is None or other_share.group == share.group:
         return False
     if record is None or record.terms.old is None or other_record.terms.old == share.group:
         return True
-    return record.terms.old != other_share.group and _began(other_record) > _began(record)
+    began, other_began = _began_ns(record), _began_ns(other_record)
+    return record.terms.old != other_share.group and 0 < began < other_began
 
 
-def _began(record: Recovery) -> bytes:
-    return sorted(unpack_hello(hello.body)[1] for hello in record.hellos)[len(record.hellos) // 2]
+def _began_ns(record: Recovery) -> int:
+    """Return the median time of the hellos, or 0 if most are far from it, as random bytes are."""
+    times = sorted(int.from_bytes(unpack_hello(hello.body)[1][:8]) for hello in record.hellos)
+    median = times[len(times) // 2]
+    near = sum(abs(one - median) <= HELLO_SPREAD_NS for one in times)
+    return median if 2 * near > len(times) else 0
 
 
 async def recover_share(committee: Committee, keys: Keys, network: Network) -> GeneratedKey | None:
