@@ -221,7 +221,9 @@ class NetworkConditions:
         is_revoked = not stolen or self._is_revoked(stolen)
         if not is_revoked or (rotation and rotation.epoch in stolen):
             # Once the key is revoked, decisions reach the chains with the members' votes.
-            yield bad("stolen", "", cause, step, tolerated=is_revoked)
+            # The key can still spend the coins of a Bitcoin chain.
+            is_harmless = is_revoked and not self._parts.network.has_bitcoin_chain
+            yield bad("stolen", "", cause, step, tolerated=is_harmless)
         else:
             yield ok("stolen")
         step = Remedy("Report this as a bug, with the output of:", "keeper status --json")

@@ -86,6 +86,21 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
         assert ("stolen" in codes(page.monitor.health().reasons)) is is_usable
 
 
+def test_a_revoked_key_fails_readiness_while_it_can_spend_bitcoins(tmp_path, monkeypatch) -> None:
+    page = DashboardFixture(tmp_path)
+    newest = page.snapshots.newest
+    page.parts.network = replace(
+        NETWORK, chains=tuple(replace(chain, contracts=()) for chain in NETWORK.chains)
+    )
+    page.epochs.registry = SimpleNamespace(tables=dict)
+    rules = {**newest.state.rules, "committee": Rotation(1, 0, stolen=(1,)).encode()}
+    page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules), cache=None)
+    for has_bitcoin in (False, True):
+        monkeypatch.setattr(type(NETWORK), "has_bitcoin_chain", has_bitcoin)
+        assert "stolen" in kinds(page, 0)
+        assert ("stolen" in codes(page.monitor.health().reasons)) is has_bitcoin
+
+
 def test_a_member_is_told_while_few_blocks_have_its_observation(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
     for ppm, is_low in ((None, False), (900_000, False), (250_000, True), (900_000, True)):
