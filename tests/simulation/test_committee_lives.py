@@ -14,6 +14,8 @@ def test_any_twenty_seeds_in_a_row_have_every_change_and_mishap():
     plans = [Plan.of(seed) for seed in range(7, 27)]
     assert {event for plan in plans for event in plan.events} == set(Event)
     assert {plan.mishap for plan in plans} == {None, *Mishap}
+    forgotten = Mishap.ALL_RESTORE, Mishap.ALL_RESTORE_LATE
+    assert len({(plan.mishap, plan.is_harder) for plan in plans if plan.mishap in forgotten}) == 4
 
 
 @pytest.mark.long

@@ -53,6 +53,7 @@ from keeper.network.duties.decision_work import (
     work_id,
 )
 from keeper.network.duties.headers import HeaderLog, HeaderPoster
+from keeper.network.duties.installed_keys import conflict_with_installed_key
 from keeper.network.duties.relay_queue import LaneKind, PendingDecision, RelayLane, changes
 from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
 from keeper.network.duties.used_leaves import UsedLeaves
@@ -406,6 +407,8 @@ class DecisionRelayer:
         self._schedule(item, max(due_at, self._clock()))
 
     async def _relay_alone(self, item: PendingDecision, view: SealedView) -> TaskOutcome:
+        if cause := await conflict_with_installed_key(item.decision, self._watchers.values()):
+            return TaskOutcome(b"", Status.REFUSED, Reason.REVERTED, detail=cause)
         outcome = await self._submit(item, view)
         if NEEDS_VOTES in outcome.detail:  # the contract wants votes instead of the seal
             voted = self._authorizations.view_with_votes(item.decision.leaf)

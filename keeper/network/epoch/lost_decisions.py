@@ -5,10 +5,10 @@ logs are read up to each chain's head, because its newest blocks become final la
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from keeper.chain.index.table import FOLDING, IndexedLog
+from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log
 from keeper.common.amounts import format_units
@@ -22,12 +22,11 @@ from keeper.contracts.records.committee import (
     EPOCH_INSTALLED,
     FIRST_EPOCH,
     installed,
-    pending,
 )
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.contracts.records.vault import vaults
-from keeper.network.epoch.records import PendingKey
+from keeper.network.epoch.pending_keys import PendingKey, pending_keys
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot import forgery
 from keeper.snapshot.derive import Snapshot
@@ -45,7 +44,7 @@ class LostDecisions:
         forged: how the rules will see them, with times counted from 0.
         unfinal: how many payments between accounts are in blocks that are not final yet.
         unread: chain → why its logs could not be read.
-        pending: the keys that wait for their activation, whether the state knows them or not.
+        pending: the keys that a chain has yet to activate, whether the state knows them or not.
     """
 
     forged: Forgery
@@ -66,7 +65,7 @@ async def find_lost_decisions(
     tables = {}
     unread = {}
     unfinal = set[bytes]()
-    pending_keys = list[PendingKey]()
+    at_heads: dict[ChainId, Table] = {}
     for chain, watcher in watchers.items():
         if watcher.spec.ledger:  # a Bitcoin-family chain logs no decision
             continue
@@ -83,29 +82,26 @@ async def find_lost_decisions(
         final = watcher.index.newest.number if watcher.index.newest else -1
         new = [log for log in logs if log.block.number > final]
         unfinal.update(log.topics[1] for log in new)
-        pending_keys += _pending_key(watcher, new)
+        if watcher.index.newest is not None:
+            changes = (log for log in new if log.topics[0] != GIVEN_TOPIC)
+            indexed = (IndexedLog(log.address, log.topics, log.data) for log in changes)
+            at_heads[chain] = watcher.index.newest.table.apply(indexed)
     known = (
         *(decision.leaf for decision in snapshot.state.outstanding),
         *forgery.unspent_leaves(snapshot.state.rules.get(forgery.UNSPENT_KEY, b"")),
     )
     forged = forgery.advance(b"", network, tables, known, now_s=0)
     payments = (one for one in forged.new_effects if one.source.strip(b"\0"))
-    pending_keys.sort(key=lambda key: key.ready_at)
     count_unfinal = sum(one.leaf in unfinal for one in payments)
-    return LostDecisions(forged, count_unfinal, unread, tuple(pending_keys))
+    return LostDecisions(forged, count_unfinal, unread, _next_keys(network, at_heads))
 
 
-def _pending_key(watcher: Watcher, unfinal: Sequence[Log]) -> Iterator[PendingKey]:
-    """Yield the key of a chain's last proposed change, unless the chain has installed it."""
-    if (final := watcher.index.newest) is None:
-        return
-    logs = (log for log in unfinal if log.topics[0] != GIVEN_TOPIC)
-    table = final.table.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
+def _next_keys(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> tuple[PendingKey, ...]:
+    """Return the keys of the first epoch that one of these chains has not installed."""
     epoch = FIRST_EPOCH
-    while installed(watcher.spec, table, epoch):
+    while tables and all(installed(network.chain(at), tables[at], epoch) for at in tables):
         epoch += 1
-    if change := pending(watcher.spec, table, epoch):
-        yield PendingKey.of(epoch, change)
+    return tuple(pending_keys(network, tables, epoch))
 
 
 async def _logs_from(watcher: Watcher, first: int) -> tuple[Log, ...]:

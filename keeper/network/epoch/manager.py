@@ -49,7 +49,8 @@ from keeper.network.epoch.committee_files import LOST_IDENTITY_REMEDY, KeyFiles
 from keeper.network.epoch.follower import FollowerWork
 from keeper.network.epoch.member import MemberWork, rules
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
-from keeper.network.epoch.records import CeremonyRecords, NamedKey
+from keeper.network.epoch.pending_keys import NamedKey
+from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.resume import Resumer
 from keeper.network.epoch.session import ConsensusSession
@@ -91,7 +92,7 @@ class EpochManager:
         """
         self.parts, self._config, self._kdf_cost = parts, config, kdf_cost
         self.registry = CommitteeRegistry(parts.network, parts.watchers, parts.store)
-        self.records = CeremonyRecords(parts, config.keys, self.registry, self._rotation)
+        self.records = CeremonyRecords(parts, config.keys, self.registry, self.rotation)
         self.keygen = NextCommitteeKeygen(
             parts, config.keys, config.password, kdf_cost, self.records
         )
@@ -128,7 +129,8 @@ class EpochManager:
         """The snapshots that this keeper can serve, or None while no epoch is active."""
         return None if self.work is None else self.work.snapshots
 
-    def _rotation(self) -> Rotation | None:
+    def rotation(self) -> Rotation | None:
+        """Return the agreed state of the committee change, or None without a final view."""
         newest = self.snapshots.newest if self.snapshots else None
         return None if newest is None else rotation_of(newest.state)
 

@@ -219,6 +219,7 @@ class MemberWork:
                 IncomeEntry(IncomeKind.FILL_FEES, key, uusd)
             ),
             can_pay=parts.can_settle,
+            has_record=lambda epoch, key: keygen.records.held(epoch, key) is not None,
         )
         self.award_runner = AwardRunner(
             parts.network,

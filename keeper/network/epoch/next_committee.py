@@ -9,6 +9,7 @@ not become a member.
 
 After a return to an older state, a chain may still hold a key of the selected committee, which
 anyone can activate. Its members then take that key from its record instead of generating another.
+Once a chain has installed it, they wait for that record, also if another key has been agreed.
 
 An epoch is `closed` once every chain has installed the next one.
 """
@@ -34,7 +35,8 @@ from keeper.network.epoch.ceremony import (
     open_record,
     save_share,
 )
-from keeper.network.epoch.records import CeremonyRecords, NamedKey
+from keeper.network.epoch.pending_keys import NamedKey
+from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.objects import NextCommitteeStatus
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.derive import Snapshot
@@ -86,8 +88,9 @@ class NextCommitteeKeygen:
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
         self._changed = trio.Event()
-        self._records = records
-        self._agreed_key = 0
+        self.records = records
+        self._settled_key = 0
+        """The next key that a chain has installed, or else the agreed one; 0 without either."""
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
@@ -96,8 +99,10 @@ class NextCommitteeKeygen:
             selected = state.next_committee(self._parts.network)
             is_running = state.in_ceremony(snapshot.header.tick) or state.closed
             is_running = is_running and state.rule_set in RULE_SETS
-        self._agreed_key = state.group_key if state else 0
-        has_other_key = self._agreed_key and self._key not in (0, self._agreed_key)
+        installed = self.records.installed_key(state.epoch + 1) if state and selected else 0
+        ends_ceremony = installed not in (0, self._settled_key, self._key)
+        self._settled_key = installed or (state.group_key if state else 0)
+        has_other_key = ends_ceremony or (self._key and self._settled_key not in (0, self._key))
         if (selected, is_running) != (self.selected, self._is_running) or has_other_key:
             if selected != self.selected or has_other_key:
                 self._key, self._culprits = 0, frozenset()
@@ -163,7 +168,7 @@ class NextCommitteeKeygen:
 
     async def _take_part(self, committee: Committee, nursery: trio.Nursery) -> None:
         share = await trio.to_thread.run_sync(load_share, self._folder, committee, self._password())
-        if share is None or self._agreed_key not in (0, key_of(share)):
+        if share is None or self._settled_key not in (0, key_of(share)):
             parts = self._parts
             generated = await self._existing_key(committee) or await generate_key(
                 parts.network,
@@ -187,18 +192,14 @@ class NextCommitteeKeygen:
         log.info("next_key", epoch=committee.epoch, group=share.group.x_only.hex())
 
     async def _existing_key(self, committee: Committee) -> GeneratedKey | None:
-        """Return a share of the agreed key, or of a pending one whose record can be found."""
+        """Return a share of the settled key, or of a pending one whose record can be found."""
         searches = 0
-        while self._agreed_key or searches < MAX_SEARCHES:
-            pending = (
-                key for key in self._records.pending_keys() if key.config == committee.config
-            )
-            group_key = self._agreed_key or next((key.group_key for key in pending), 0)
+        while self._settled_key or searches < MAX_SEARCHES:
+            pending = (key for key in self.records.pending_keys() if key.config == committee.config)
+            group_key = self._settled_key or next((key.group_key for key in pending), 0)
             if not group_key:
                 break
-            record = await self._records.find(
-                NamedKey(committee.epoch, group_key, committee.config)
-            )
+            record = await self.records.find(NamedKey(committee.epoch, group_key, committee.config))
             if record and (generated := open_record(record, committee, self._parts.keys)):
                 return generated
             searches += 1

@@ -12,7 +12,6 @@ that it names have signed it, so the peer that supplies it need not be trusted.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
@@ -20,19 +19,13 @@ import structlog
 
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import KeyFileError
-from keeper.common.formatting import utc_time
 from keeper.common.schedule import Backoff, Schedule
 from keeper.contracts.records import bonds
-from keeper.contracts.records.committee import (
-    Epoch,
-    PendingChange,
-    installed,
-    pending,
-    registered_committee,
-)
+from keeper.contracts.records.committee import Epoch, registered_committee
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.ceremony import ask_record, is_of_committee, requested_epoch
 from keeper.network.epoch.committee_files import KeyFiles
+from keeper.network.epoch.pending_keys import NamedKey, PendingKey, pending_keys
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.snapshot.rotation import Rotation
 from p2p.consensus.journal import Journal
@@ -50,32 +43,6 @@ MAX_ASKED = 40
 
 Flood: anyone can be a follower. Members and bonded keepers are asked first.
 """
-
-
-@dataclass(frozen=True, slots=True)
-class NamedKey:
-    """The group key of an epoch, and the hash of the committee that has generated it."""
-
-    epoch: int
-    group_key: int
-    config: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class PendingKey(NamedKey):
-    """A key that anyone can activate from `ready_at` on, by its chain's clock."""
-
-    ready_at: int
-
-    @classmethod
-    def of(cls, epoch: int, change: PendingChange) -> "PendingKey":
-        """Return the key of a proposed change."""
-        return cls(epoch, change.group_key, change.config, change.ready_at)
-
-    def text(self, *, counts_seconds: bool) -> str:
-        """Return a clause with the deadline."""
-        when = utc_time(self.ready_at) if counts_seconds else f"block {self.ready_at:,}"
-        return f"a change to epoch {self.epoch} is pending, and anyone can activate it from {when}"
 
 
 def recover_command(epoch: int) -> str:
@@ -138,33 +105,28 @@ class CeremonyRecords:
         return None
 
     def pending_keys(self) -> list[PendingKey]:
-        """Return the keys that final blocks have proposed for the next epoch, earliest first."""
+        """Return the keys that final blocks hold for the next epoch, earliest first."""
         newest, tables = self._registry.newest(), self._registry.tables()
-        if newest is None:
-            return []
-        specs = [spec for spec in self._parts.network.chains if spec.id in tables]
-        changes = filter(
-            None, (pending(spec, tables[spec.id], newest.number + 1) for spec in specs)
-        )
-        keys = [PendingKey.of(newest.number + 1, change) for change in changes]
-        earliest = {one.group_key: one for one in sorted(keys, key=lambda one: -one.ready_at)}
-        return sorted(earliest.values(), key=lambda one: one.ready_at)
+        return pending_keys(self._parts.network, tables, newest.number + 1) if newest else []
+
+    def installed_key(self, epoch: int) -> int:
+        """Return the key that any chain has installed for an epoch in a final block, or 0."""
+        keys = pending_keys(self._parts.network, self._registry.tables(), epoch)
+        return next((key.group_key for key in keys if key.installed_on is not None), 0)
 
     async def run(self) -> None:
         """Fetch the records that the folder lacks, until cancelled."""
         while True:
             await aligned_sleep(POLL_S)
-            pending_keys = self.pending_keys()
-            wanted = [
-                key for key in (*self._settled_keys(), *pending_keys) if key not in self._found
-            ]
+            waiting = self.pending_keys()
+            wanted = [key for key in (*self._settled_keys(), *waiting) if key not in self._found]
             self._searches = {key: self._searches.get(key) or Schedule(RETRY) for key in wanted}
             for key, searches in self._searches.items():
                 if self.held(key.epoch, key.group_key):
                     self._found.add(key)
                 elif searches.is_due():
                     await self._search(key, searches)
-            self.lacking = [key for key in pending_keys if key not in self._found]
+            self.lacking = [key for key in waiting if key not in self._found]
 
     async def _search(self, key: NamedKey, searches: Schedule) -> None:
         try:
@@ -185,10 +147,8 @@ class CeremonyRecords:
 
     def _serve(self, _peer: bytes, request: bytes) -> bytes:
         """Return the record of an epoch's installed key, or else of its agreed or generated one."""
-        epoch, tables = requested_epoch(request), self._registry.tables()
-        specs = (spec for spec in self._parts.network.chains if spec.id in tables)
-        on_chains = filter(None, (installed(spec, tables[spec.id], epoch) for spec in specs))
-        keys = [one.group_key for one in on_chains]
+        epoch = requested_epoch(request)
+        keys = [self.installed_key(epoch)]
         keys += [one.group_key for one in self._settled_keys() if one.epoch == epoch]
         if record := next(filter(None, (self.held(epoch, key) for key in keys)), None):
             return record.encode()

@@ -7,7 +7,7 @@
 docs/explanation/decisions/0006-lost-vote-logs.md has the argument.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import structlog
 from msgspec.structs import replace
@@ -17,7 +17,8 @@ from keeper.common.clock import CLOCK
 from keeper.common.formatting import count, sentence, utc_time
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.lost_decisions import LostDecisions, describe, find_lost_decisions
-from keeper.network.epoch.records import FIND_RECORD, CeremonyRecords, PendingKey, recover_command
+from keeper.network.epoch.pending_keys import PendingKey
+from keeper.network.epoch.records import FIND_RECORD, CeremonyRecords, recover_command
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.resume_request import (
     OPTION,
@@ -30,6 +31,7 @@ from keeper.network.epoch.session import ConsensusSession
 from keeper.network.sync.newest_state import AdoptableState, NewestState, StateSurvey
 from keeper.node.backup_state import BackupState
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.rotation import rotation_of
 from p2p.consensus.recovery import SLOT_TICKS
 from p2p.consensus.wal import Final, StoreLog
 from p2p.identity import peer_id_text
@@ -44,7 +46,7 @@ _NOT_HALTED = (
 )
 _NO_RECORD = (
     "a committee change is pending whose key no linked keeper has",
-    f"recover that key, or let the members replace it with {OPTION}",
+    f"recover that key, or accept that risk with {OPTION}",
 )
 _NO_STATE = (
     "this keeper has no agreed state to continue from",
@@ -112,8 +114,9 @@ class Resumer:
         if not is_old and (survey.newer or not core.is_stalled):
             return _refused(ResumeAnswer(request.id), *_NOT_HALTED)
         lost = await find_lost_decisions(parts.network, parts.watchers, snapshot)
-        held = await self._held(lost.pending)
-        lines = *self._lines(session.committee, snapshot, survey, lost), *self._key_lines(held)
+        held = {key: await self._records.find(key) is not None for key in lost.pending}
+        key_lines = self._key_lines(held, snapshot)
+        lines = *self._lines(session.committee, snapshot, survey, lost), *key_lines
         plan = ResumeAnswer(request.id, snapshot.header.view, lines)
         if not all(held.values()) and not request.accepts_loss:
             return _refused(plan, *_NO_RECORD)
@@ -137,25 +140,18 @@ class Resumer:
             session.consent_to_resume()
         return plan
 
-    async def _held(self, pending: Iterable[PendingKey]) -> dict[PendingKey, bool]:
-        """Return whether each pending key's record can be found, with its earliest deadline."""
-        held: dict[PendingKey, bool] = {}
-        for key in pending:
-            if all(key.group_key != other.group_key for other in held):
-                held[key] = await self._records.find(key) is not None
-        return held
-
-    def _key_lines(self, held: Mapping[PendingKey, bool]) -> Iterator[str]:
+    def _key_lines(self, held: Mapping[PendingKey, bool], snapshot: Snapshot) -> Iterator[str]:
         for key, is_held in held.items():
             yield sentence(key.text(counts_seconds=self._parts.network.contracts.counts_seconds))
             if is_held:
                 yield "This keeper has the record of that key, so its members can sign with it."
                 continue
             yield (
-                "No linked keeper has the record of that key. If it is activated before the members"
-                " have replaced it, nobody can sign, and the vaults' funds are locked."
+                "No linked keeper has the record of that key. Once it is activated on any chain,"
+                " the vaults' funds can be locked for good."
             )
             yield f"{FIND_RECORD} {recover_command(key.epoch)}"
+            yield key.replacement(rotation_of(snapshot.state))
 
     def _committees(self) -> list[Committee]:
         """Return the newest committee and the one before it. Earlier members may have no bond."""

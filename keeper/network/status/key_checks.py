@@ -13,6 +13,10 @@ from keeper.network.epoch.records import FIND_RECORD, recover_command
 FILES_S = 5.0
 """The interval for reading which records a backup holds."""
 BACK_UP = Remedy("Create a backup, and move it to another machine:", "keeper backup create FILE")
+WITHDRAW = Remedy(
+    "Ask all traders and lenders to withdraw now, because the old key expires on the chain that has"
+    " changed. Keep the members running until they are paid."
+)
 
 
 class KeyConditions:
@@ -27,13 +31,14 @@ class KeyConditions:
         """Yield the current conditions."""
         yield self._share()
         if (newest := self._epochs.registry.newest()) is None:
-            yield from map(unknown, ("key_backup", "key_record"))
+            yield from map(unknown, ("key_backup", "key_record", "keys_differ"))
             return
         if self._reads.start_if_due(FILES_S):
             self._unsaved = epochs_without_backup(self._folder, newest.number)
         causes = (f"no backup has the key of epoch {epoch}" for epoch in self._unsaved)
         yield check("key_backup", "", "; ".join(causes), BACK_UP)
         yield self._record()
+        yield self._split()
 
     def _share(self) -> Condition:
         epochs = self._epochs
@@ -57,9 +62,31 @@ class KeyConditions:
     def _record(self) -> Condition:
         if not (lacking := self._epochs.records.lacking):
             return ok("key_record")
-        counts_seconds = self._epochs.parts.network.contracts.counts_seconds
+        key, counts_seconds = lacking[0], self._epochs.parts.network.contracts.counts_seconds
         cause = (
-            f"{lacking[0].text(counts_seconds=counts_seconds)}, but no linked keeper has the record"
+            f"{key.text(counts_seconds=counts_seconds)}, but no linked keeper has the record"
             " of its key, so nobody could sign with it"
         )
-        return bad("key_record", "", cause, Remedy(FIND_RECORD, recover_command(lacking[0].epoch)))
+        find = Remedy(FIND_RECORD, recover_command(key.epoch))
+        otherwise = Remedy(key.replacement(self._epochs.rotation()))
+        return bad("key_record", "", cause, find, otherwise, tolerated=key.installed_on is None)
+
+    def _split(self) -> Condition:
+        """Report a chain that lacks an installed key, unless the members are proposing it there."""
+        epochs = self._epochs
+        keys, state = epochs.records.pending_keys(), epochs.rotation()
+        if not keys or not keys[0].lacking_on:
+            return ok("keys_differ")
+        if state is None:
+            return unknown("keys_differ")
+        if [key.group_key for key in keys] == [state.group_key]:
+            return ok("keys_differ")
+        cause = keys[0].text(counts_seconds=epochs.parts.network.contracts.counts_seconds)
+        if len(keys) > 1 or state.group_key:
+            return bad("keys_differ", "", f"{cause}, so the change cannot be completed", WITHDRAW)
+        step = Remedy(
+            "Keep all members of that committee bonded and running, with the record of its key, so"
+            " that they can agree on it again. If they cannot, ask all traders and lenders to"
+            " withdraw."
+        )
+        return bad("keys_differ", "", cause, step)

@@ -385,11 +385,18 @@ _NETWORK = {
         "Run `keeper backup create`, and keep the file on another machine.",
     ),
     "key_record": AlertKind(
-        ACT, NOTE, "key_record", "A pending key is missing.", "No pending key is missing",
+        ACT, MAY_FAIL, "key_record", "A pending key is missing.", "No pending key is missing",
         "A committee change waits on a chain, and no linked keeper has the record of its key."
-        " Anyone can activate it after the timelock, unless the members replace it first.",
+        " Anyone can activate it after the timelock. It is only a note until a chain has done so.",
         "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
-        " `keeper network committee recover`.",
+        " `keeper network committee recover`. The alert says what else replaces the key.",
+        raise_after_s=20.0,
+    ),
+    "keys_differ": AlertKind(
+        ACT, FAILS, "keys_differ", "The chains have different keys.", "The chains have one key",
+        "One chain has installed the next key, and another chain has no proposal of it. The old"
+        " key expires on the first chain, and the new one works only once all chains have it.",
+        "Follow the alert's step. If the change cannot be completed, ask all users to withdraw.",
         raise_after_s=20.0,
     ),
     "pool_insolvent": AlertKind(
@@ -533,7 +540,8 @@ _NETWORK = {
     "stolen": AlertKind(
         ACT, MAY_FAIL, "stolen", "The group key is stolen.", "The group key was replaced",
         "The group key sealed a decision that no keeper made. The members revoke it and generate"
-        " a new one. It is only a note once every chain has revoked the key.",
+        " a new one. It is only a note once every chain has revoked the key, which a Bitcoin chain"
+        " cannot do.",
         "Find out whether your key files were copied.",
         raise_after_s=3.0,
     ),

@@ -28,6 +28,10 @@ from tests.support.faults import clock
 POOL_USD = 1_000_000
 CHANGE_S = 150
 """The running time in which members must propose or activate a committee change."""
+NEW_KEY_S = 60
+"""The running time in which members that have resumed would generate and propose a key."""
+MAX_HOURS = 4
+"""The wait for a ceremony that lacks a keeper to end."""
 SEAL_DELAY_GOAL_S = 60
 CEREMONY_MESSAGES = 12
 """A member of four receives at least this many messages in a ceremony."""
@@ -211,6 +215,10 @@ class Life:
             await self._checker.recover(*victims)
         elif mishap is Mishap.NEWCOMER_LEAVES and newcomer:
             await self._leave(newcomer)
+        elif mishap is Mishap.ALL_RESTORE_LATE and self._plan.is_harder:
+            await self._activate_on_hub(before)
+        elif mishap is Mishap.ALL_RESTORE and self._plan.is_harder and newcomer:
+            await self._lose_newcomer(newcomer, before)
         elif mishap in (Mishap.ALL_RESTORE, Mishap.ALL_RESTORE_LATE):
             await self._forget_ceremony(before, is_activated=mishap is Mishap.ALL_RESTORE_LATE)
         await self._hand_over(victims if mishap is Mishap.KILL_IN_HANDOVER else [])
@@ -223,8 +231,7 @@ class Life:
             await net.activate_as_outsider([one for one in keepers if one not in self._leavers])
             await net.pass_time()
         else:
-            for index, last in before.items():
-                del self._operators.backups[index][last + 1 :]
+            self._operators.mislay_backups(before)
         await net.start(*keepers)
         if is_activated:
             await self._checker.recover(seconds=2 * CHANGE_S)
@@ -247,6 +254,67 @@ class Life:
             return min(ready_at) > clock.now()
 
         await until(is_replaced, CHANGE_S)
+        await self._pass()
+        await self._checker.recover()
+
+    async def _resume(self) -> None:
+        """Follow the advice until views are sealed again, and then long enough for a ceremony."""
+
+        async def seals() -> bool:
+            await self._checker.pages()
+            await self._operators.attend()
+            return await self._net.seals(self._net.running, 6)
+
+        await until(seals, CHANGE_S, every_s=1)
+        await trio.sleep(NEW_KEY_S)
+
+    async def _pending_keys(self) -> list[int]:
+        return [(await self._net.read(chain, "Committee", "pending"))[1] for chain in CHAINS]
+
+    async def _activate_on_hub(self, before: dict[int, int]) -> None:
+        """An outsider activates a forgotten key on the hub, and its record is found only later."""
+        net, keepers = self._net, self._net.running
+        await self._restore_all(keepers, before, 2 * DAY_S)
+        await net.activate_as_outsider([one for one in keepers if one not in self._leavers], [HUB])
+        await net.pass_time()
+        later, pending = self._operators.mislay_backups(before), await self._pending_keys()
+        await net.start(*keepers)
+        await self._resume()
+        if await self._pending_keys() != pending:
+            self._checker.fail("Key: the members have replaced or activated a key without a record")
+            raise LifeEnded
+        if any(page["ready"] for page in (await self._checker.pages()).values()):
+            self._checker.fail("Spare: a keeper is ready, although the change cannot be completed")
+        for index, backups in later.items():
+            self._operators.backups[index] += backups
+        await self._checker.recover()
+
+    async def _lose_newcomer(self, newcomer: KeeperProcess, before: dict[int, int]) -> None:
+        """The others forget the ceremony, and have only the advice on replacing its key."""
+        net = self._net
+        await net.stop(newcomer)
+        keepers, (lost, *_) = net.running, await self._pending_keys()
+        await self._restore_all(keepers, before, HOUR_S)
+        self._operators.mislay_backups(before)
+        await net.start(*keepers)
+        await self._resume()
+
+        async def is_replaced() -> bool:
+            await self._checker.pages()
+            return lost not in await self._pending_keys()
+
+        for _ in range(MAX_HOURS):
+            if await self._operators.are_advised("bond and run another keeper"):
+                self._note("the operators bond another keeper")
+                await self._newcomer()
+                await self._pass()
+                await until(is_replaced, CHANGE_S)
+                break
+            await self._pass(HOUR_S)
+            await trio.sleep(NEW_KEY_S / 2)
+        if not await is_replaced():
+            self._checker.fail(f"Advice: the lost key stays: {await self._checker.pages()}")
+            raise LifeEnded
         await self._pass()
         await self._checker.recover()
 

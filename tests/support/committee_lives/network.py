@@ -180,10 +180,13 @@ class CommitteeNetwork(WindDownNetwork):
         """Return for each chain whether a committee change waits for its activation."""
         return [bool(await self.read(chain, "Committee", "ready_at")) for chain in CHAINS]
 
-    async def activate_as_outsider(self, members: Sequence[KeeperProcess]) -> None:
-        """Install the pending committee on every chain, as anyone may."""
+    async def activate_as_outsider(
+        self, members: Sequence[KeeperProcess], chains: Sequence[ChainId] = CHAINS
+    ) -> None:
+        """Install the pending committee on some chains, as anyone may."""
         addresses = sorted(member.keys.address for member in members if member.keys)
-        for chain, anvil in self.anvils.items():
+        for chain in chains:
+            anvil = self.anvils[chain]
             contract = self.cluster.spec.chain(chain).contract("Committee")
             sender = BatchSender(anvil.rpc, chain, anvil.key(OUTSIDER))
             await sender.send(transaction("Committee", contract, "activate", addresses))

@@ -48,6 +48,13 @@ class Operators:
         """Copies of each keeper's whole disk."""
         self.followed = 0
 
+    def mislay_backups(self, kept: dict[int, int]) -> dict[int, list[Path]]:
+        """Remove and return each keeper's backups after the one with the given index."""
+        later = {index: self.backups[index][last + 1 :] for index, last in kept.items()}
+        for index, last in kept.items():
+            del self.backups[index][last + 1 :]
+        return later
+
     async def _status_of(self, keeper: KeeperProcess, line: str) -> int:
         program = previous_command() if keeper.home in self._net.outdated else COMMAND
         status: int = await run_blocking(partial(exit_status, program, line.split()))
@@ -165,6 +172,14 @@ class Operators:
                     if await self._follow(keeper, step["text"], step["command"]):
                         self._note(f"keeper {keeper.index} followed: {key[1]}")
                         self.followed += 1
+
+    async def are_advised(self, words: str) -> bool:
+        """Return whether a step on some dashboard has these words."""
+        for keeper in self._net.running:
+            page = await get_json("127.0.0.1", keeper.http_port, "/overview")
+            if page and any(words in step["text"] for step in page["verdict"]["todo"]):
+                return True
+        return False
 
     async def _follow(self, keeper: KeeperProcess, text: str, command: str) -> bool:
         if command.startswith("keeper backup create"):

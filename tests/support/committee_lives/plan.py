@@ -69,6 +69,11 @@ class Plan:
         """Whether all keepers return to their first backups, which lack the traders' credits."""
         return self.seed // len(_MAIN) % 2 == 1
 
+    @property
+    def is_harder(self) -> bool:
+        """Whether a forgotten key is activated on the hub only, or else its newcomer stays away."""
+        return self.seed // len(_MAIN) % 2 == 1
+
     @classmethod
     def of(cls, seed: int) -> "Plan":
         """Return the plan of a seed."""

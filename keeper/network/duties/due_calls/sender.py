@@ -90,13 +90,15 @@ class DueCallSender:
         budget: UnpaidBudget,
         earned: Callable[..., object] = lambda **_: None,
         can_pay: Callable[[ChainId], bool] = lambda _: True,
+        has_record: Callable[[int, int], bool] = lambda _epoch, _key: False,
     ) -> None:
         """Take the member's parts.
 
         `earned(key=, uusd=)` records the fees of a mined transaction. `can_pay` returns whether
-        the sending account can sign and pay for a transaction on a chain.
+        the sending account can sign and pay for a transaction on a chain, and `has_record` whether
+        this member has the ceremony's record of an epoch's key.
         """
-        self._can_pay = can_pay
+        self._can_pay, self._has_record = can_pay, has_record
         self._setting, self._watchers, self._executor = setting, watchers, executor
         self._me, self._flows, self._earned = me, flows, earned
         self._budget = budget
@@ -249,7 +251,7 @@ class DueCallSender:
         if snapshot is None or final is None:
             return
         blocks = {at: watcher.index.newest for at, watcher in self._watchers.items()}
-        yield from upkeep.upkeep_calls(self._setting, snapshot, spec, blocks)
+        yield from upkeep.upkeep_calls(self._setting, snapshot, spec, blocks, self._has_record)
         if chain.market_checks.start_if_due(markets.MARKETS_S):
             chain.markets = list(markets.market_calls(self._setting, snapshot, spec, final.table))
         yield from chain.markets

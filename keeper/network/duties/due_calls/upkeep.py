@@ -1,6 +1,6 @@
 """List the maintenance calls of the network's contracts, from final blocks.
 
-Committee.activate   the agreed key's timelock has ended on every chain
+Committee.activate   the agreed key's timelock has ended everywhere, or a chain has installed a key
 Vault.finish         a decided payment has waited in the vault's queue
 Vault.move           a vault is being replaced
 Perps.distribute     the pot of auction prices is worth splitting
@@ -10,7 +10,7 @@ Calls that concern less than their gas is worth are left out. An attacker could 
 members pay for a thousand accounts of one cent.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import Table
@@ -31,7 +31,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.rotation import rotation_of
+from keeper.snapshot.rotation import Rotation, rotation_of
 
 MOVE_DELAY_S = 7 * TURN_S
 """The wait of a balance with a pending payment, enough for a sealed decision to arrive. Then the
@@ -45,19 +45,26 @@ def upkeep_calls(
     snapshot: Snapshot,
     spec: ChainSpec,
     blocks: Mapping[ChainId, IndexedBlock | None],
+    has_record: Callable[[int, int], bool] = lambda _epoch, _key: False,
 ) -> Iterator[DueCall]:
-    """Yield a chain's calls that need no pass over positions. `blocks` are the last final ones."""
+    """Yield a chain's calls that need no pass over positions. `blocks` are the last final ones.
+
+    `has_record` returns whether this member has the ceremony's record of an epoch's key.
+    """
     network, parameters, block = setting.network, snapshot.parameters(setting), blocks.get(spec.id)
     if block is None:
         return
     table, now = block.table, network.clock(block.number, block.timestamp)
     rotation, committee = rotation_of(snapshot.state), spec.contract("Committee")
-    if rotation and rotation.group_key and committee:
-        epoch, key = rotation.epoch + 1, rotation.group_key
+    if rotation and committee:
+        epoch = rotation.epoch + 1
         change = None if installed(spec, table, epoch) else pending(spec, table, epoch)
-        is_ready = change is not None and change.group_key == key and now >= change.ready_at
-        if change and is_ready and may_begin(network, blocks, epoch, key):
-            members = tuple(member.address for member in rotation.selected)
+        if (
+            change
+            and now >= change.ready_at
+            and may_begin(network, blocks, epoch, change.group_key)
+            and (members := _members_of(change.group_key, rotation, network, blocks, has_record))
+        ):
             yield DueCall(spec.id, committee, "activate", (members,), change.ready_at, spec.id)
     # A queued payment that consensus did not decide was signed with a stolen key.
     legitimate = legitimate_leaves(snapshot.state.rules)
@@ -78,6 +85,25 @@ def upkeep_calls(
         least_wei = worth_gas_uusd(parameters, spec.id) * parameters.competition.bond_per_unit
         slashed = Check(range(least_wei), encode_call("Bonds", "insurance"))
         yield DueCall(spec.id, bonds, "sweep", first=setting.epoch, check=slashed)
+
+
+def _members_of(
+    key: int,
+    rotation: Rotation,
+    network: NetworkSpec,
+    blocks: Mapping[ChainId, IndexedBlock | None],
+    has_record: Callable[[int, int], bool],
+) -> tuple[bytes, ...]:
+    """Return the members of the agreed key, or of an installed one with a record; else none.
+
+    Without the record, the activation would end the old key's work before that key expires.
+    """
+    if key == rotation.group_key:
+        return tuple(member.address for member in rotation.selected)
+    for chain, block in blocks.items():
+        if block and (done := installed(network.chain(chain), block.table, rotation.epoch + 1)):
+            return done.members if has_record(done.number, key) else ()
+    return ()
 
 
 def min_pot(parameters: Parameters) -> int:
@@ -101,7 +127,7 @@ def may_begin(
         network: the contents of network.json.
         newest_blocks: the latest finalized block of each chain.
         epoch: the next epoch.
-        group_key: its agreed key. After a return to an older state, another one may be pending.
+        group_key: its key. After a return to an older state, a chain may have another one.
     """
     ready = []
     for spec in network.chains:

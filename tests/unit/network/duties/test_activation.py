@@ -10,7 +10,7 @@ from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
-from keeper.network.duties.due_calls.upkeep import may_begin
+from keeper.network.duties.due_calls.upkeep import may_begin, upkeep_calls
 from keeper.snapshot.derive import genesis
 from keeper.snapshot.rotation import NAME, Rotation
 from p2p.types import Member
@@ -64,6 +64,18 @@ def test_once_a_change_begins_on_one_chain_the_other_chains_follow() -> None:
 def test_no_change_begins_while_a_chain_has_another_key(installed: bool) -> None:
     blocks = {A: indexed_block(A, 10_000, installed, KEY + 1), B: indexed_block(B, 10_000)}
     assert not may_begin(NETWORK, blocks, EPOCH, KEY)
+
+
+@pytest.mark.parametrize("has_record", [False, True])
+@pytest.mark.parametrize("agreed", [0, KEY + 1])
+def test_an_installed_key_is_activated_elsewhere_once_its_record_is_here(agreed, has_record):
+    setting = ClearingEnv().setting
+    first = genesis(setting)
+    rules = {**first.state.rules, NAME: Rotation(EPOCH - 1, 0, group_key=agreed).encode()}
+    snapshot = replace(first, state=replace(first.state, rules=rules))
+    blocks = {A: indexed_block(A, 10_000, installed=True), B: indexed_block(B, 10_000)}
+    calls = upkeep_calls(setting, snapshot, NETWORK.chain(B), blocks, lambda *_: has_record)
+    assert [call.chain for call in calls if call.function == "activate"] == [B] * has_record
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """Every keeper stores the record of a key that a chain has or waits for, and asks for a backup."""
 
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -11,6 +11,7 @@ from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.store import Store
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, Epoch
+from keeper.network.duties.installed_keys import conflict_with_installed_key
 from keeper.network.epoch.ceremony import key_of, load_share, save_share
 from keeper.network.epoch.committee_files import epochs_without_backup
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
@@ -19,7 +20,7 @@ from keeper.network.status.key_checks import KeyConditions
 from keeper.node.backed_up import mark_backed_up, records_in
 from keeper.snapshot.rotation import NAME, Rotation
 from p2p.consensus.journal import Journal
-from tests.support.clearing_model import NETWORK, A, address
+from tests.support.clearing_model import NETWORK, A, B, address
 from tests.support.committee_keys import KeyedCommittee
 from tests.support.conditions import alerts
 
@@ -32,25 +33,36 @@ class Keeper:
     def __init__(self, folder):
         self.net = net = KeyedCommittee(epoch=2)
         self.pending = net.ceremony()
-        data = key_of(self.pending[0][0]), net.committee.config, bytes(32), READY_AT
-        self.table = EMPTY_TABLE
-        self.log(CHANGE_PROPOSED, ("uint256", "bytes32", "bytes32", "uint64"), data)
+        self.key = key_of(self.pending[0][0])
+        self.tables, self.state = dict.fromkeys((A, B), EMPTY_TABLE), Rotation(1, 0)
+        for chain in self.tables:
+            self.propose(chain, self.key)
         self.parts = SimpleNamespace(
             network=NETWORK, p2p=net, store=Store(":memory:"), keys=net.keys
         )
         Journal(self.parts.store).store_committee(net.committee)
         self.registry = SimpleNamespace(
             newest=lambda: Epoch(1, 7, bytes(32), ()),
-            tables=lambda: {A: self.table},
+            tables=self.tables.copy,
             bonded_peers=frozenset,
         )
         self.records = CeremonyRecords(self.parts, folder, self.registry, lambda: None)
-        self.conditions = KeyConditions(Mock(**vars(self), committee=None), folder)
+        epochs = Mock(**vars(self), committee=None, rotation=lambda: self.state)
+        self.conditions = KeyConditions(epochs, folder)
 
-    def log(self, topic, types, values):
-        topics = topic, (2).to_bytes(32)
-        log = IndexedLog(address(A, "Committee"), topics, encode(types, values))
-        self.table = self.table.apply([log])
+    def _log(self, chain, topic, types, values):
+        log = IndexedLog(
+            address(chain, "Committee"), (topic, (2).to_bytes(32)), encode(types, values)
+        )
+        self.tables[chain] = self.tables[chain].apply([log])
+
+    def propose(self, chain, key):
+        values = key, self.net.committee.config, bytes(32), READY_AT
+        self._log(chain, CHANGE_PROPOSED, ("uint256", "bytes32", "bytes32", "uint64"), values)
+
+    def install(self, chain, key):
+        values = key, self.net.committee.config, []
+        self._log(chain, EPOCH_INSTALLED, ("uint256", "bytes32", "address[]"), values)
 
     async def alerts_after(self, seconds):
         with trio.move_on_after(seconds):
@@ -73,6 +85,51 @@ async def test_a_pending_key_raises_an_alert_until_a_peer_supplies_it(keeper, au
     assert keeper.net.handler(b"peer", (2).to_bytes(4)) == keeper.pending[0][1].encode()
 
 
+@pytest.mark.parametrize(
+    ("is_selected", "agreed", "is_installed", "advice"),
+    [
+        (False, 0, False, "bond and run another keeper"),
+        (True, 0, False, "needs every selected keeper"),
+        (True, 9, False, "agreed on another key"),
+        (True, 9, True, "only its record helps"),
+    ],
+)
+async def test_the_alert_says_what_replaces_a_lost_key(
+    keeper, autojump_clock, is_selected, agreed, is_installed, advice
+):
+    keeper.state = Rotation(1, 0, keeper.net.committee.members * is_selected, group_key=agreed)
+    if is_installed:
+        keeper.install(A, keeper.key)
+    await keeper.alerts_after(10)
+    (found,) = (one for one in keeper.conditions.conditions() if one.kind == "key_record")
+    assert advice in found.remedies[1].text
+    assert found.tolerated is not is_installed
+
+
+async def test_a_chain_without_the_installed_key_raises_an_alert(keeper, autojump_clock):
+    keeper.net.link(2, keeper.pending)
+    keeper.install(A, keeper.key)
+    assert not await keeper.alerts_after(10)
+    keeper.propose(B, 9)
+    for agreed, advice in ((0, "agree on it again"), (9, "withdraw now")):
+        keeper.state = Rotation(1, 0, group_key=agreed)
+        assert advice in (await keeper.alerts_after(10))["keys_differ"].remedies[0].text
+    keeper.state = Rotation(1, 0, group_key=keeper.key)
+    assert not await keeper.alerts_after(10), "the members propose it there"
+    keeper.install(B, 9)
+    assert "cannot be completed" in (await keeper.alerts_after(10))["keys_differ"].cause
+
+
+@pytest.mark.parametrize("is_activated", [False, True])
+async def test_no_other_key_is_relayed_once_a_head_has_installed_one(keeper, is_activated):
+    chain = AsyncMock(**{"call.return_value": (keeper.key * is_activated).to_bytes(32)})
+    index = SimpleNamespace(newest=SimpleNamespace(table=keeper.tables[A]))
+    watchers = [SimpleNamespace(spec=NETWORK.chain(A), index=index, chain=chain)]
+    for key, is_refused in ((keeper.key, False), (9, is_activated)):
+        change = SimpleNamespace(kind="CommitteeChange", fields=(2, key))
+        assert bool(await conflict_with_installed_key(change, watchers)) is is_refused
+
+
 async def test_a_resharing_of_the_key_by_other_peers_is_not_stored(keeper, autojump_clock):
     keeper.net.link(1, KeyedCommittee(epoch=2, seed=1).ceremony(keeper.pending))
     assert list(await keeper.alerts_after(10)) == ["key_record"]
@@ -83,8 +140,7 @@ async def test_a_retired_record_is_served_once_its_key_is_installed(keeper, tmp_
     for generated in (keeper.pending, other):
         save_share(tmp_path, 2, generated[0], "word", TEST_KDF_COST)
     assert keeper.net.handler(b"peer", (2).to_bytes(4)) == other[0][1].encode()
-    installed = key_of(keeper.pending[0][0]), keeper.net.committee.config, []
-    keeper.log(EPOCH_INSTALLED, ("uint256", "bytes32", "address[]"), installed)
+    keeper.install(A, keeper.key)
     assert keeper.net.handler(b"peer", (2).to_bytes(4)) == keeper.pending[0][1].encode()
 
 
@@ -109,6 +165,33 @@ async def test_selected_members_take_a_pending_key_instead_of_a_new_one(
         await keygen.run()
     assert keygen.key_status().group_key == key_of(keeper.pending[0][0])
     assert load_share(tmp_path, net.committee, "word") == keeper.pending[0][0]
+
+
+async def test_members_wait_for_an_installed_key_although_another_is_agreed(
+    keeper, tmp_path, autojump_clock, monkeypatch
+):
+    net = keeper.net
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
+    save_share(tmp_path, 2, other := net.ceremony()[0], "word", TEST_KDF_COST)
+    keygen = NextCommitteeKeygen(
+        keeper.parts, tmp_path, lambda: "word", TEST_KDF_COST, keeper.records
+    )
+    state = Rotation(1, 0, net.committee.members, 0, key_of(other[0]), rule_set=NETWORK.rule_set)
+    agreed = SimpleNamespace(rules={NAME: state.encode()})
+
+    async def reported():
+        keygen.on_final(SimpleNamespace(state=agreed, header=SimpleNamespace(tick=1)))
+        await trio.sleep(30)
+        return keygen.key_status().group_key
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keygen.run)
+        assert await reported() == state.group_key
+        keeper.install(A, keeper.key)
+        assert await reported() == 0
+        net.link(2, keeper.pending)
+        assert await reported() == keeper.key
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_new_key_raises_an_alert_until_a_backup_has_it(keeper, tmp_path, autojump_clock):

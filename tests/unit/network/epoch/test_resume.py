@@ -6,9 +6,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
+from eth_abi.abi import encode
 
-from keeper.chain.index.table import EMPTY_TABLE
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.store import Store
+from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.network.epoch.resume import POLL_S, Resumer
 from keeper.network.epoch.resume_request import ResumeRequest, take_answer, write_request
@@ -18,11 +20,11 @@ from p2p.consensus.effects import Timing
 from tests.support.clearing_model import NETWORK
 from tests.support.large_states import large_state, snapshot_of
 
-CHAIN = NETWORK.chains[0]
+CHAIN, OTHER = NETWORK.chains[:2]
 VIEW, TRANSFER_BLOCK = 7, 50
 
 
-async def answer(home, network, final_block):
+async def answer(home, network, final_block, table=EMPTY_TABLE, other_table=None):
     """Return the answer of a halted member whose own state lacks a transfer, and its session."""
     data = (
         (1).to_bytes(32)
@@ -34,14 +36,19 @@ async def answer(home, network, final_block):
     log = SimpleNamespace(address=CHAIN.vault, topics=topics, data=data, block=block)
     watcher = Mock(spec=["chain", "index"], head=SimpleNamespace(number=60))
     watcher.spec, watcher.chain.history = CHAIN, AsyncMock(return_value=(log,))
-    watcher.index.newest = SimpleNamespace(number=final_block, table=EMPTY_TABLE)
+    watcher.index.newest = SimpleNamespace(number=final_block, table=table)
     store = Store(":memory:")
     archive = Archive(store)
     archive.add(bytes(32), snapshot_of(VIEW, large_state(1)), 0)
     parts = Mock(home=home, store=store, archive=archive, network=network)
     parts.watchers, parts.p2p.peers = {CHAIN.id: watcher}, list
+    if other_table is not None:
+        other = parts.watchers[OTHER.id] = Mock(spec=["chain", "index"], head=watcher.head)
+        other.spec, other.chain.history = OTHER, AsyncMock(return_value=())
+        other.index.newest = SimpleNamespace(number=final_block, table=other_table)
+    records = Mock(find=AsyncMock(return_value=None))
     session = Mock(committee=Mock(members=()), core=Mock(timing=Timing(0.0)))
-    resumer = Resumer(parts, Mock(newest=lambda: None), lambda: session, Mock())
+    resumer = Resumer(parts, Mock(newest=lambda: None), records, lambda: session, Mock())
     write_request(home, request := ResumeRequest("a", VIEW))
     with trio.move_on_after(2 * POLL_S):
         await resumer.run()
@@ -65,3 +72,29 @@ async def test_contracts_that_log_no_decisions_give_no_all_clear(
     monkeypatch.setattr(NetworkSpec, "contracts_on", lambda *_: first)
     found, _ = await answer(tmp_path, NETWORK, TRANSFER_BLOCK)
     assert "may have executed later decisions" in found.lines[-1]
+
+
+def committee_table(spec, *, is_installed):
+    """Return a chain's records in epoch 1, with a key of epoch 2."""
+    installed = encode(("uint256", "bytes32", "address[]"), (7, bytes(32), []))
+    rows = [(EPOCH_INSTALLED, 1, installed), (CHANGE_PROPOSED, 2, (7).to_bytes(32) + bytes(96))]
+    rows += [(EPOCH_INSTALLED, 2, installed)] * is_installed
+    return EMPTY_TABLE.apply(
+        IndexedLog(spec.contract("Committee"), (topic, epoch.to_bytes(32)), data)
+        for topic, epoch, data in rows
+    )
+
+
+@pytest.mark.parametrize(
+    ("is_installed", "state", "advice"),
+    [(False, "is pending", "bond and run another"), (True, "is installed on", "only its record")],
+)
+async def test_the_answer_says_what_replaces_a_lost_key(
+    tmp_path, autojump_clock, is_installed, state, advice
+):
+    first = committee_table(CHAIN, is_installed=is_installed)
+    second = committee_table(OTHER, is_installed=False)
+    found, session = await answer(tmp_path, NETWORK, TRANSFER_BLOCK, first, second)
+    assert f"A change to epoch 2 {state}" in " ".join(found.lines)
+    assert advice in found.lines[-1]
+    assert not session.consent_to_resume.called
