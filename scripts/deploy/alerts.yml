@@ -636,7 +636,19 @@
      },
      "annotations": {
       "summary": "A pending key is missing.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover`. The alert says what else replaces the key. The keeper's dashboard shows the cause."
+     }
+    },
+    {
+     "alert": "KeeperKeysDiffer",
+     "expr": "keeper_trouble{kind=\"keys_differ\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "The chains have different keys.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Follow the alert's step. If the change cannot be completed, ask all users to withdraw. The keeper's dashboard shows the cause."
      }
     },
     {
