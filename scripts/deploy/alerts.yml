@@ -696,7 +696,7 @@
      },
      "annotations": {
       "summary": "Answers are left out.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Tell traders near liquidation to reduce their positions instead of depositing. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Pass the alert's advice on to traders near liquidation. The keeper's dashboard shows the cause."
      }
     },
     {

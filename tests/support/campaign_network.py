@@ -239,7 +239,7 @@ class ModelledNetwork(ABC):
             for chain in self.chains
             if chain.spec.id in cut
         ]
-        return member_report(self.setting, self.snapshot, events, self.tick)
+        return member_report(self.setting, self.snapshot, events, self.tick).encoded
 
     def _reports(self) -> dict[int, bytes]:
         """Return member → report, for the members whose observations the leader attaches."""

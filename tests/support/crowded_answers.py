@@ -50,7 +50,7 @@ class ReportingNetwork(SlowNetwork):
 
     def observed(self, tick: int) -> tuple[AttachedObservation, ...]:
         """Return the members' observations with their reports."""
-        report = member_report(self.setting, self.snapshot, self.events, tick)
+        report = member_report(self.setting, self.snapshot, self.events, tick).encoded
         return tuple(
             replace(seen, body=replace(seen.body, reports=report))
             for seen in super().observed(tick)

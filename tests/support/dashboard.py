@@ -47,6 +47,7 @@ from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.task import Target
+from keeper.snapshot.reports.member import ChosenReport
 from keeper.web.server import Server
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView, Role
@@ -128,6 +129,7 @@ class DashboardFixture:
         ]
         due_calls = Mock(head_logs={}, orders_problem=lambda _: "")
         self.work = Mock(spec=MemberWork, due_calls=due_calls, routing=None)
+        self.work.last_report = ChosenReport()
         conservation = SimpleNamespace(conditions=lambda: [ok("conservation")])
         self.work.risk, self.work.hedger = (
             SimpleNamespace(tick=None, report=None, conservation=conservation),

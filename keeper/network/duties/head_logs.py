@@ -58,8 +58,9 @@ class HeadLogs:
         *,
         is_reported: bool,
         stake: Stake = lambda _: 0,
+        newcomer: Stake = lambda _: 0,
     ) -> None:
-        self._stake = stake
+        self._stakes = stake, newcomer
         self._spec, self._watcher, self._is_reported = spec, watcher, is_reported
         more = (*REPORTED_TOPICS, WITHDRAW_REQUESTED_TOPIC) if is_reported else ()
         self._topics = tuple(dict.fromkeys((*VENUE_TOPICS, *more)))
@@ -80,6 +81,10 @@ class HeadLogs:
     def events(self, now: float) -> RecentEvents | None:
         """Return the events, or None if they are not current."""
         return self._events if now - self._searched_at <= MAX_AGE_S else None
+
+    def deposited(self, account: bytes) -> int:
+        """Return the largest sum of deposits that an account's logs show, with 18 decimals."""
+        return self._events.deposited(account) if self._events else 0
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the report of the accounts whose logs had no room."""
@@ -141,7 +146,7 @@ class HeadLogs:
             until = final.number
             # The cut can be older than this member's final block, so the logs between them stay.
             if events is None or events.head < until:
-                events = RecentEvents(self._spec, until, self._stake)
+                events = RecentEvents(self._spec, until, *self._stakes)
             events = events.up_to(until)
         logs: list[Log] = []
         while until < head.number:

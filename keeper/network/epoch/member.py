@@ -58,7 +58,7 @@ from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.decisions import DecisionRule
 from keeper.snapshot.derive import NO_BOOK, Snapshot
-from keeper.snapshot.reports.member import member_report
+from keeper.snapshot.reports.member import ChosenReport, member_report
 from keeper.snapshot.rotation import CommitteeRule
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
@@ -207,6 +207,7 @@ class MemberWork:
             allowance=parts.standby.allowance,
             watchers=parts.watchers,
         )
+        self.last_report = ChosenReport()
         self.due_calls = DueCallSender(
             setting,
             parts.watchers,
@@ -310,15 +311,15 @@ class MemberWork:
 
     def _report(self, tick: int) -> bytes:
         """Return the report of unfinalized events. A failure here must not stop observations."""
-        now, reports = trio.current_time(), [b""]
+        now, self.last_report = trio.current_time(), ChosenReport()
 
         def make(snapshot: Snapshot) -> None:
             events = filter(None, (logs.events(now) for logs in self.due_calls.head_logs.values()))
-            reports.append(member_report(self.session.setting, snapshot, events, tick))
+            self.last_report = member_report(self.session.setting, snapshot, events, tick)
 
         if self.snapshots.newest is not None:
             self.parts.restarter.call("reports", make, self.snapshots.newest)
-        return reports[-1]
+        return self.last_report.encoded
 
     def _on_seal(self, view: int) -> None:
         self.snapshots.on_seal(view)

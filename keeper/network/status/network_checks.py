@@ -231,7 +231,9 @@ class NetworkConditions:
         cooldown = self._status.cooldown()
         step = Remedy("See the reason:", "keeper network bond status")
         yield check("behind", "", cooldown.text if cooldown else "", step)
-        yield answers_condition(newest.state)
+        work = self._epochs.work
+        left_out = work.last_report.left_out if isinstance(work, MemberWork) else 0
+        yield answers_condition(newest.state, left_out)
         yield deposits_condition(newest.state)
         yield from advance_conditions(newest.state.rules)
         yield ok("breaker")

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from keeper.common.condition import Condition, Remedy, bad, check, ok
-from keeper.common.formatting import chain_name, truncated_dollars
+from keeper.common.formatting import chain_name, count, truncated_dollars
 from keeper.common.units import ChainId
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.node.monitoring.node_checks import chain_error_text
@@ -20,15 +20,18 @@ def head_logs_condition(chain: ChainId, logs: HeadLogs) -> Condition:
     return check("head_logs", str(chain), chain_error_text(chain, logs.problem), step)
 
 
-def answers_condition(state: SnapshotState) -> Condition:
-    """Return whether the agreed state has room for a further answer to a margin call."""
+def answers_condition(state: SnapshotState, left_out: int) -> Condition:
+    """Return whether answers to margin calls have room, given the accounts that a report lacks."""
     rules = rules_of(state.rule_set)
     answers = sum(key[0] is not FactKind.CONFIRMED for key in agreed_in(state.rules).facts)
+    risk = "The smallest accounts can be liquidated although they have answered their margin calls"
     if answers < max_answers(rules):
-        return ok("answers_full")
+        cause = f"the deposits and trades of {count(left_out, 'account')} wait for room in a report"
+        step = Remedy("Tell traders near liquidation to answer early, because answers count late.")
+        return check("answers_full", "", f"{cause}. {risk}" if left_out else "", step)
     cause = (
         f"the agreed state holds {answers:,} unfinalized deposits and trades, which is its limit."
-        " The smallest accounts can be liquidated although they have answered their margin calls"
+        f" {risk}"
     )
     advice = "Tell traders near liquidation to reduce their positions instead of depositing."
     if not rules.keeps_more_answers:

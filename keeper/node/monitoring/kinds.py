@@ -420,9 +420,10 @@ _NETWORK = {
     "answers_full": AlertKind(
         SOON, NOTE, "answers_full", "Answers are left out.",
         "All answers count again",
-        "The agreed state has no room for further unfinalized deposits and trades. The smallest"
-        " accounts can be liquidated although they have answered their margin calls.",
-        "Tell traders near liquidation to reduce their positions instead of depositing.",
+        "The agreed state or a member's report has no room for further unfinalized deposits and"
+        " trades. The smallest accounts can be liquidated although they have answered their margin"
+        " calls.",
+        "Pass the alert's advice on to traders near liquidation.",
     ),
     "orders_unread": AlertKind(
         ACT, FAILS, "orders_unread", "Orders cannot be executed.", "No read for orders fails",

@@ -21,15 +21,18 @@ the accounts with the least at stake.
 """
 
 Stake = Callable[[bytes], int]
-"""Returns the µUSD that an account has at stake in the agreed state."""
+"""Returns what an account has at stake: µUSD in the agreed state, or `deposited` on any chain."""
 
 
 class RecentEvents:
     """The logs of a chain's venue and vaults in the blocks after `since`, up to `head`."""
 
-    def __init__(self, spec: ChainSpec, since: int, stake: Stake = lambda _: 0) -> None:
+    def __init__(
+        self, spec: ChainSpec, since: int, stake: Stake = lambda _: 0, newcomer: Stake = lambda _: 0
+    ) -> None:
+        """Rank accounts by their agreed `stake`, and those without one by `newcomer`."""
         self.chain, self.since, self.head = spec.id, since, since
-        self._spec, self._stake = spec, stake
+        self._spec, self._stake, self._newcomer = spec, stake, newcomer
         self._decimals = {token.address: token.decimals for token in spec.tokens}
         self.dropped: dict[bytes, int] = {}
         """The accounts with a stake or a trade whose logs were dropped, and the last such block."""
@@ -72,7 +75,7 @@ class RecentEvents:
     def _make_room(self) -> None:
         """Free a tenth of the places, and half of them at the cost of accounts without a stake."""
         needed = {account: self._unsuperseded(logs) for account, logs in self.by_account.items()}
-        ranks = {account: self._rank(account, logs) for account, logs in needed.items()}
+        ranks = {account: self._rank(account) for account in needed}
         size = sum(map(len, needed.values()))
         for account in sorted(ranks, key=ranks.__getitem__):
             has_stake = ranks[account][0]
@@ -99,15 +102,18 @@ class RecentEvents:
             last[log.address, log.topics, period] = log
         return list(last.values())
 
-    def _rank(self, account: bytes, logs: list[IndexedLog]) -> tuple[bool, int, int]:
-        """Rank by the agreed stake, and a newcomer by the tokens that it has deposited."""
+    def _rank(self, account: bytes) -> tuple[bool, int, int]:
         stake = self._stake(account)
-        deposits = (
+        return stake > 0, stake, max(self.deposited(account), self._newcomer(account))
+
+    def deposited(self, account: bytes) -> int:
+        """Return the largest sum of deposits that an account's logs show, with 18 decimals."""
+        sums = (
             unsigned(log.data, 0) * 10**18 // 10 ** self._decimals[address(log.topics[2])]
-            for log in logs
+            for log in self.by_account.get(account, ())
             if log.topics[0] == DEPOSITED_TOPIC
         )
-        return stake > 0, stake, max(deposits, default=0)
+        return max(sums, default=0)
 
     def prune(self, block: int) -> None:
         """Drop the logs up to a block."""
@@ -127,7 +133,7 @@ class RecentEvents:
 
     def up_to(self, block: int) -> "RecentEvents":
         """Return a copy without the blocks after one, which are then read again."""
-        copy = RecentEvents(self._spec, self.since, self._stake)
+        copy = RecentEvents(self._spec, self.since, self._stake, self._newcomer)
         copy.dropped = {account: min(last, block) for account, last in self.dropped.items()}
         copy._confirmations = self._confirmations
         copy.extend((log for log in self.logs if log.block <= block), block)

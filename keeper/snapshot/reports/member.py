@@ -10,6 +10,7 @@ Deposits are left out until they add about a dollar, because anyone can deposit 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from heapq import nlargest, nsmallest
 from itertools import islice, zip_longest
+from typing import NamedTuple
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
@@ -40,7 +41,7 @@ MAX_REPORT_BYTES, COMMITTEE_BYTES = 6 * 1024, 96 * 1024
 and a proposal room for the largest payload.
 
 Flood: each account with $100 can add a request or an answer in every block. The smallest wait for a
-later tick.
+later tick, and members raise `answers_full` while answers wait.
 """
 BYTES_PER_REQUEST = 128
 """A report has one request for this many bytes of its limit, so requests take about half."""
@@ -54,10 +55,17 @@ _DustAmounts = Mapping[ChainId, Mapping[bytes, int]]
 _DustTest = Callable[[FactKey, Fact], bool]
 
 
+class ChosenReport(NamedTuple):
+    """The `reports` of a member's observation, and the accounts whose answers had no room in it."""
+
+    encoded: bytes = b""
+    left_out: int = 0
+
+
 def member_report(
     setting: EpochSetting, snapshot: Snapshot, events: Iterable[RecentEvents], tick: int
-) -> bytes:
-    """Return the `reports` of a member's observation, and prune its events up to the cut.
+) -> ChosenReport:
+    """Return a member's report, and prune its events up to the cut.
 
     Args:
         setting: the epoch's constants.
@@ -74,7 +82,7 @@ def member_report(
                 chains[recent.chain] = recent
     agreed = agreed_in(snapshot.state.rules).facts
     if not agreed and not any(recent.logs for recent in chains.values()):
-        return b""
+        return ChosenReport()
     limit = min(MAX_REPORT_BYTES, COMMITTEE_BYTES // len(setting.members))
     amounts = _dust_amounts(setting, snapshot)
     confirmed = _confirmed(setting, snapshot, chains, amounts)
@@ -91,7 +99,8 @@ def member_report(
     deposits = _new_deposits(rules_of(setting.rule_set), agreed, values, asking)
     # Corrections alternate with new answers, because anyone can cause either with small deposits.
     turns = zip_longest(corrections, _new_answers(setting, snapshot, chains, is_dust))
-    entries = [entry for turn in turns for entry in turn if entry]
+    answers = [entry for turn in turns for entry in turn if entry]
+    entries = answers.copy()
     for at, key in enumerate(deposits):  # the largest newcomer does not wait for small answers
         entries.insert(0 if not at and key[2] in asking else len(entries), (key, confirmed[key]))
     view = snapshot.header.view
@@ -103,7 +112,8 @@ def member_report(
         key[1] for key, fact in corrections if key not in facts and fact.level <= agreed[key].level
     }
     confirms = tuple(sorted(chains.keys() - unconfirmed))
-    return REPORT_CODEC.encode(MemberReport(confirms, requests, facts, view))
+    encoded = REPORT_CODEC.encode(MemberReport(confirms, requests, facts, view))
+    return ChosenReport(encoded, len({key[2] for key, _ in answers if key not in facts}))
 
 
 def stakes_in(snapshot: Snapshot) -> Stake:

@@ -41,8 +41,7 @@ from tests.support.memory_log import MemoryLog
 from tests.support.virtual_devnet.keepers import running_home
 
 ORDER_USD, SPLIT, DUST = 2_000_000, 1_000, 10_000
-DUST_AFTER_S, TIMEOUT_S = 8, 240
-"""The dust is mined in ten blocks, and so is complete before the opening has its price."""
+TIMEOUT_S = 240
 JUNK_BLOCKS, JUNK_PER_BLOCK = 100, 10_000
 """The second is also the most logs that the endpoint returns for one query."""
 FOLLOWED_S, IDLE_S, IDLE_WINDOWS = 20, 30, 6
@@ -92,15 +91,14 @@ class Orders:
         """Return the seconds from the block of some openings to that of their last fill."""
         accounts, crowd = self.accounts, await self._crowd(owners, ORDER_USD // owners)
         size = sign * ORDER_USD // owners * 10**8 // 3_000
+        await accounts.send_as_crowd(  # the dust is older, and so has its price first
+            accounts.at_venue("order", it.index, MARKET, 1, True, 0) for it in dust
+        )
         await accounts.send_as_crowd(
             accounts.at_venue("order", it.index, MARKET, size, False, 0) for it in crowd
         )
         ordered, waiting = await self._head(), {to_hex(it.account) for it in crowd}
-        await trio.sleep(DUST_AFTER_S)
-        await accounts.send_as_crowd(
-            accounts.at_venue("order", it.index, MARKET, 1, True, 0) for it in dust
-        )
-        last = ordered
+        last = filled = ordered
         while waiting and (await self._head() - ordered) * BLOCK_S < TIMEOUT_S:
             await trio.sleep(BLOCK_S)
             for log in await accounts.logs(FILLED_TOPIC, last + 1):
@@ -270,7 +268,8 @@ async def followers(cluster: Cluster, _: Feeds) -> dict[str, Any]:
         await trio.sleep(FOLLOWED_S)
         views = set(range(first, await final_view()))
         await trio.sleep(2)
-        told = sum(getattr(row, "turned_away", 0) for row in host.peers()) == len(members)
+        *_earlier, last = heard
+        told = sum(getattr(row, "turned_away", 0) for row in last.peers()) == len(members)
         nursery.cancel_scope.cancel()
     served = sum(views <= {block.view for block in blocks} for blocks in heard.values())
     return {"views": len(views), "served": served, "next_is_told": told}

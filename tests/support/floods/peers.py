@@ -39,7 +39,7 @@ def _follower(member: KeeperProcess) -> Attacker:
 
 async def _first_message(member: KeeperProcess) -> Any:
     """Return the next message that a member publishes."""
-    messages, heard = [], trio.Event()
+    messages, heard = list[Any](), trio.Event()
 
     async def listen(stream: Any) -> None:
         buffer = bytearray()

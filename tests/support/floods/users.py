@@ -25,7 +25,8 @@ from keeper.web.client import request
 from p2p.gater import Gate
 from p2p.port import StreamProtocol, Topic
 from p2p.transport.host import Libp2pNetwork
-from p2p.wire import Sync, encode
+from p2p.types import Sync
+from p2p.wire import encode
 from tests.support.floods.accounts import (
     MARKET,
     PRICE_E8,

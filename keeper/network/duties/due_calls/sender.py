@@ -137,6 +137,10 @@ class DueCallSender:
             self._stakes = stakes_in(self._snapshot)
         return self._stakes(account)
 
+    def _deposited(self, account: bytes) -> int:
+        """Count all chains, because a newcomer asks for credit on another than its deposit's."""
+        return max(logs.deposited(account) for logs in self.head_logs.values())
+
     def pending(self) -> Iterator[PendingWork]:
         """Yield the due calls, and the reads that fail."""
         for chain in self._chains.values():
@@ -186,7 +190,12 @@ class DueCallSender:
                 watcher = self._watchers[spec.id]
                 now = trio.current_time()
                 orders = HeadLogs(
-                    spec, watcher, now, is_reported=spec.id in reported, stake=self._stake
+                    spec,
+                    watcher,
+                    now,
+                    is_reported=spec.id in reported,
+                    stake=self._stake,
+                    newcomer=self._deposited,
                 )
                 self.head_logs[spec.id] = orders
                 venue = VenueCalls(self._setting, spec, orders, self._payee, now)

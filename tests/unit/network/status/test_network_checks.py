@@ -22,6 +22,7 @@ from keeper.node.doctor.running import check_status
 from keeper.node.monitoring.alerts import NEVER_S
 from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.reports import facts
+from keeper.snapshot.reports.member import ChosenReport
 from keeper.snapshot.rotation import Rotation
 from tests.support.clearing_model import NETWORK, A
 from tests.support.conditions import alerts
@@ -119,6 +120,13 @@ def test_a_full_list_of_answers_raises_an_alert(tmp_path: Path) -> None:
         agreed = facts.AgreedReports(dict.fromkeys(keys, facts.Fact(1)))
         rules = {**newest.state.rules, facts.STATE_KEY: facts.encode_agreed(agreed)}
         page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
+        assert kinds(page, 0) == expected
+
+
+def test_answers_that_wait_for_room_in_a_report_raise_an_alert(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    for left_out, expected in ((3, {"answers_full"}), (0, set())):
+        page.work.last_report = ChosenReport(b"", left_out)
         assert kinds(page, 0) == expected
 
 

@@ -96,7 +96,7 @@ def report(recent, *final, agreed=None, outstanding=(), setting=SETTING, tick=0,
         header=replace(first.header, cut=tuple(inputs.cut.values())),
         state=replace(first.state, prices=inputs.prices, rules=rules, outstanding=outstanding),
     )
-    return decode_report(member_report(setting, snapshot, [recent], tick))
+    return decode_report(member_report(setting, snapshot, [recent], tick).encoded)
 
 
 @pytest.mark.parametrize(
@@ -166,6 +166,14 @@ def test_junk_logs_do_not_hide_an_answer(monkeypatch, junk, answered_in):
     assert report(recent).confirms == (B,)
     assert len(recent.logs) <= 20
     assert not recent.dropped
+
+
+def test_a_deposit_on_another_chain_keeps_a_newcomers_request(monkeypatch):
+    monkeypatch.setattr(events, "MAX_LOGS", 20)
+    hub = read(deposit(500 * USD), *(deposit(1, number) for number in range(2, 12)))
+    venue = RecentEvents(CURRENT.chain(B), BLOCK, newcomer=hub.deposited)
+    venue.extend((request(number)[1] for number in range(1, 200)), BLOCK + 1)
+    assert (B, padded(1), USD, 2) in venue.requests()
 
 
 def settlement(block, market=ETH):

@@ -59,7 +59,7 @@ class Members(SlowNetwork):
     def report(self):
         for chain, model in self.slow_chains.items():
             self.events[chain].extend(model.pending_logs, model.number + 1)
-        report = member_report(self.setting, self.snapshot, self.events.values(), self.tick)
+        report = member_report(self.setting, self.snapshot, self.events.values(), self.tick).encoded
         assert len(report) <= MAX_REPORT_BYTES
         self.reports = [report] * 4
         self.step()
@@ -120,9 +120,9 @@ def test_a_flood_of_answers_is_reported_once_and_the_largest_accounts_get_the_pl
             net.report()
     assert {key[2] for key in net.facts} == set(ranked[:150])
     assert len(net.reports[0]) < 20
-    assert "holds 150 unfinalized" in answers_condition(net.snapshot.state).cause
+    assert "holds 150 unfinalized" in answers_condition(net.snapshot.state, 0).cause
     net.step(net.final_s)
-    assert answers_condition(net.snapshot.state).state is State.OK
+    assert answers_condition(net.snapshot.state, 0).state is State.OK
 
 
 def test_the_widest_answers_take_35_of_the_parts_in_which_a_state_is_fetched():
