@@ -1,9 +1,9 @@
 """Encode deployments and calls of the project's contracts with web3, and decode their results.
 
-Deployment, the devnet and the traders' client use this module. web3 is slow to import, so it is
-imported on first use. A running keeper uses `keeper.contracts.encode_call`, which gives the same
-bytes. `name` is the name of a contract, such as "Vault". Generation 1 means the contracts of the
-first release.
+Deployment and the devnet use this module, and the traders' client uses it for unusual arguments.
+web3 is slow to import, so it is imported on first use. A running keeper uses
+`keeper.contracts.encode_call`, which gives the same bytes. `name` is the name of a contract, such
+as "Vault". Generation 1 means the contracts of the first release.
 """
 
 from collections.abc import Mapping, Sequence

@@ -87,6 +87,8 @@ SECTIONS: dict[str, dict[str, Command]] = {
     },
 }
 COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}
+SHORTCUTS: Mapping[tuple[str, ...], str] = {("policy", "new"): "policy.new"}
+"""A subcommand → a module whose `app` has only that one, because its whole group loads slowly."""
 _RELEASED_AS = {"pool": "house", "bitcoin": "coins", "solvency": "standing", "view": "explain"}
 _NEVER_TOP_LEVEL = {"governor", "page"}
 ALIASES = {

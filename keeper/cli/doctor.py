@@ -11,11 +11,10 @@ from typing import Annotated, Any
 import typer
 
 from keeper.chain.batching import request_timeout_s
-from keeper.cli.common.keeper_api import PortTakenError, ask_if_running
+from keeper.cli.common.keeper_api import PortTakenError, ask_if_running, is_running
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import new_session, session_of
 from keeper.cli.common.output import JsonFlag, console, print_json
-from keeper.cli.common.reload import is_running
 from keeper.common import formatting
 from keeper.common.units import ChainId
 from keeper.node.doctor import (

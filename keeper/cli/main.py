@@ -16,7 +16,7 @@ import typer
 from typer.core import TyperGroup
 
 from keeper import __version__
-from keeper.cli.commands import ALIASES, COMMANDS, HIDDEN_OPTIONS, SECTIONS, Command
+from keeper.cli.commands import ALIASES, COMMANDS, HIDDEN_OPTIONS, SECTIONS, SHORTCUTS, Command
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.text import printable
 
@@ -80,6 +80,8 @@ class LazyGroup(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Suggest a command for a mistyped name."""
+        if module := SHORTCUTS.get(tuple(args[:2])):
+            return args[0], _load(args[0], COMMANDS[args[0]]._replace(module=module)), args[1:]
         paths = {name: path for name, (path, _) in ALIASES.items()}
         _suggest(ctx, args[0], paths | {name: name for name in COMMANDS})
         return super().resolve_command(ctx, args)

@@ -8,8 +8,6 @@ known-answer test, so a broken wheel is never used.
 
 from collections.abc import Callable, Sequence
 
-from eth_abi.abi import encode
-
 _EMPTY_INPUT_HASH = bytes.fromhex(
     "c5d2460186f7233c927e7db2dcc703c0e500b653ca82273b7bfad8045d85a470"
 )
@@ -53,7 +51,11 @@ BACKEND, keccak = _choose()
 
 def abi_encode(types: Sequence[str], values: Sequence[object]) -> bytes:
     """Return abi.encode(values)."""
-    return _words(types, values) or encode(types, values)
+    if words := _words(types, values):
+        return words
+    from eth_abi.abi import encode  # slow to import, and most commands only hash
+
+    return encode(types, values)
 
 
 def abi_hash(types: Sequence[str], values: Sequence[object]) -> bytes:

@@ -4,8 +4,6 @@ Funds sent to a mistyped address are lost, so a mixed-case address must have a v
 checksum. A lower-case address has no checksum to verify.
 """
 
-from eth_utils.address import is_checksum_address, is_checksum_formatted_address
-
 from keeper.common.errors import ConfigError
 
 
@@ -43,6 +41,9 @@ def read_any_address(text: object) -> bytes:
     Raises:
         ValueError: the address is malformed or has a wrong checksum.
     """
+    # It is slow to import, and every command loads this module for `read_bytes`.
+    from eth_utils.address import is_checksum_address, is_checksum_formatted_address
+
     stripped = str(text).strip()
     try:
         raw = read_bytes(stripped, 20)

@@ -17,21 +17,11 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import NOT_SIMULATED, AccountState, RescueProgress
 from keeper.guard.position import REPAID_PPM, Position
+from keeper.guard.protection_state import ProtectionState as ProtectionState
 from keeper.guard.rescue import RescueMethod
 
 STALE_S = 15
 """The age at which a reading no longer counts: three missed readings."""
-
-
-class ProtectionState(StrEnum):
-    """The states of a guarded account. Only PROTECTED is shown as green."""
-
-    PROTECTED = "protected"
-    DEGRADED = "degraded"
-    RESCUING = "rescuing"
-    OVERDUE = "overdue"
-    UNPROTECTED = "unprotected"
-    UNKNOWN = "unknown"
 
 
 class ConcernKind(StrEnum):

@@ -25,6 +25,7 @@ from keeper.common.store import Store
 from keeper.node.monitoring.conditions import Alert, readiness
 from keeper.node.monitoring.storage_outage import StorageOutage
 from keeper.settings.config import Config
+from keeper.settings.home_files import LOCK_FILE
 from keeper.web.server import Response, Server
 
 log = structlog.get_logger(__name__)
@@ -43,7 +44,6 @@ class SupervisedNode(Protocol):
         """After `run`, write what the next node must know, or raise `StoreBlockedError`."""
 
 
-LOCK_FILE = "keeper.lock"
 MIN_FREE_BYTES = 1 << 20
 """Free bytes needed before a node restarts: a few minutes of its votes."""
 POLL_S = 2.0

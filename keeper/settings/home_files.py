@@ -21,6 +21,7 @@ class Backup(Enum):
     """It leaves the file out, because a restored keeper does not need it."""
 
 
+LOCK_FILE = "keeper.lock"
 HOME_FILES = {
     "keeper.toml": Backup.COPY,
     "network.json": Backup.COPY,
@@ -54,7 +55,7 @@ HOME_FILES = {
     "records": Backup.SEPARATE,  # up to 2 GiB, which a keeper does not need to run
     "admin.key": Backup.SEPARATE,  # of a devnet's joiner; the keeper's password does not protect it
     "*.db-*": Backup.SKIP,  # SQLite's journals
-    "keeper.lock": Backup.SKIP,
+    LOCK_FILE: Backup.SKIP,
     "under-way.*.lock": Backup.SKIP,
     "keeper.log": Backup.SKIP,
     "reload.request": Backup.SKIP,

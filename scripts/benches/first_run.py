@@ -4,8 +4,11 @@ The committed tree is cloned into a temporary directory and run with an empty ho
 wheel or anvil binary is cached. The settings of pip and npm are kept. The output of the run is
 copied to stderr, with the time of each line. The run has no npm or node on its PATH. A second run
 with them is its baseline.
+
+`--part commands` measures only how quickly commands start, and `--part clone` only the above.
 """
 
+import argparse
 import os
 import shutil
 import subprocess
@@ -15,6 +18,7 @@ import time
 from itertools import pairwise
 from pathlib import Path
 
+from scripts.benches import _command_times
 from scripts.benches._figure import at_most, figure
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -91,5 +95,9 @@ def measure(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as scratch:
-        measure(Path(scratch))
+    parts = {"clone": measure, "commands": _command_times.measure}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--part", action="extend", nargs="+", choices=parts)
+    for part in parser.parse_args().part or parts:
+        with tempfile.TemporaryDirectory() as scratch:
+            parts[part](Path(scratch))

@@ -10,7 +10,7 @@ import structlog
 import trio
 from typer.testing import CliRunner
 
-from keeper.cli.common.reload import is_running
+from keeper.cli.common.keeper_api import is_running
 from keeper.cli.main import app
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store

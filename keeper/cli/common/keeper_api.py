@@ -1,14 +1,14 @@
 """Ask a running keeper over HTTP, and make sure that it is the keeper of this home."""
 
+import fcntl
 import json
 import shlex
 from pathlib import Path
 from typing import Any
 
-from keeper.cli.common.reload import is_running
 from keeper.common.errors import RemoteFault, UnreachableError
-from keeper.node.supervisor import LOCK_FILE
 from keeper.settings.config import Config
+from keeper.settings.home_files import LOCK_FILE
 
 _WILDCARD_TO_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 nothing is bound
 
@@ -21,6 +21,18 @@ VERSION_WITHOUT_LOCK = "0.1.0"
 
 class PortTakenError(UnreachableError):
     """A home's HTTP port answers although no keeper runs in that home."""
+
+
+def is_running(home: Path) -> bool:
+    """Return whether a keeper holds the home's lock."""
+    try:
+        with (home / LOCK_FILE).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except FileNotFoundError:
+        return False
+    return False
 
 
 def dashboard_url(host: str, port: int) -> str:

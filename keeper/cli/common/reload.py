@@ -1,12 +1,10 @@
 """Apply a change of `keeper.toml` to the keeper that runs in that directory (its home), if any."""
 
-import fcntl
 import time
-from pathlib import Path
 
+from keeper.cli.common.keeper_api import is_running
 from keeper.common.errors import ConfigError
 from keeper.node import reload
-from keeper.node.supervisor import LOCK_FILE
 from keeper.settings.config import Config
 
 TIMEOUT_S = 20.0
@@ -14,18 +12,6 @@ TIMEOUT_S = 20.0
 NOT_RUNNING = "No keeper is running in this home; the change applies when `keeper run` starts."
 APPLIED = "The running keeper has read the change; no restart is needed."
 RESTART = "Restart the running keeper to apply the change."
-
-
-def is_running(home: Path) -> bool:
-    """Return whether a keeper holds the home's lock."""
-    try:
-        with (home / LOCK_FILE).open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    except FileNotFoundError:
-        return False
-    return False
 
 
 def apply(settings: Config) -> str:

@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.keeper_api import is_running
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import amount_option
@@ -16,7 +17,6 @@ from keeper.cli.common.output import (
     print_json,
     print_rows,
 )
-from keeper.cli.common.reload import is_running
 from keeper.cli.guard.groups import GroupName, named_group
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError

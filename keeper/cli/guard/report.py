@@ -10,9 +10,8 @@ from dataclasses import dataclass
 
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.common.keeper_api import ask_if_running
+from keeper.cli.common.keeper_api import ask_if_running, is_running
 from keeper.cli.common.output import print_json, print_rows
-from keeper.cli.common.reload import is_running
 from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.units import PPM

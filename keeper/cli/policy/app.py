@@ -19,7 +19,7 @@ from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
-from keeper.cli.policy import backtest, compare, control, convert, records, sweep
+from keeper.cli.policy import backtest, compare, control, convert, new, records, sweep
 from keeper.cli.policy.options import (
     ConfigFile,
     DataOption,
@@ -38,7 +38,7 @@ from keeper.settings.config import load
 from keeper.settings.promotion import promote_home
 from policies.api import Kind, MarketView
 from policies.authoring import check as checks
-from policies.authoring import sample_views, scaffold
+from policies.authoring import sample_views
 from policies.backtest import runner as backtests
 from policies.backtest.recorded import is_recorded
 from policies.data.series import ReadOptions
@@ -109,26 +109,6 @@ def _first_views_with_work(record: Path, label: str) -> list[MarketView]:
         if len(views) > 1 or len(views := list(islice(views_in(record, venue), 200))) > 1:
             break
     return views
-
-
-@app.command()
-def new(
-    name: Annotated[str, typer.Argument(help="Lower-case Python name, such as half_close.")],
-    kind: Annotated[Kind, typer.Option(help="The kind of policy.")] = Kind.LIQUIDATION,
-    folder: Annotated[Path, typer.Option(help="The parent directory.")] = Path(),
-    as_json: JsonFlag = False,
-) -> None:
-    """Write a package with a working policy, a test, a configuration and a README."""
-    with user_errors():
-        files = scaffold.write(folder, name, kind)
-    title = "".join(part.capitalize() for part in name.split("_"))
-    target = f"{folder / name / name}.py:{title}"
-    if as_json:
-        print_json({"files": [str(file) for file in files], "policy": target})
-        return
-    print_rows(f"made {folder / name}", [(file.name, file) for file in files])
-    console().print(f"next: keeper policy check {target}", soft_wrap=True)
-    console().print(f"on a devnet: keeper network join DIR --policy {target}", soft_wrap=True)
 
 
 @app.command(name="list")
@@ -229,6 +209,7 @@ def check(
         raise typer.Exit(1)
 
 
+app.command()(new.new)
 app.command()(convert.convert)
 app.command()(backtest.backtest)
 app.command()(compare.compare)

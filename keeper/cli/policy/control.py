@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from keeper.cli.common.keeper_api import is_running
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
-from keeper.cli.common.reload import is_running
 from keeper.cli.policy.options import user_errors
 from keeper.common.errors import ConfigError
 from keeper.policy_runtime.swap import SwapAnswer, SwapRequest

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from keeper.common.formatting import chain_name, count, sentence, truncated_dollars
-from keeper.guard.protection import ProtectionState
+from keeper.guard.protection_state import ProtectionState
 from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import policy_modes_text
 

@@ -7,7 +7,6 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
@@ -15,6 +14,7 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.waits import QUIET_FILL_S
 from keeper.trader.account.state import pending_orders, read_venue
 from keeper.trader.account.triggers import MAX_READ_ORDERS
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.connection.waits import fill_s

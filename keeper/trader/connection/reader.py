@@ -15,12 +15,13 @@ from keeper.chain.evm.codec import to_hex
 from keeper.chain.log_ranges import LogSpan, read_logs
 from keeper.chain.port import Log
 from keeper.chain.rpc import Rpc, RpcError, malformed
-from keeper.chain.web3_contracts import call_data, decode_call_result
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8, symbol_text
+from keeper.contracts import decode_result
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import refusal
 
 if TYPE_CHECKING:
@@ -238,7 +239,7 @@ class NetworkReader(ABC):
         """Like `read`, at a block's tag or hexadecimal number."""
         raw = self.call(chain, to, call_data(contract, function, *args), block)
         try:
-            return decode_call_result(contract, function, raw)
+            return decode_result(contract, function, raw)
         except DecodingError:
             raise wrong_contract(chain, to, function) from None
 

@@ -11,7 +11,6 @@ from functools import partial
 
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId, symbol_text
@@ -26,6 +25,7 @@ from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Missing, Statement, read_statement
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.trader.venue.credit import lower_credit, without_unused

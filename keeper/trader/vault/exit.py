@@ -15,7 +15,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, get_args
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError, LocalError, UnreachableError
 from keeper.common.files import replace_file
@@ -26,6 +25,7 @@ from keeper.settings.waits import wait_text
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.queued_releases import queued_releases
 from keeper.trader.account.state import pending_orders, read_venue, vaults
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.connection.waits import waits_on

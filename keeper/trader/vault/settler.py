@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 from keeper.chain.evm import codec
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.hashing import keccak
@@ -19,6 +18,7 @@ from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
 from keeper.settings.network import ChainSpec, Token
 from keeper.trader.account.state import vaults
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection, ContractCall, hex_of

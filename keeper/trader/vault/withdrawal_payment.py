@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 
 from keeper.chain.port import Log
-from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
@@ -20,6 +19,7 @@ from keeper.margin.withdrawal_limits import largest_payment
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.request_delays import RequestDelay
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.connection.waits import waits_on

@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, ceil_div
@@ -28,6 +27,7 @@ from keeper.trader.account.request_delays import RequestDelay
 from keeper.trader.account.sealed import Missing
 from keeper.trader.account.state import needed_credit, pending_orders, read_venue
 from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.connection.waits import final_in_s, waits_on

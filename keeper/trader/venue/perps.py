@@ -11,7 +11,6 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts import topic
@@ -34,6 +33,7 @@ from keeper.trader.account.triggers import (
     refuse_ending,
     refuse_reached,
 )
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError, refusal
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction
 from keeper.trader.connection.waits import fill_s

@@ -1,4 +1,4 @@
-"""web3 encodes the traders' calls to the same bytes as the encoder of running keepers."""
+"""web3 encodes the deployer's calls to the same bytes as the encoder of running keepers."""
 
 import subprocess
 import sys

@@ -74,6 +74,24 @@ def test_everyday_commands_start_without_the_slowest_libraries():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "unused"),
+    [
+        ("status", {"eth_abi", "eth_utils", "numpy"}),
+        ("policy new", {"eth_abi", "eth_utils", "numpy"}),
+        ("trade account show", {"keeper.guard.setup.page_server", "web3"}),
+    ],
+)
+def test_a_quick_command_does_not_load_what_the_import_contracts_exempt(command, unused):
+    code = (
+        "import sys; from keeper.cli.main import app;"
+        f" app([*{command.split()}, '--help'], standalone_mode=False); print(*sys.modules)"
+    )
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {*unused, "keeper.guard.planner"} & {*loaded} == set()
+
+
+@pytest.mark.slow
 def test_a_commands_late_import_keeps_the_recursion_limit():
     code = (
         "import sys; from keeper.cli.main import app;"

@@ -12,7 +12,6 @@ from keeper.cli.common.loop import run_async, running_command
 from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.node.monitoring.alerts import Urgency
-from keeper.node.monitoring.notifier import Notifier, receiver_name, receivers_of
 from keeper.settings.sections import Notify
 
 FLUSH_S = 60
@@ -29,6 +28,9 @@ def notifications(urls: Sequence[str]) -> Iterator[Callable[[str, str], None] | 
     if not urls:
         yield None
         return
+    # The notifier imports a whole node.
+    from keeper.node.monitoring.notifier import Notifier, receiver_name, receivers_of
+
     for url in urls:
         try:
             receivers_of((url,))

@@ -14,11 +14,11 @@ from keeper.bridges.port import AttestedBridge, Crossing, Stage
 from keeper.bridges.tracking import TrackedTransfer
 from keeper.chain.evm import codec
 from keeper.chain.gas_estimates import MARGIN_PPM, CallKind
-from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.units import ppm_ceil
 from keeper.trader.account import state as account
+from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.steps import TransferStep
