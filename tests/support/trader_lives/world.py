@@ -21,7 +21,6 @@ from unittest.mock import patch
 
 import trio
 
-from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
@@ -37,6 +36,7 @@ from keeper.network.deploy.contract_calls import creation
 from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
+from keeper.trader.connection.call_data import call_data
 from keeper.web.client import get_json
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
