@@ -89,8 +89,9 @@ class Limits:
 
     Flood: anyone can take all places of `followers` at no cost. The next follower is turned away,
     and reports that. Keepers need no such place, and `connections` has room for them besides.
-    Beyond `follower_requests_at_once`, a request that would wait is refused as busy, and the oldest
-    large response of the busiest follower is cancelled.
+    Beyond `follower_requests_at_once`, followers take turns at a slow handler. A request without a
+    turn in `request_read_s` is refused as busy. The oldest large response of the busiest follower
+    is cancelled.
     """
 
     frame_bytes: int = 512 * 1024 + 1

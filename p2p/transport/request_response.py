@@ -12,6 +12,7 @@ import inspect
 import math
 from collections import Counter
 from collections.abc import Awaitable
+from weakref import WeakValueDictionary
 
 import trio
 from libp2p.abc import INetStream
@@ -103,12 +104,17 @@ class RequestServer:
         self._gate = gate
         self._handlers: dict[StreamProtocol, Handler] = {}
         self._running: Counter[bytes] = Counter()
-        self._waiting: Counter[StreamProtocol] = Counter()
+        self._places: dict[StreamProtocol, trio.Semaphore] = {}
+        self._queuing: WeakValueDictionary[tuple[StreamProtocol, bytes], trio.Lock] = (
+            WeakValueDictionary()
+        )
         self._follower_slots = FairSlots[bytes](gate.limits.follower_requests_at_once)
 
     def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
         """Set the handler of a protocol."""
         self._handlers[protocol] = handler
+        places = trio.Semaphore(self._gate.limits.follower_requests_at_once)
+        self._places.setdefault(protocol, places)
 
     async def handle(self, protocol: StreamProtocol, stream: INetStream) -> None:
         """Serve one request.
@@ -149,19 +155,24 @@ class RequestServer:
     async def _result(
         self, protocol: StreamProtocol, peer: bytes, result: bytes | Awaitable[bytes]
     ) -> bytes | None:
-        """Return a handler's result, or None if too many followers wait for that handler."""
+        """Return a handler's result, or None if a follower got no place at it in time."""
         if not inspect.isawaitable(result):
             return result
-        is_follower = self._gate.role(peer) is Role.FOLLOWER
-        if is_follower and self._waiting[protocol] >= self._gate.limits.follower_requests_at_once:
-            if inspect.iscoroutine(result):
-                result.close()
-            return None
-        self._waiting[protocol] += is_follower
-        try:
+        if self._gate.role(peer) is not Role.FOLLOWER:
             return await result
+        places, has_place = self._places[protocol], False
+        try:
+            with trio.move_on_after(self._gate.limits.request_read_s):
+                # One request of each follower is in the queue, so that followers take turns.
+                async with self._queuing.setdefault((protocol, peer), trio.Lock()):
+                    await places.acquire()
+                    has_place = True
+            return await result if has_place else None
         finally:
-            self._waiting[protocol] -= is_follower
+            if has_place:
+                places.release()
+            elif inspect.iscoroutine(result):
+                result.close()
 
     async def _respond(self, peer: bytes, stream: INetStream, answer: bytes) -> None:
         """Send a response. A follower's large one needs a slot, which a slow reader can lose."""

@@ -302,6 +302,42 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("crowd", [4, 24])
+async def test_followers_that_take_every_place_do_not_keep_another_out(
+    autojump_clock: MockClock, crowd: int
+) -> None:
+    limits = Limits()
+    gate = Gate(id_of(0), limits, Metrics(), trio.current_time, lambda _p, _r: None)
+    answerer, turn, served = RequestServer(gate), trio.Lock(), list[bytes]()
+
+    async def in_turn(peer: bytes, _frame: bytes) -> bytes:
+        async with turn:
+            await trio.sleep(0.1)
+        served.append(peer)
+        return b""
+
+    async def ask(follower: int) -> None:
+        question = PartialRequest()
+        question.said, question.peer_id = [b"\0\0\0\x01?"], ID(id_of(follower))
+        await answerer.handle(StreamProtocol.TABLE, question)  # type: ignore[arg-type]
+
+    async def keep_asking(follower: int) -> None:
+        while True:
+            nursery.start_soon(ask, follower)
+            await trio.sleep(0.21)
+
+    answerer.serve(StreamProtocol.TABLE, in_turn)
+    async with trio.open_nursery() as nursery:
+        for follower in range(10, 10 + crowd):
+            nursery.start_soon(keep_asking, follower)
+            await trio.sleep(0.21 / crowd)
+        for _ in range(10):
+            await trio.sleep(3.07)
+            await ask(9)
+        nursery.cancel_scope.cancel()
+    assert served.count(id_of(9)) == 10
+
+
 @pytest.mark.parametrize(
     ("error", "charged"), [(StoreError("damaged"), []), (KeyError(), [Reason.MALFORMED])]
 )
