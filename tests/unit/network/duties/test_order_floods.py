@@ -11,7 +11,13 @@ from keeper.network.duties.due_calls.submission import by_transaction
 from keeper.node.monitoring import overdue
 from keeper.node.monitoring.kinds import ALERT_KINDS
 from tests.support.due_calls import run_member
-from tests.unit.network.duties.test_trigger_duty import ETH_USD, FEE, Venue, account_id
+from tests.unit.network.duties.test_trigger_duty import (
+    ETH_USD,
+    FEE,
+    TRIGGER_LIMIT,
+    Venue,
+    account_id,
+)
 
 CROWD = range(10_000, 11_000)
 PRICED_AFTER_S = 32
@@ -89,3 +95,34 @@ def test_no_kind_of_larger_order_keeps_an_older_opening_from_being_simulated(dec
     terms = {"stake_uusd": 10**10, "opened": 2, decoy: 10**10}
     calls.update([*(fill(number, **terms) for number in CROWD), opening], now=0)
     assert opening in calls.to_simulate("head", now=1)
+
+
+async def test_an_opening_is_filled_beside_newer_larger_ones_triggers_and_closes(
+    autojump_clock, monkeypatch
+):
+    monkeypatch.setattr(schedule, "BATCH_SIZE", 8)
+    venue = Venue()
+
+    def open_position(number, dollars):
+        size = dollars * venue.unit // 1_000
+        venue.emit((ORDERED_TOPIC, account_id(number)), 1, ETH_USD, size, 0, 0)
+
+    async def flood():
+        await trio.sleep(20)
+        for number in CROWD[:200]:
+            open_position(number, 100_000)
+            venue.close(number + 1_000, 100_000)
+            venue.close(number + 2_000, 100_000, TRIGGER_LIMIT)
+        await trio.sleep(PRICED_AFTER_S - 20)
+        venue.fees_of = {account_id(1): [FEE]}
+        while True:
+            venue.emit((bytes(32),))  # a new block
+            await trio.sleep(POLL_S)
+
+    open_position(1, 50_000)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(flood)
+        seconds = PRICED_AFTER_S + 3 * POLL_S
+        sent = await run_member(venue.setting, venue, seconds, venue.snapshot, size=1)
+        nursery.cancel_scope.cancel()
+    assert {request.data[4:36] for request in sent} == {account_id(1)}
