@@ -1,6 +1,8 @@
 """Orders, closes and previews beside pending orders and a flow's locked legs, at real venues."""
 
 import json
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -321,3 +323,25 @@ def test_a_close_beside_a_flow_says_that_the_flow_still_opens(moving, folder):
     assert preview.health_ppm is not None
     assert warning in client.execute(intent).detail
     assert warning in str(client.show().warnings)
+
+
+def test_the_opening_of_a_killed_command_counts_no_longer(net, folder):
+    client, keeper = net
+    order(client, 1)
+    files = ["--network", str(folder), "--key", str(folder / "key")]
+    line = f"trade account order ETH-USD 4 --chain {VENUE}".split()
+    command = [sys.executable, "-m", "keeper", *line, *files]
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL) as process:
+        try:
+            while not client.show().pending:
+                assert process.poll() is None
+                time.sleep(0.2)
+            intent, preview = plan(client, "close", "100%")
+        finally:
+            process.kill()
+    assert preview.size == -5 * E8
+    keeper.skip_credits(VENUE)
+    intent = client.execute(intent)
+    assert (intent.state, held(client)) == ("completed", 0), intent.detail
+    assert client.show().pending == ()
+    assert not list(client.state_dir.glob("unsent-*"))

@@ -20,6 +20,7 @@ from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.unsent import announced
 from keeper.trader.connection.session import ContractCall
+from keeper.trader.history.unhedged import unhedged_warnings
 from keeper.trader.protection import watch as protection
 from keeper.trader.venue.trigger_limits import limit_of
 from keeper.trader.venue.trigger_outlook import TriggerOutlook
@@ -88,6 +89,29 @@ def wait():
     pass
 
 
+def switch_off(client, chain):
+    """Make a venue's feed revert, as one does that its operator has retired."""
+    link = client.connection
+    (feed,) = (one for one in link.chain(chain).feeds if one.market == symbol("ETH-USD"))
+    link.request(chain, "anvil_setCode", f"0x{feed.address.hex()}", "0x5f5ffd", decode=str)
+
+
+def wind_down(client, chain):
+    link = client.connection
+    call = encode_call("Perps", "wind_down", link.account, symbol("ETH-USD"))
+    link.send(chain, [ContractCall(link.address(link.chain(chain), "Perps"), call)], "")
+
+
+def retire(client, keeper):
+    """Let three days pass in which only the feed of `OTHER_VENUE` publishes."""
+    link = client.connection
+    later = max(link.head(chain.id).timestamp for chain in link.chains) + FEED_RETIRED_S + 60
+    for chain in link.chains:
+        link.request(chain.id, "evm_mine", later, decode=str)
+    keeper.publish(OTHER_VENUE, 3_240)
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+
+
 def test_any_machine_shows_that_one_side_has_closed_until_the_owner_acts(net, folder, tmp_path):
     client, keeper = net
     assert "ONE SIDE CAN CLOSE ALONE" in str(hedge(client).cautions)
@@ -153,22 +177,15 @@ def test_a_protection_reports_the_open_side_and_closes_it_only_if_asked(net, mon
 
 def test_a_stopped_feed_is_named_before_its_wind_down_and_the_open_side_after_it(net):
     client, keeper = net
-    link = client.connection
     client.order("ETH-USD", 2, chain=VENUE)
     client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
     assert "STOPPED FEED" not in str(client.show().warnings)
-    for chain in link.chains:
-        link.request(
-            chain.id, "evm_mine", link.head(chain.id).timestamp + FEED_RETIRED_S + 60, decode=str
-        )
-    keeper.publish(OTHER_VENUE, 3_240)
-    finalize(client, HUB, VENUE, OTHER_VENUE)
+    retire(client, keeper)
     (warning,) = (text for text in client.show().warnings if "STOPPED FEED" in text)
     assert "close the long there at its last price of $3,000.00 on 20" in warning
     assert "the short" not in warning
     assert warning in client.plan_protection(close_other_side=True).cautions
-    call = encode_call("Perps", "wind_down", link.account, symbol("ETH-USD"))
-    link.send(VENUE, [ContractCall(link.address(link.chain(VENUE), "Perps"), call)], "")
+    wind_down(client, VENUE)
     assert f"the equity is then {dollars(client.show().equity_uusd)[:-2]}" in warning
     assert "a wind-down closed the ETH-USD long" in unhedged(client)[0]
 
@@ -188,6 +205,7 @@ def test_the_other_side_stays_while_an_opening_is_still_to_come(net, monkeypatch
             link.send(VENUE, [ContractCall(link.address(link.chain(VENUE), "Perps"), call)], "")
         statuses, _ = watch(client, monkeypatch, plan, wait, wait)
     assert ("a running command" if is_local else "a request for credit") in statuses[-1][1]
+    assert "this command closes" not in statuses[-1][1]
     assert sizes(client) == {OTHER_VENUE: -2 * E8}
 
 
@@ -319,3 +337,42 @@ def test_a_protection_says_when_its_budget_is_spent(net, monkeypatch):
 def test_the_command_takes_keepers_and_the_option_for_a_hedge(net, run, answers):
     result = run(f"intent protect --close-other-side --api {answers['url']} --for 0 --yes")
     assert (result.exit_code, "close the other side" in result.stderr) == (0, True)
+
+
+def test_a_feed_that_reverts_is_named_before_its_wind_down_and_the_open_side_after_it(net):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
+    switch_off(client, VENUE)
+    (warning,) = (text for text in client.show().warnings if "STOPPED FEED" in text)
+    assert "the long there at the price of the last trade, three days after" in warning
+    assert "the short" not in warning
+    assert warning in client.plan_protection(close_other_side=True).cautions
+    wind_down(client, VENUE)  # this only starts the three days
+    retire(client, keeper)
+    assert warning in client.show().warnings
+    wind_down(client, VENUE)
+    assert "STOPPED FEED" not in str(client.show().warnings)
+    assert "a wind-down closed the ETH-USD long" in unhedged(client)[0]
+
+
+@pytest.mark.parametrize("is_liquidated", [False, True])
+def test_a_forced_close_of_a_position_older_than_the_events_read_is_not_missed(
+    net, monkeypatch, is_liquidated
+):
+    client, keeper = net
+    client.order("ETH-USD", 2, chain=VENUE)
+    client.order("ETH-USD", 2, chain=OTHER_VENUE, short=True)
+    client.connection.request(VENUE, "anvil_mine", 200, decode=str)
+    if is_liquidated:
+        keeper.liquidate(VENUE, E8)
+    else:
+        retire(client, keeper)
+        wind_down(client, VENUE)
+    statement = read_statement(client.connection)
+    monkeypatch.setattr("keeper.trader.account.logs.LOG_SPAN", 64)
+    monkeypatch.setattr("keeper.trader.account.logs.MAX_QUERIES", 2)
+    logs = AccountLogs(client.connection)
+    first, *_, last = (str(unhedged_warnings(logs, statement)) for _ in range(5))
+    assert "unknown whether one side of a hedge" in first
+    assert f"{1 if is_liquidated else 2} of the short" in last

@@ -21,6 +21,7 @@ from keeper.contracts.records.perps import (
     FILLED_TOPIC,
     ORDERED_TOPIC,
     POSITION_TOPIC,
+    REALISED_TOPIC,
     TRIGGER_SET_TOPIC,
     logged_trigger,
 )
@@ -129,6 +130,14 @@ def _in_market(
 ) -> UnhedgedSide | None:
     sizes = dict.fromkeys(read, 0) | {position.chain: position.size for position in held}
     market = symbol(held[0].market)
+    for chain, logs in read.items():
+        may_be_hedge = any(position.chain != chain for position in held)
+        has_orders = connection.spec.contracts_on(chain).delays_orders
+        if may_be_hedge and has_orders and logs.unread and _starts_with_forced_close(logs, market):
+            raise UnreachableError(
+                f"{_FORCED} has reduced {held[0].market} on chain {chain}, and the earlier events"
+                " are not read yet"
+            )
     events = [
         _events(connection, logs.runs[-1], market, sizes[chain], statement.heads[chain].number)
         for chain, logs in read.items()
@@ -147,6 +156,16 @@ def _in_market(
         return None
     positions = tuple(position for position in held if position.size * side > 0)
     return UnhedgedSide(positions, size, close.cause, close.block)
+
+
+def _starts_with_forced_close(logs: ChainLogs, market: bytes) -> bool:
+    """Return whether a market's first event is a close without an order. It lacks the old size."""
+    *_, run = logs.runs or [()]
+    for at, log in enumerate(run):
+        if log.topics[0] == POSITION_TOPIC and log.topics[2] == market:
+            later = {one.topics[0] for one in run[at:] if one.transaction == log.transaction}
+            return REALISED_TOPIC in later and FILLED_TOPIC not in later
+    return False
 
 
 def _events(

@@ -66,11 +66,12 @@ class HedgeWatch:
             )
             venue = self._connection.chain(side.positions[0].chain)
             is_closing = side.is_fired and open_s <= fill_s(self._connection, venue) + OVERDUE_S
+            problem = ""
             if closes and not is_closing and open_s >= CONFIRM_S:
                 if not (problem := self._close(side, inputs, now)):
                     continue
                 problems.append(f"the other side of the hedge is not closed: {problem}")
-            texts.append(side.text(closes=bool(closes)))
+            texts.append(side.text(closes=bool(closes) and not problem))
             announced += [] if is_closing else [side.closed_in]
         return HedgeCheck("; ".join(texts), tuple(announced), "; ".join(problems))
 
