@@ -8,10 +8,13 @@ from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.schedule import Schedule
 from keeper.network.epoch.committee_files import epochs_without_backup
 from keeper.network.epoch.manager import EpochManager
+from keeper.network.epoch.pending_keys import PendingKey
 from keeper.network.epoch.records import FIND_RECORD, recover_command
 
 FILES_S = 5.0
 """The interval for reading which records a backup holds."""
+MAX_INDEX_LAG_S = 12 * 3_600
+"""More than any chain's finality, and less than the default timelock of a committee change."""
 BACK_UP = Remedy("Create a backup, and move it to another machine:", "keeper backup create FILE")
 WITHDRAW = Remedy(
     "Ask all traders and lenders to withdraw now, because the old key expires on the chain that has"
@@ -77,7 +80,7 @@ class KeyConditions:
         keys, state = epochs.records.pending_keys(), epochs.rotation()
         if not keys or not keys[0].lacking_on:
             return ok("keys_differ")
-        if state is None:
+        if state is None or self._may_miss_proposal(keys[0]):
             return unknown("keys_differ")
         if [key.group_key for key in keys] == [state.group_key]:
             return ok("keys_differ")
@@ -90,3 +93,12 @@ class KeyConditions:
             " withdraw."
         )
         return bad("keys_differ", "", cause, step)
+
+    def _may_miss_proposal(self, key: PendingKey) -> bool:
+        """Return whether each chain that lacks a key is indexed only up to a much earlier time."""
+        times = {
+            chain: final.timestamp
+            for chain, watcher in self._epochs.parts.watchers.items()
+            if (final := watcher.index.newest)
+        }
+        return max(times[chain] for chain in key.lacking_on) < max(times.values()) - MAX_INDEX_LAG_S

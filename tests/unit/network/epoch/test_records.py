@@ -37,8 +37,10 @@ class Keeper:
         self.tables, self.state = dict.fromkeys((A, B), EMPTY_TABLE), Rotation(1, 0)
         for chain in self.tables:
             self.propose(chain, self.key)
+        self.finals = {chain: SimpleNamespace(timestamp=READY_AT) for chain in self.tables}
+        watchers = {chain: Mock(**{"index.newest": one}) for chain, one in self.finals.items()}
         self.parts = SimpleNamespace(
-            network=NETWORK, p2p=net, store=Store(":memory:"), keys=net.keys
+            network=NETWORK, p2p=net, store=Store(":memory:"), keys=net.keys, watchers=watchers
         )
         Journal(self.parts.store).store_committee(net.committee)
         self.registry = SimpleNamespace(
@@ -118,6 +120,16 @@ async def test_a_chain_without_the_installed_key_raises_an_alert(keeper, autojum
     assert not await keeper.alerts_after(10), "the members propose it there"
     keeper.install(B, 9)
     assert "cannot be completed" in (await keeper.alerts_after(10))["keys_differ"].cause
+
+
+@pytest.mark.parametrize(("behind_s", "is_raised"), [(3_600, True), (2 * 86_400, False)])
+async def test_an_index_from_before_the_proposal_is_no_evidence_of_different_keys(
+    keeper, autojump_clock, behind_s, is_raised
+):
+    keeper.install(A, keeper.key)
+    keeper.tables[B] = EMPTY_TABLE
+    keeper.finals[B].timestamp -= behind_s
+    assert ("keys_differ" in await keeper.alerts_after(10)) is is_raised
 
 
 @pytest.mark.parametrize("is_activated", [False, True])
