@@ -56,7 +56,10 @@ class PendingKey(NamedKey):
             )
         start = "Only a new key ceremony replaces that key, and"
         if state and state.selected:
-            return f"{start} it needs every selected keeper. Start them all before the deadline."
+            return (
+                f"{start} it needs every selected keeper. Before the deadline, start them all, or"
+                " bond and run another keeper in place of one that is lost."
+            )
         return (
             f"{start} none is under way. Before the deadline, bring the newcomer back, or bond and"
             " run another keeper that qualifies for a seat."

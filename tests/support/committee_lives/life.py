@@ -30,8 +30,8 @@ CHANGE_S = 150
 """The running time in which members must propose or activate a committee change."""
 NEW_KEY_S = 60
 """The running time in which members that have resumed would generate and propose a key."""
-MAX_HOURS = 4
-"""The wait for a ceremony that lacks a keeper to end."""
+MAX_CEREMONIES = 2
+"""The first ceremony may wait for a lost keeper, which is then barred from the second."""
 SEAL_DELAY_GOAL_S = 60
 CEREMONY_MESSAGES = 12
 """A member of four receives at least this many messages in a ceremony."""
@@ -303,18 +303,17 @@ class Life:
             await self._checker.pages()
             return lost not in await self._pending_keys()
 
-        for _ in range(MAX_HOURS):
-            if await self._operators.are_advised("bond and run another keeper"):
-                self._note("the operators bond another keeper")
-                await self._newcomer()
-                await self._pass()
-                await until(is_replaced, CHANGE_S)
+        if await self._operators.are_advised("bond and run another keeper"):
+            self._note("the operators bond another keeper")
+            await self._operators.back_up(await self._newcomer())
+        for _ in range(MAX_CEREMONIES):
+            await self._pass()  # a ceremony that lacks a keeper times out meanwhile
+            if await until(is_replaced, CHANGE_S):
                 break
-            await self._pass(HOUR_S)
-            await trio.sleep(NEW_KEY_S / 2)
-        if not await is_replaced():
+        else:
             self._checker.fail(f"Advice: the lost key stays: {await self._checker.pages()}")
             raise LifeEnded
+        await self._leave(newcomer)
         await self._pass()
         await self._checker.recover()
 

@@ -91,7 +91,7 @@ async def test_a_pending_key_raises_an_alert_until_a_peer_supplies_it(keeper, au
     ("is_selected", "agreed", "is_installed", "advice"),
     [
         (False, 0, False, "bond and run another keeper"),
-        (True, 0, False, "needs every selected keeper"),
+        (True, 0, False, "start them all, or bond and run another keeper"),
         (True, 9, False, "agreed on another key"),
         (True, 9, True, "only its record helps"),
     ],
