@@ -233,7 +233,8 @@ def test_an_upgrade_preserves_every_position_and_balance(
     assert (report["rule_sets"], report["keepers_upgraded"]) == (rule_sets, 4 if commit else 0)
     assert report["contract_version"] == contracts
     assert any("early credit" in defect for defect in report["contract_defects"]) == (contracts < 5)
-    assert (report["positions_kept"], report["positions_changed"]) == (60, 0)
+    assert (report["positions_kept"], report["positions_changed"]) == (60 + (contracts > 5), 0)
+    assert contracts < 6 or report["requests_in_flight"]["loans"] > 1
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0
     assert report["owned_alike"] > 24
     assert report["equities_while_moving"] == 1

@@ -127,6 +127,7 @@ _UPGRADE: Lines = {
     "keepers_upgraded": ("Keepers that ran the old program", _number),
     "positions_kept": ("Positions preserved", _number),
     "positions_changed": ("Positions changed", _number),
+    "requests_in_flight": ("Served through the upgrade", _named(_number)),
     "owned_alike": ("Balances preserved", _number),
     "owned_otherwise": ("Balances changed", _number),
     "left_in_old_vaults": ("Left in the old vaults", lambda units: count(units, "base unit")),

@@ -1,5 +1,6 @@
 """Take a running network to this release and its newest rules, as the upgrade guide describes."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -18,7 +19,9 @@ WATCHED_VIEWS = 10
 """The views that every keeper must seal after each step."""
 
 
-async def change_release(cluster: Cluster, announce: Announce) -> dict[str, Any]:
+async def change_release(
+    cluster: Cluster, announce: Announce, on_changed: Callable[[], None] = lambda: None
+) -> dict[str, Any]:
     """Upgrade the keepers one by one, then the rules, and report what became of the positions."""
     before = await _positions(cluster)
     outdated = [keeper for keeper in cluster.keepers if keeper.command != keeper_command()]
@@ -37,6 +40,7 @@ async def change_release(cluster: Cluster, announce: Announce) -> dict[str, Any]
             transaction("Breaker", breaker, "propose_parameters", proposal)
         )
         await _wait_for_views(cluster, number)
+    on_changed()
     await wait_until_idle(cluster, "the end of the new rules' first tasks", 60)
     after = await _positions(cluster)
     versions: dict[str, int] = {}

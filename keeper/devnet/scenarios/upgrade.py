@@ -1,6 +1,7 @@
 """Scenario: an older network gets the newest rules and new vaults, and no balance changes.
 
 positions are open ─▶ keepers upgrade ─▶ each later rule set begins, and closes no position
+   from contract version 6 on, one owner's loans, withdrawals and stop loss are in flight meanwhile
    a large withdrawal is queued, one request is refused
    new vaults ─▶ guards ─▶ votes ─▶ delay ─▶ keepers move every balance while one chain is halted
    total equity is the same in every view, and every account owns the same afterwards
@@ -29,9 +30,10 @@ from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
+from keeper.devnet.scenarios.in_flight import InFlight
 from keeper.devnet.scenarios.liquidation import MARKET, Announce, Options, until
 from keeper.devnet.scenarios.rule_change import change_release
-from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
+from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders, venue_chain
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.contracts import deploy_successor
 from keeper.settings.network import ChainSpec
@@ -77,19 +79,26 @@ async def _play(
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
+    has_stops = cluster.spec.contracts_on(venue_chain(cluster).id).has_triggers
+    busy = [make_trader(cluster, len(traders) + 1, 10_000 * USD, PPM, price)] * has_stops
     actions, all_traders = (
-        TraderActions(cluster, traders),
-        TraderActions(cluster, [*traders, saver]),
+        TraderActions(cluster, [*traders, *busy]),
+        TraderActions(cluster, [*traders, *busy, saver]),
     )
     await liquidation.take_positions(cluster, actions, all_traders, options, announce)
-    await liquidation.wait_until_idle(cluster, "everything cleared", 60)
-    # A payout changes balances, so the trading fees are paid out before the comparison starts.
-    await until("the payout of the members' fees", partial(_fees_paid, cluster), 90)
-    await liquidation.wait_until_idle(cluster, "the payout in a final view", 60)
+    await _settle(cluster)
     old = {spec.id: spec.vault for spec in cluster.contracts}
     before = await _read_holdings(cluster, [old], all_traders.traders)
 
-    release = await change_release(cluster, announce)
+    if busy:
+        release = await _change_beside(InFlight(cluster, feeds, *busy), announce)
+        # That owner has changed its own balances, the pool's and those that fees go to.
+        idle = {trader.account for trader in (*traders, saver)}
+        since = await _read_holdings(cluster, [old], all_traders.traders)
+        kept = {place: amount for place, amount in before.by_account.items() if place[1] in idle}
+        before = replace(since, by_account={**since.by_account, **kept})
+    else:
+        release = await change_release(cluster, announce)
     announce("a large withdrawal is queued, and one that would leave too little margin is refused")
     await all_traders.request_withdrawals([saver], WITHDRAWAL_PPM)
     await all_traders.request_withdrawals(traders[:1], PPM)
@@ -132,6 +141,24 @@ async def _play(
     report["failed"] += _failed(report)
     report["ok"] = not report["failed"]
     return report
+
+
+async def _settle(cluster: Cluster) -> None:
+    """Wait until nothing changes a balance, as the payout of the trading fees does."""
+    await liquidation.wait_until_idle(cluster, "everything cleared", 60)
+    await until("the payout of the members' fees", partial(_fees_paid, cluster), 90)
+    await liquidation.wait_until_idle(cluster, "the payout in a final view", 60)
+
+
+async def _change_beside(owner: InFlight, announce: Announce) -> dict[str, Any]:
+    """Change the release while an owner lends and withdraws, and then let its stop fire."""
+    await owner.prepare()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(owner.lend_and_withdraw, upgraded := trio.Event())
+        release = await change_release(owner.cluster, announce, upgraded.set)
+    release |= await owner.finish(announce)
+    await _settle(owner.cluster)
+    return release
 
 
 def _failed(report: Mapping[str, Any]) -> list[str]:
