@@ -90,9 +90,8 @@ class InFlight:
         await until("the stop's fill", is_closed, 120)
         for index in range(1, self.rounds + 1):
             await until(f"the shares of loan {index}", partial(self._has_shares, index), 60)
-        return {
-            "requests_in_flight": {"loans": self.rounds, "withdrawals": self.rounds, "stops": 1}
-        }
+        served = {"loans": self.rounds, "withdrawals": self.rounds, "stops": 1}
+        return {"requests_in_flight": served}
 
     async def _has_shares(self, index: int) -> bool:
         """Return whether an account's shares are worth its loan, within 1 %."""
