@@ -63,6 +63,12 @@ class Fact:
     positions: OmitDefault[tuple[tuple[bytes, BigInt, BigInt, BigInt], ...]] = ()
     realised: OmitDefault[tuple[BigInt, ...]] = ()
 
+    def follows(self, earlier: "Fact") -> bool:
+        """Return whether new blocks or a later cut explain the difference, without a reorg."""
+        if self.level != earlier.level:
+            return self.level > earlier.level
+        return {*self.positions, *self.realised} <= {*earlier.positions, *earlier.realised}
+
 
 NO_FACT = Fact(0)
 """What a member reports for an agreed fact of which it sees no event."""

@@ -93,7 +93,7 @@ def member_report(
     is_dust, stake = _dust_test(snapshot, amounts), stakes_in(snapshot)
     corrections = sorted(
         (entry for entry in _corrections(agreed, chains, confirmed) if not is_dust(*entry)),
-        key=lambda entry: (entry[1].level > agreed[entry[0]].level, -stake(entry[0][2]), entry),
+        key=lambda entry: (entry[1].follows(agreed[entry[0]]), -stake(entry[0][2]), entry),
     )
     asking = {account for _, account, _, _ in waiting}
     deposits = _new_deposits(rules_of(setting.rule_set), agreed, values, asking)
@@ -109,7 +109,7 @@ def member_report(
     # Silence confirms a fact, which must not happen after a reorg. One that is only outdated may
     # stand, because anyone could otherwise end all of a chain's facts with many small changes.
     unconfirmed = {
-        key[1] for key, fact in corrections if key not in facts and fact.level <= agreed[key].level
+        key[1] for key, fact in corrections if key not in facts and not fact.follows(agreed[key])
     }
     confirms = tuple(sorted(chains.keys() - unconfirmed))
     encoded = REPORT_CODEC.encode(MemberReport(confirms, requests, facts, view))

@@ -1,5 +1,7 @@
 """Exact cases of what a member reads above the cut, and of what its report has room for."""
 
+import itertools
+import random
 from dataclasses import replace
 
 import pytest
@@ -379,3 +381,28 @@ def test_a_small_answer_does_not_overtake_a_more_urgent_one_that_must_wait(monke
     unhealthy = [position(padded(number), (4 - number) * UNIT) for number in (1, 2, 3)]
     recent = read(trade(1), *(trade(2, market) for market in range(3)), trade(3))
     assert list(report(recent, *unhealthy).facts) == [key(TRADES)]
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_without_a_reorg_no_new_log_cut_or_flood_withholds_confirmation(monkeypatch, seed):
+    rng = random.Random(seed)
+    monkeypatch.setattr(member, "MAX_REPORT_BYTES", 20)  # no correction has room
+    monkeypatch.setattr(events, "MAX_LOGS", rng.choice((16, 99)))
+    logs = []
+    for block in range(-3, 6):
+        for market in rng.sample((ETH, BTC), rng.randrange(3)):
+            terms = rng.choice((1, 1, 2)), -block, block
+            logs.append(log(B, "Perps", (POSITION_TOPIC, 1, market), *terms, block=BLOCK + block))
+        if rng.random() < 0.5:
+            logs.append(log(B, "Perps", (REALISED_TOPIC, 1), block, block=BLOCK + block))
+        logs += [deposit((9 + block) * USD, block=block)] * rng.randrange(2)
+    for since, head in itertools.product(range(-4, 1), range(1, 6)):
+        earlier = read(*(one for one in logs if one[1].block <= BLOCK + head), since=since)
+        facts = earlier.facts_of(padded(1))
+        above_cut = read(*(one for one in logs if one[1].block <= BLOCK + head)).facts_of(padded(1))
+        agreed = {
+            at: fact
+            for at, fact in facts.items()
+            if at in above_cut and (at[0] is DEPOSITS or fact.level > BLOCK)
+        }
+        assert report(read(*logs, since=since), agreed=agreed).confirms == (B,)
