@@ -10,9 +10,10 @@ from statistics import median
 from keeper.settings.rules import RULE_SETS
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, B, trader
-from tests.support.slow_finality import SlowNetwork, main_parameters
+from tests.support.slow_finality import SlowNetwork, main_parameters, planned_parameters
 
 FINAL_S, BASELINE = 960, 3
+PLANNED_RATE = 30
 REQUESTS = 6_000
 """Requests of each kind: more than the goal, and fewer than the 9,360 that a queue holds."""
 
@@ -49,18 +50,26 @@ def last_liquidation() -> None:
     at_most(name, new[-1], "s", 65)
 
 
+def _burst(name: str, pool_usd: int, planned_rate: int, goal: int) -> SlowNetwork:
+    parameters = planned_parameters(FINAL_S, pool_usd, planned_rate)
+    network = SlowNetwork(FINAL_S, pool_usd=pool_usd, parameters=parameters)
+    times = _fall(network, 5_000, 5_000, FINAL_S)
+    at_least(name, len(times) / times[-1] if len(times) == 5_000 else 0, "liquidations/s", goal)
+    return network
+
+
 def burst_rate() -> None:
     """Print the liquidations a second with 5,000 unhealthy accounts, and a view's cost after it.
 
     All are liquidated before the first award is final. _scale_steady.py goes on beyond that.
+    One plan has no `liquidations_per_s`, and one asks for `PLANNED_RATE`.
     """
     name, pool_usd = "scale.backlog.burst", 1_000_000_000
     figure(f"{name}.pool", pool_usd, "USD")
     old = _fall(_network(BASELINE, pool_usd), 5_000, 5_000, FINAL_S)
     figure(f"{name}.baseline", len(old) / FINAL_S, "liquidations/s")
-    network = _network(RULE_SETS[-1], pool_usd)
-    new = _fall(network, 5_000, 5_000, FINAL_S)
-    at_least(name, len(new) / new[-1] if len(new) == 5_000 else 0, "liquidations/s", 20)
+    _burst(f"{name}.planned", pool_usd, PLANNED_RATE, goal=PLANNED_RATE)
+    network = _burst(name, pool_usd, 0, goal=20)
     awards, costs = network.competition.awards, []
     per_dollar = USD * network.parameters.competition.bond_per_unit
     figure(f"{name}.locked_bonds", sum(award.lock for award in awards) // per_dollar, "USD")

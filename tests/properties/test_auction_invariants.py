@@ -10,9 +10,11 @@
 from collections import Counter
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.competition.task import Target
@@ -31,6 +33,7 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
+from tests.support.slow_finality import highest_rate_parameters
 
 TRADERS = tuple(trader(number) for number in range(1, 5))
 KEEPERS = tuple(bytes([50 + i]) * 20 for i in range(4))
@@ -41,8 +44,9 @@ SUBJECTS = {Target(B, account, VENUE, ETH).subject for account in TRADERS}
 class Run:
     """One random price crash with four bidders."""
 
-    def __init__(self, seed: int) -> None:
-        self.random, self.env = Random(seed), ClearingEnv()
+    def __init__(self, seed: int, parameters: Parameters | None = None) -> None:
+        self.random = Random(seed)
+        self.env = ClearingEnv(parameters=parameters or Parameters.devnet([A, B]))
         self.counts: Counter[str] = Counter()
         self.vectors: list[BidVector] = []
         self.prices: dict[tuple[bytes, bytes], int] = {}
@@ -156,8 +160,8 @@ class Run:
         assert len(fines) == len(set(fines))
 
 
-def run(seed: int, steps: int = 40) -> Counter[str]:
-    history = Run(seed)
+def run(seed: int, steps: int = 40, parameters: Parameters | None = None) -> Counter[str]:
+    history = Run(seed, parameters)
     for _ in range(steps):
         history.step()
     for name, kind in (("awarded", "Award"), ("healed", "Attestation")):
@@ -169,6 +173,11 @@ def run(seed: int, steps: int = 40) -> Counter[str]:
 @given(seed=st.integers(0, 2**32))
 def test_auction_invariants_hold_whatever_bidders_do(seed: int) -> None:
     run(seed)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_auction_invariants_hold_at_the_highest_rate(seed: int) -> None:
+    assert run(seed, parameters=highest_rate_parameters(final_s=2))["awarded"]
 
 
 def test_the_runs_exercise_every_task_outcome() -> None:

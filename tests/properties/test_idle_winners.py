@@ -21,7 +21,7 @@ from keeper.snapshot.competition import award, turns
 from keeper.snapshot.competition.state import AwardState
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
-from tests.support.slow_finality import SlowNetwork, main_parameters
+from tests.support.slow_finality import SlowNetwork, highest_rate_parameters, main_parameters
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +59,8 @@ def check(network):
     awards, now = network.competition.awards, network.now
     in_turn = Counter(at.ranks[0] for at in awards if now < at.turn_end)
     unbacked = Counter(at.ranks[0] for at in awards if not at.is_backed)
-    assert max((*in_turn.values(), *unbacked.values()), default=0) <= OPEN_AWARDS
+    limit = network.parameters.competition.open_awards
+    assert max((*in_turn.values(), *unbacked.values()), default=0) <= limit
     for keeper, bond in network.chains[A].stakes.items():
         assert sum(at.lock for at in awards if at.ranks[0] == keeper) <= bond
     for at in awards:
@@ -83,6 +84,25 @@ def test_idle_winners_hold_only_their_unbacked_awards(seed, members, outsiders, 
     assert len(network.liquidated) == ACCOUNTS - held
     # A keeper that restarts reads the same state as the one that kept it in memory.
     assert Codec(AwardState).decode(network.snapshot.state.rules["award"]) == network.competition
+
+
+def test_an_idle_winner_holds_only_its_unbacked_awards_at_the_highest_rate():
+    network = SlowNetwork(FINAL_S, pool_usd=10**9, parameters=highest_rate_parameters(FINAL_S))
+    limit, outsider = network.parameters.competition.open_awards, bytes([1]) * 20
+    network.idle = {outsider}
+    network.add_keeper(outsider, 1_000_000, outbid(Random(9)))
+    network.open_longs(400, 400)
+    network.settle_in()
+    network.fall()
+    for strategy, seconds in ((lambda _: [], 22), (None, 36)):  # the members begin to bid late
+        for member in network.addresses:
+            network.add_keeper(member, 250_000, strategy)
+        for _ in range(seconds):
+            network.step()
+            check(network)
+        assert sum(not at.is_backed for at in network.competition.awards) == limit == 150
+    assert any(at.is_backed and at.ranks[0] == outsider for at in network.competition.awards)
+    assert len(network.liquidated) == 400 - limit
 
 
 @pytest.mark.parametrize("outsiders", [1, 4])

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from random import Random
 from time import process_time
 from typing import Any
@@ -23,8 +24,10 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
+from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import GAP_PPM
+from keeper.network.deploy.network_plan import ChainPlan, MarketPlan, NetworkPlan
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.network.epoch.member import rules
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
@@ -50,6 +53,27 @@ def main_parameters(final_s: int, pool_uusd: int = 0) -> Parameters:
     timing = BlockTiming(block_ms=1_000, final_s=final_s)
     parameters = main_set(Parameters.devnet([A, B]), {A: timing, B: timing})
     return with_liquidation_limit(parameters, [Pool(B, pool_uusd, GAP_PPM)])
+
+
+def planned_parameters(final_s: int, pool_usd: int, rate: int, tick_ms: int = 1_000) -> Parameters:
+    """Return the parameters of a plan for four members with this `liquidations_per_s`, or none.
+
+    Raises:
+        ConfigError: the plan is refused.
+    """
+    market = MarketPlan(ETH, bytes(20), 3_600, 5_000, GAP_PPM)
+    hub = ChainPlan(A, (), (), (), bytes(20), 0)
+    chains = hub, replace(hub, id=B, markets=(market,), pool_usd=pool_usd)
+    plan = NetworkPlan("model", "main", tick_ms, 4, A, chains, Path(), liquidations_per_s=rate)
+    timings = dict.fromkeys((A, B), BlockTiming(block_ms=1_000, final_s=final_s))
+    parameters = plan_parameters.parameters(plan, timings)
+    plan_capacity.validate_rate(plan, timings, parameters)
+    return parameters
+
+
+def highest_rate_parameters(final_s: int) -> Parameters:
+    """Return the parameters for the most that four members can send in blocks of a second."""
+    return planned_parameters(final_s, 10**9, 48, tick_ms=500)
 
 
 class SlowChain(model.ModelChain):

@@ -109,6 +109,8 @@ def plan_digest(plan: NetworkPlan, version: int = CURRENT_VERSION) -> str:
     for newer in ("members", "slow_window_ppm"):
         if not values[newer]:
             del values[newer]
+    if rate := values.pop("liquidations_per_s"):  # with its name, so it differs from another key
+        values["liquidations_per_s"] = "liquidations_per_s", rate
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
 
 

@@ -42,6 +42,8 @@ DAY_S = 86_400
 MAX_POOL_USD = 10**11
 MIN_ALLOWANCE_USD = 100
 """Keepers advance no less, because it would back no credit."""
+MAX_LIQUIDATIONS_PER_S = 320
+"""A round has 32 bids, and the shortest tick gives ten rounds a second."""
 _OPTIONAL = {
     "api",
     "min_bond",
@@ -50,6 +52,7 @@ _OPTIONAL = {
     "native_usd",
     "members",
     "slow_window_ppm",
+    "liquidations_per_s",
 }
 
 TEMPLATE = """\
@@ -85,6 +88,10 @@ hub = {hub}
 # liquidations. The sets have 250_000, which limits the harm of a wrong price, but can leave bad
 # debt in a crash.
 # slow_window_ppm = 1_000_000
+# Optional. The liquidations a second that all venues together must sustain. Without it, four
+# members reach at most 21. A higher rate also lets one keeper hold more awards that it does not
+# execute. `keeper network verify` gives the bonds that the rate needs.
+# liquidations_per_s = 30
 # To accept bitcoin, see docs/how-to/deposit-bitcoin.md. Add it before you deploy.
 {chains}"""
 HEARTBEAT_S = 86_400
@@ -240,6 +247,8 @@ class NetworkPlan:
     """Replaces the set's parameter of this name, unless it is 0."""
     api: tuple[str, ...] = ()
     """The keepers' URLs for traders. No digest covers them."""
+    liquidations_per_s: int = 0
+    """The rate that all venues together must sustain; 0 leaves the set's limits as they are."""
 
     def ledger_feeds(self, chain: ChainId) -> list[Feed]:
         """Return the feeds on a chain that price the coins of the Bitcoin chains."""
@@ -372,6 +381,18 @@ def _slow_window_ppm(raw: Mapping[str, Any]) -> int:
     return share
 
 
+def _liquidations_per_s(raw: Mapping[str, Any], chains: Sequence[ChainPlan]) -> int:
+    if (rate := raw.get("liquidations_per_s")) is None:
+        return 0
+    if type(rate) is not int or not 0 < rate <= MAX_LIQUIDATIONS_PER_S:
+        raise ValueError(
+            f"liquidations_per_s {rate!r} is not a whole number from 1 to {MAX_LIQUIDATIONS_PER_S}"
+        )
+    if not any(chain.markets for chain in chains):
+        raise ValueError("liquidations_per_s needs a chain with markets")
+    return rate
+
+
 def _api(listed: object) -> tuple[str, ...]:
     """Return the keepers' URLs. The description is public, so they must hold no password."""
     if not isinstance(listed, list) or not all(isinstance(url, str) for url in listed):
@@ -436,6 +457,7 @@ def read(path: Path) -> NetworkPlan:
             read_members(raw["members"], int(raw["committee_size"])) if "members" in raw else (),
             _slow_window_ppm(raw),
             _api(raw.get("api", [])),
+            _liquidations_per_s(raw, chains),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError(

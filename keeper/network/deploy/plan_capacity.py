@@ -3,11 +3,15 @@
 Each figure is the lowest of the protocol's limits. It assumes that every member bids and relays,
 with enough gas and processor time. The limit on liquidated value and the bonds depend on the size
 of the liquidations, so further rows give them for `EXAMPLE_UUSD`.
+
+A plan's `liquidations_per_s` raises the parameters among these limits. The limit on liquidated
+value is an exception: it protects traders from a wrong price, so only the pools raise it.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import NetworkPlan
@@ -23,7 +27,7 @@ from keeper.settings.parameters.capacity import (
 from keeper.settings.rules import RULE_SETS, Rules, rules_of
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import shared_reserve
-from keeper.snapshot.clearing import credit, release
+from keeper.snapshot.clearing import credit, release, transfer
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.competition.task import bond_lock
 from keeper.snapshot.competition.turns import sends_in_turn
@@ -37,17 +41,18 @@ def _in_flight_s(timing: BlockTiming, parameters: Parameters) -> int:
     return timing.final_s + parameters.competition.start_blocks + ceil_div(timing.block_ms, 1000)
 
 
+def _turn_s(timing: BlockTiming, parameters: Parameters) -> int:
+    """Return the time in which only an award's winner may execute it."""
+    blocks_s = ceil_div(clock.TURN_BLOCKS * timing.block_ms, 1000)
+    return max(parameters.competition.exclusive_blocks, clock.TURN_S, blocks_s)
+
+
 def per_hour(
     plan: NetworkPlan, timing: BlockTiming, parameters: Parameters, rules: Rules, chain: ChainId
 ) -> dict[str, int]:
     """Return kind → the awards, credits and releases that one chain can sustain in an hour."""
     competition, views = parameters.competition, 1000 * HOUR_S // plan.tick_ms
-    turn_s = max(
-        competition.exclusive_blocks,
-        clock.TURN_S,
-        ceil_div(clock.TURN_BLOCKS * timing.block_ms, 1000),
-    )
-    in_flight_s = _in_flight_s(timing, parameters)
+    turn_s, in_flight_s = _turn_s(timing, parameters), _in_flight_s(timing, parameters)
     held, held_s = competition.open_awards, in_flight_s
     if rules.counts_awards_in_turn:
         held = min(held, sends_in_turn(turn_s, timing.block_ms))
@@ -70,15 +75,118 @@ def per_hour(
     }
 
 
+def with_liquidation_rate(base: Parameters, plan: NetworkPlan) -> Parameters:
+    """Return a set whose limits on awards and transfers allow the plan's rate. None gets stricter.
+
+    The result depends on no measurement, so a deployed network can be verified on any day.
+    """
+    if not (rate := plan.liquidations_per_s):
+        return base
+    competition, clearing = base.competition, base.clearing
+    # An award counts against its winner until the first view after its turn.
+    turn_s = max(competition.exclusive_blocks, clock.TURN_S)
+    held_ms = 1000 * (competition.start_blocks + turn_s) + plan.tick_ms
+    held = ceil_div(rate * held_ms, 1000 * plan.committee_size)
+    # A transfer pays each liquidated account's loss.
+    netting_ticks = max(1, 1000 * transfer.MAX_PER_VIEW // (rate * plan.tick_ms))
+    return replace(
+        base,
+        competition=replace(
+            competition,
+            open_awards=max(competition.open_awards, held),
+            awards_per_hour=max(competition.awards_per_hour, rate * HOUR_S),
+        ),
+        clearing=replace(
+            clearing,
+            netting_ticks=min(clearing.netting_ticks, netting_ticks),
+            transfers_per_hour=max(clearing.transfers_per_hour, rate * HOUR_S),
+        ),
+    )
+
+
+def validate_rate(
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], parameters: Parameters
+) -> None:
+    """Check that a new network's venues together can sustain the plan's `liquidations_per_s`.
+
+    Raises:
+        ConfigError: a limit of the rules gives a lower rate.
+    """
+    rate, competition = plan.liquidations_per_s, parameters.competition
+    if rate * plan.tick_ms > 1000 * MAX_BIDS:
+        raise ConfigError(
+            f"liquidations_per_s is {rate}, but a round has {MAX_BIDS} bids, so a tick of"
+            f" {plan.tick_ms} ms allows {1000 * MAX_BIDS // plan.tick_ms}",
+            remedy=f"lower the rate, or set tick_ms to {1000 * MAX_BIDS // rate} or less",
+        )
+    # The venues share `open_awards`, and the one with the shortest turns makes the most of it.
+    free_s, total, limits = plan.committee_size * competition.open_awards * HOUR_S, 0, []
+    for chain, timing in sorted(_venues(plan, timings), key=lambda venue: venue[1].block_ms):
+        held_s = competition.start_blocks + _turn_s(timing, parameters)
+        alone = per_hour(plan, timing, parameters, rules_of(RULE_SETS[-1]), chain)["Award"]
+        awards = min(alone, free_s // held_s)
+        free_s, total = free_s - awards * held_s, total + awards
+        places = queue_size(parameters, "Award", chain)
+        limits.append(
+            f"chain {chain} holds {places:,} awards, each for the {timing.final_s:,} s to finality"
+            if awards == places * HOUR_S // _in_flight_s(timing, parameters)
+            else f"on chain {chain}, {plan.committee_size} members can send"
+            f" {awards / HOUR_S:.1f} a second in blocks of {timing.block_ms / 1000:g} s"
+        )
+    if total < rate * HOUR_S:
+        raise ConfigError(
+            f"liquidations_per_s is {rate}, but the venues allow {total // HOUR_S}:"
+            f" {'; '.join(limits)}",
+            remedy="lower the rate, or add a faster venue; if sending is the limit, a larger"
+            " committee_size also helps",
+        )
+
+
+def _venues(
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
+) -> list[tuple[ChainId, BlockTiming]]:
+    return [(chain.id, timings[chain.id]) for chain in plan.chains if chain.markets]
+
+
+def _locked_usd(awards_per_hour: int, in_flight_s: int, parameters: Parameters) -> int:
+    """Return the bonds that a rate of examples locks if each winner bids the highest bonus."""
+    price = EXAMPLE_UUSD * parameters.liquidation.bonus_max_ppm // PPM
+    lock = bond_lock(EXAMPLE_UUSD, price, parameters) // parameters.competition.bond_per_unit
+    return ceil_div(lock * awards_per_hour * in_flight_s, HOUR_S * PPM)
+
+
+def _rate_rows(
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], parameters: Parameters
+) -> dict[str, str]:
+    """Return the bonds that the plan's rate needs, and the sizes up to which it holds."""
+    if not (rate := plan.liquidations_per_s):
+        return {}
+    in_flight_s = max(_in_flight_s(timing, parameters) for _, timing in _venues(plan, timings))
+    dollars = _locked_usd(rate * HOUR_S, in_flight_s, parameters)
+    wei = dollars * PPM * parameters.competition.bond_per_unit
+    liquidation = parameters.liquidation
+    mean_usd = liquidation.window_value // (liquidation.window_blocks * rate * PPM)
+    return {
+        "bonds for the planned rate": (
+            f"{rate} liquidations a second of ${EXAMPLE_UUSD // PPM:,} each lock up to"
+            f" ${dollars:,}, so each of {plan.committee_size} members needs a bond of"
+            f" {ceil_div(wei, plan.committee_size * 10**18):,} in the hub's native token"
+        ),
+        "sizes at the planned rate": (
+            f"the liquidation limit allows {rate} a second in one market up to a mean of"
+            f" ${mean_usd:,}, or ${mean_usd * parameters.breakers.slow_window_ppm // PPM:,} while a"
+            " breaker slows them"
+        ),
+    }
+
+
 def _example(awards_per_hour: int, timing: BlockTiming, parameters: Parameters) -> str:
     """Return what the limit on liquidated value and the bonds make of a chain's rate of awards."""
     liquidation = parameters.liquidation
     by_value = liquidation.window_value * HOUR_S // (liquidation.window_blocks * EXAMPLE_UUSD)
     slowed = by_value * parameters.breakers.slow_window_ppm // PPM
-    price = EXAMPLE_UUSD * liquidation.bonus_max_ppm // PPM
-    lock = bond_lock(EXAMPLE_UUSD, price, parameters) // parameters.competition.bond_per_unit
     rate = min(awards_per_hour, by_value)
-    bonds = ceil_div(lock * rate * _in_flight_s(timing, parameters), HOUR_S * PPM)
+    bonds = _locked_usd(rate, _in_flight_s(timing, parameters), parameters)
     return (
         f"{rate:,} an hour in one market at ${EXAMPLE_UUSD // PPM:,} each, or"
         f" {min(rate, slowed):,} while a breaker slows them; that rate locks up to ${bonds:,} of"
@@ -140,4 +248,4 @@ def describe(
             f" times the ${own // PPM:,} that this chain's pool_usd gives, so it protects this"
             " chain's traders less from a wrong price"
         )
-    return rows
+    return rows | _rate_rows(plan, timings, parameters)

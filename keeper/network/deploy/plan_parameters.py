@@ -27,6 +27,7 @@ from keeper.network.deploy.margin_terms import (
     with_venue_ratios,
 )
 from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.deploy.plan_capacity import with_liquidation_rate
 from keeper.settings.feed_check import DOLLAR, DOLLAR_RANGE_E8, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.capacity import DELIVERY_S, Pool, with_liquidation_limit
@@ -69,6 +70,7 @@ def parameters(
     if plan.slow_window_ppm:
         breakers = dataclasses.replace(named.breakers, slow_window_ppm=plan.slow_window_ppm)
         named = dataclasses.replace(named, breakers=breakers)
+    named = with_liquidation_rate(named, plan)
     rotation = dataclasses.replace(named.rotation, admitted=plan.members or named.rotation.admitted)
     return dataclasses.replace(_with_allowances(named, plan), rotation=rotation)
 

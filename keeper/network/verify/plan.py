@@ -7,7 +7,7 @@ from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
-from keeper.network.deploy import block_timing, plan_parameters
+from keeper.network.deploy import block_timing, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
@@ -76,6 +76,8 @@ async def check_plan(
     if faults:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
         raise ConfigError("; ".join(faults), remedy=remedy)
+    if not deployed:  # today's slower blocks must not keep anyone from verifying a network
+        plan_capacity.validate_rate(plan, timings, parameters)
     tokens = {}
     for chain in plan.chains:
         read = partial(checked_tokens, plan=chain, parameters=parameters)
