@@ -111,6 +111,9 @@ def _first_views_with_work(record: Path, label: str) -> list[MarketView]:
     return views
 
 
+app.command()(new.new)
+
+
 @app.command(name="list")
 def list_policies(as_json: JsonFlag = False) -> None:
     """List installed policies; none of their code is run here."""
@@ -209,7 +212,6 @@ def check(
         raise typer.Exit(1)
 
 
-app.command()(new.new)
 app.command()(convert.convert)
 app.command()(backtest.backtest)
 app.command()(compare.compare)
