@@ -45,4 +45,5 @@ def _is_exact(parameter: Mapping[str, Any], value: object) -> bool:
             return kind == "address" and value.startswith("0x") and is_hex_address(value)
         case tuple():
             return kind == "tuple" and _are_exact(parameter["components"], value)
-    return False
+        case _:
+            return False
