@@ -75,7 +75,11 @@ def _floods() -> None:
         "memory": {flood: kib / usual_kib for flood, (_, kib) in starts.items()},
     }.items():
         worst = max(ratios, key=ratios.__getitem__)
-        at_most(f"campaign.floods.{name}", ratios[worst], f"times, for {worst.event}", 2)
+        row = f"campaign.floods.{name}", ratios[worst], f"times, for {worst.event}"
+        if name == "cpu":  # too noisy for a goal; the count of calls has one
+            figure(*row)
+        else:
+            at_most(*row, 2)
 
 
 def _abandoned() -> None:

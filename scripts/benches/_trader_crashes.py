@@ -4,6 +4,8 @@ The price jumps to each minute's low, and 30 s later to its close. Every trader 
 long that $10,000 allow. A passive one does so in each minute before the end of the day's worst
 fall, and six that answer their margin calls do so 30, 15 and 5 minutes before it. In `StopDay`,
 pairs of passive traders open at a leverage of 4, and one of each sets a stop loss.
+
+By default, finality advances just at the lowest price. `--phases` shifts its steps.
 """
 
 from dataclasses import dataclass, replace

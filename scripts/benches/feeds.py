@@ -3,6 +3,9 @@
 `PYTHONPATH=. python scripts/benches/feeds.py [stops] [crashes] [frozen]`. `stops` runs the price
 function alone. The others run the contracts and the whole derivation, at 16 minutes to finality
 and the greatest leverage. In the baseline, only the newest answer counts, as in rule set 4.
+
+The feeds' thresholds are 0.05 %, 0.15 % and, for the third, 0.5 %. A stop counts for two finality
+periods. `_feed_model.py` has the assumed delays.
 """
 
 import sys

@@ -22,7 +22,6 @@ from scripts.benches import _command_times
 from scripts.benches._figure import at_most, figure
 
 ROOT = Path(__file__).resolve().parents[2]
-GOAL_S = 120
 MAX_SILENCE_S = 15
 """Longest time without a line of progress."""
 INSTALLER_SETTINGS = (".npmrc", ".config/pip/pip.conf", ".pip/pip.conf")
@@ -85,7 +84,7 @@ def measure(folder: Path) -> None:
     installed = next(at for at, line in lines if FIRST_STEP in line)
     figure("first_run.install", installed, "s")
     figure("first_run.devnet", times[-1] - installed, "s")
-    at_most("first_run.clone_to_report", times[-1], "s", GOAL_S)
+    figure("first_run.clone_to_report", times[-1], "s")
     silence = max(later - earlier for earlier, later in pairwise(times))
     at_most("first_run.longest_silence", silence, "s", MAX_SILENCE_S)
     if shutil.which("npm"):

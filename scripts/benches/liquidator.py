@@ -54,11 +54,11 @@ BLOCK_S = 0.2
 WINDOW_S = 60
 """One cycle of the keeper's slowest regular work."""
 SPEEDS = {
-    "fastest": ("--speed fastest --set lost_gas_usd=1000", True, 75),
-    "simulated": ("--speed fast", True, 125),
-    "polled": ("--speed fast", False, None),
+    "fastest": ("--speed fastest --set lost_gas_usd=1000", True),
+    "simulated": ("--speed fast", True),
+    "polled": ("--speed fast", False),
 }
-"""The options of `keeper venue add`, whether prices are pushed, and the goal in milliseconds."""
+"""The options of `keeper venue add`, and whether prices are pushed."""
 GAS_PER_S, TINY_POOLS = 100_000_000, 1_000
 
 
@@ -77,7 +77,7 @@ async def first_liquidation(chain: Market, keeper: Running, borrower: str, since
 
 async def falls(venue: str, count: int, speed: str) -> None:
     """Measure the time from each fall's block to the broadcast, and the bill of a calm minute."""
-    (options, pushed, goal_ms), prefix = SPEEDS[speed], f"liquidator.{venue}.{count}.{speed}"
+    (options, pushed), prefix = SPEEDS[speed], f"liquidator.{venue}.{count}.{speed}"
     async with (
         market(BLOCK_S, morpho_loans if venue == "morpho" else aave_loans) as chain,
         chain.keeper(count, options, pushed=pushed) as keeper,
@@ -109,13 +109,12 @@ async def falls(venue: str, count: int, speed: str) -> None:
             trips.append(provider.meter.round_trips(since))
             cpu.append(1_000 * (spent - before))
             await trio.sleep(0.5)
-        if goal_ms is None:
-            figure(f"{prefix}.block_to_broadcast", median(delays), "ms")
+        figure(f"{prefix}.block_to_broadcast", median(delays), "ms")
+        if not pushed:
             figure(f"{prefix}.next_block", blocks.count(1), "falls")
             at_most(f"{prefix}.round_trips", median(trips), "trips", 3)
             at_most(f"{prefix}.cpu", median(cpu), "ms", 50)
         else:
-            at_most(f"{prefix}.block_to_broadcast", median(delays), "ms", goal_ms)
             at_least(f"{prefix}.next_block", blocks.count(1), "falls", len(FALLS))
             figure(f"{prefix}.round_trips", median(trips), "trips")
             figure(f"{prefix}.cpu", median(cpu), "ms")

@@ -1,6 +1,7 @@
 """The profit of the built-in policies on real market days.
 
-The tables in docs/reference/benchmarks.md come from this output.
+The rivals are simulated, and a real chain's costs are left out. No day exhausts the funds of
+`protection`, so the figures do not show the risk of a low `crash_ppm`.
 """
 
 import sys

@@ -3,7 +3,10 @@
 `--part costs` sends each transfer over every route on local chains with published fees
 (tests/support/bridged_chains.py), and reads the costs from balances and receipts. The CCTP
 stand-in uses far less gas than Circle's contracts, so its calls count with Circle's figures.
-`--part times` runs a devnet on virtual time.
+The fees are 1 basis point plus a fill's gas for Across, and 1 to 1.3 for fast CCTP. 150,000 gas
+cost $0.02 on a rollup and $0.50 on Ethereum.
+
+`--part times` runs a devnet on virtual time, with one member and 20 s for an attestation.
 """
 
 import argparse

@@ -1,6 +1,7 @@
 """Measure whether everybody gets their money out of a network, at 16 minutes to finality.
 
-`--part` selects parts; by default all run.
+`--part` selects parts; by default all run. The members run only for about 25 s after each step of
+finality that matters, so times are upper bounds.
 """
 
 import argparse
