@@ -124,6 +124,18 @@ def test_previews_count_a_pending_loan(net):
     assert caution.startswith("A LOAN IS PENDING")
 
 
+def test_a_withdrawal_is_refused_if_a_pending_loan_leaves_too_little_for_it(net):
+    client, _ = net
+    client.execute(plan(client, ORDER | {"size": "1"})[0])
+    finalize(client, HUB, VENUE, OTHER_VENUE)
+    amount = str(client.show().lendable_uusd * 2 // 3 // USD)
+    withdrawal = {"form": "withdraw", "chain": str(HUB), "token": "USDC", "amount": amount}
+    plan(client, withdrawal)
+    client.execute(plan(client, LOAN | {"amount": str(int(amount) * 4 // 5)})[0])
+    with pytest.raises(RefusedError, match="after a pending loan or withdrawal"):
+        plan(client, withdrawal)
+
+
 def test_the_largest_order_is_served_and_is_reversed_in_one_intent(net):
     client, _ = net
     intent, order = plan(client, ORDER | {"size": "max"})

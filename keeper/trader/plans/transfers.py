@@ -264,7 +264,7 @@ class TransferPlanner(PlanBuilder):
         self.notes += causes
         lowered = []
         after = vault.after_withdrawals(connection, parts)
-        for danger in danger_texts(after):
+        for danger in danger_texts(after.after_requests()):
             self.warn(danger)
         for venue in vault.credits_to_lower(connection, after, check=self.check):
             self.notes.append(f"unused credit on chain {venue} is given back first")

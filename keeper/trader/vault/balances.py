@@ -6,7 +6,7 @@ accounts, and `connection.index` is the number of the one in use.
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from eth_utils.address import to_checksum_address
@@ -21,6 +21,7 @@ from keeper.flows.vault_limits import amount_text as amount_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.dust import DUST_UUSD
+from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.state import vaults
@@ -131,12 +132,24 @@ def holds_only_dust(statement: Statement) -> bool:
 def after_withdrawals(
     connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]]
 ) -> Statement:
-    """Read the account, and return it as it would be after some withdrawals."""
+    """Read the account, and return it as it would be after some withdrawals.
+
+    Its requests are those that keepers serve before these.
+    """
     statement = read_statement(connection)
     for chain, token, amount in parts:
         vault = largest_balance(connection, chain, token)[1]
         statement = statement.without(chain.id, vault, token.asset, amount)
-    return statement
+    replaced = {(chain.id, symbol_text(token.asset)) for chain, token, _ in parts}
+    earlier = tuple(
+        request
+        for request in statement.requests
+        if (request.chain, request.token) not in replaced
+        and (
+            request.kind is not RequestKind.WITHDRAW or request.reason in (None, Refusal.NOT_FINAL)
+        )
+    )
+    return replace(statement, requests=earlier)
 
 
 def credits_to_lower(
@@ -153,10 +166,18 @@ def credits_to_lower(
     # collateral that such limits lack.
     if check and holds_only_dust(inputs):
         raise RefusedError(DUST, remedy="`keeper trade account exit` pays any amount")
-    if not inputs.shortfall(inputs.credits):
+    served = inputs.after_requests({RequestKind.LEND, RequestKind.WITHDRAW})
+    if not served.shortfall(inputs.credits):
         return {}
-    lowered = without_unused(inputs, inputs.credits)
-    if check and (missing := inputs.missing({**inputs.credits, **lowered})):
+    lowered = without_unused(served, inputs.credits)
+    limits = {**inputs.credits, **lowered}
+    if check and (missing := served.missing(limits)):
+        if not inputs.missing(limits):
+            raise RefusedError(
+                f"after a pending loan or withdrawal, the account needs about {dollars(missing)} of"
+                " this collateral",
+                remedy="withdraw that much less, or close positions first",
+            )
         if not inputs.state.positions:
             raise RefusedError(
                 f"unsettled losses and fees need about {dollars(missing)} of this collateral",
@@ -223,7 +244,7 @@ def request_withdrawal(
         connection.progress(f"warning: {delay}")
     after = after_withdrawals(connection, [(chain, token, amount)])
     lowered = credits_to_lower(connection, after, check=check)
-    for danger in danger_texts(after):
+    for danger in danger_texts(after.after_requests()):
         connection.progress(f"warning: {danger}")
     for venue, limit in lowered.items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
