@@ -432,6 +432,9 @@ class Life:
     def _price_of(self, token: str) -> float:
         return self.world.price if token == "WETH" else 1
 
+    def _ether(self) -> int:
+        return sum(self.checker.balance(*at) for at in self.checker.places() if at[1] == "WETH")
+
     async def _satoshis(self) -> int:
         legs = (await self.checker.sealed())["legs"]
         return sum(leg["size"] for leg in legs if leg["market"] == "BTC")
@@ -455,7 +458,7 @@ class Life:
         before, is_alone = self.checker.position(venue), not self.watcher.open_requests
         self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
         liquidations = self.checker.liquidations()
-        triggers = self.triggers.distant(side)
+        triggers, ether = self.triggers.distant(side), self._ether()
         async with self._skipping_waits():
             fields = {"market": MARKET, "chain": venue, "side": side, "size": size}
             attempt = await self.owner.press("trade", **fields, **triggers)
@@ -469,7 +472,13 @@ class Life:
         self.triggers.require_set(attempt, venue, triggers)
         if preview and change and is_alone and not is_quiet and self.world.member.process:
             shown = (await self.owner.show())["health_ppm"]
-            self._promised = {"a preview": preview["health_ppm"], "show after a fill": shown}
+            self._promised = {"show after a fill": shown}
+            if ether == self._ether():
+                self._promised["a preview"] = preview["health_ppm"]
+            else:  # the paid ether had a haircut, so the health has risen since the preview
+                self.checker.note("keepers have collected a loss in ether meanwhile")
+                is_lower = preview["health_ppm"] <= shown * (1 + HEALTH_TOLERANCE)
+                self.checker.require(is_lower, "Truth", f"{preview} promises more than {shown}")
             self._promised_at = self.checker.changes(), self.world.price
         return attempt
 
@@ -578,7 +587,8 @@ class Life:
         intents = await self.owner.use(lambda client: client.intents())
         waiting = "; ".join(str(one) for one in intents if one.state not in FINAL_STATES)
         if self.watcher.open_requests:
-            self.checker.require(False, "Advice", f"a request does not end: {waiting}")
+            shown = await self.owner.show()
+            self.checker.require(False, "Advice", f"a request does not end: {waiting}; {shown}")
             self._requests.cancel_scope.cancel()
             await trio.lowlevel.checkpoint()
 
