@@ -35,6 +35,8 @@ COSTLY = (
     "deleverage",
 )
 """A case of these stories takes several times longer, so they come last."""
+VARIANTS = "free-loan-sale", "first-unwind", "share-liquidation", "lent-out-liquidation"
+"""These only vary another story's transaction, so they get the groups that are left."""
 LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4, "committee_lives": 2}
 """The lives of a borrower, a hedger, a trader and a committee, by their benchmarks."""
 PROCESSES = (os.cpu_count() or 1) + 1
@@ -50,8 +52,9 @@ Job = Callable[[Claim], bool]
 
 def run_gate(seed: int, stories: Mapping[str, Job], processes: int, *, with_lives: bool) -> bool:
     """Print the figures, and return whether every story passed."""
-    began, order = time.monotonic(), random.Random(seed).sample(sorted(stories), len(stories))
-    order = [name for name in order if name not in COSTLY] + list(COSTLY)
+    began, names = time.monotonic(), sorted(stories.keys() - set(VARIANTS))
+    order = random.Random(seed).sample(names, len(names))
+    order = [name for name in order if name not in COSTLY] + [*COSTLY, *VARIANTS]
     jobs = {name: stories[name] for name in order if name in stories}
     for bench in LIVES if with_lives else ():
         jobs[bench] = partial(_run_lives, bench, seed * LIVES[bench])

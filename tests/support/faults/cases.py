@@ -12,7 +12,7 @@ from functools import cache
 from itertools import pairwise
 from pathlib import Path
 
-from tests.support.faults import catalog
+from tests.support.faults import alerted, catalog
 from tests.support.faults.catalog import ANY, Fault
 from tests.support.faults.peers import PEER_FAULTS, Peers
 from tests.support.faults.runner import Runner
@@ -61,7 +61,11 @@ def sweep(runner: Runner) -> list[Fault]:
     instant = catalog.INSTANT | runner.story.instant_events
     faults += [replace(f, lasts_s=LONG_S) for f in faults if not (f.lasts_s or f.name in instant)]
     faults += [Fault(name, ANY, ANY, 0) for name in runner.lasting_events()]
-    faults = [fault for fault in faults if fnmatch(str(fault), runner.story.swept)]
+    faults = [
+        fault
+        for fault in faults
+        if fnmatch(str(fault), runner.story.swept) or fault.name.startswith(alerted.PREFIX)
+    ]
     return sorted(faults, key=lambda fault: random.Random(str(fault)).random())
 
 

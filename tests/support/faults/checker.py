@@ -1,4 +1,4 @@
-"""Judge a running case by truth, safety, recovery, cost, advice, cause and delivery."""
+"""Judge a running case by truth, safety, recovery, cost, advice, alert, cause and delivery."""
 
 import math
 from collections.abc import Sequence
@@ -7,6 +7,8 @@ from typing import Any
 
 import trio
 
+from keeper.node.monitoring.kinds import ALERT_KINDS
+from tests.support.faults.alerted import has_message
 from tests.support.faults.lasting import ADVICE_S, is_same_alert, read_verdict
 from tests.support.faults.refusals import SHOW_S, CauseWatch
 from tests.support.faults.story import Story, Truth
@@ -103,12 +105,13 @@ class Checker:
             last_start = max((each.fault.after_s for each in world.injections), default=0)
             settled = now >= max(self._done_at + SETTLE_S, calm_at + SETTLE_S / 2)
             is_advice_judged = await self._check_advice(now - calm_at)
+            are_alerts_judged = self._check_alert(now - calm_at) and is_advice_judged
             waited_s = now - calm_at - story.outside_s
             if self._is_refused():
                 is_over = await self._check_cause(now, waited_s, probe=tick % PROBE_EVERY == 0)
                 is_over = is_over and now - calm_at >= story.refused_s
             else:
-                is_over = (settled and is_advice_judged) or waited_s >= GIVE_UP_S
+                is_over = (settled and are_alerts_judged) or waited_s >= GIVE_UP_S
             if is_over:
                 self.outcome.over_s = self.outcome.over_s or now
                 if now >= max(at_least_s, last_start + PROBE_EVERY):
@@ -231,6 +234,18 @@ class Checker:
                 return False
             self._fail("advice", f"the alert stays: {advised}")
         world.advised = None
+        return True
+
+    def _check_alert(self, since_s: float) -> bool:
+        """Return False while an alert whose fault is over still has time to end."""
+        world = self._world
+        if world.missed_alert:
+            self._fail("alert", world.missed_alert)
+        if world.ending_alert and not has_message(world, ALERT_KINDS[world.ending_alert].resolved):
+            if since_s < ADVICE_S:
+                return False
+            self._fail("alert", f"the end of the alert {world.ending_alert} is not announced")
+        world.ending_alert = ""
         return True
 
     def _check_recovery(self, now: float, calm_at: float) -> None:

@@ -47,6 +47,8 @@ class Machine:
         self.running = self.disk_full = False
         self.exits: list[str] = []
         self.starts = 0
+        self.node: Node | StandaloneNode | None = None
+        """The newest node of `home` on virtual time."""
         self.program: Callable[[], Awaitable[None]] | None = None
         """Runs in place of the node, for a story about a command."""
         self.other_homes: dict[Path, keys.Keys] = {}
@@ -76,9 +78,14 @@ class Machine:
         with (self.home / "keeper.toml").open("a") as file:
             file.write(f"\n{text}\n")
 
+    def load_keys(self) -> None:
+        """Read the keys and the signer with which the node starts on virtual time."""
+        self._keys = keys.load_from_config(config.load(self.home))
+
     def save(self) -> None:
         """Remember the home's files."""
-        self._keys = self._keys or keys.load_from_config(config.load(self.home))
+        if self._keys is None:
+            self.load_keys()
         self._files = {path: path.read_bytes() for path in self._paths()}
         self._links = {}
 
@@ -166,7 +173,10 @@ class Machine:
         def make() -> Node | StandaloneNode:
             PROCESS.give_up_if_branch()
             self.starts += 1
-            return node_of(settings, own_keys)
+            node = node_of(settings, own_keys)
+            if home == self.home:
+                self.node = node
+            return node
 
         await supervisor.supervise(settings, make, "Keeper")
 

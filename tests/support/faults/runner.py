@@ -33,6 +33,7 @@ import trio
 
 from keeper.node.monitoring.notifier import receivers_of
 from tests.support.faults import clock
+from tests.support.faults.alerted import alert_events
 from tests.support.faults.catalog import LAG_S, Event, Fault
 from tests.support.faults.chain import ANSWERS, unpruned_anvils
 from tests.support.faults.checker import Baseline, Checker, Outcome
@@ -94,8 +95,12 @@ class Runner:
         gc.freeze()
 
     def lasting_events(self) -> dict[str, Event]:
-        """Return the story's lasting faults, which begin just before its incident."""
-        return events_of(self.story.lasting_faults(self.world), self.story.incident_at_s - 2)
+        """Return the story's lasting and alerted faults, which begin just before its incident."""
+        story, at_s = self.story, self.story.incident_at_s - 2
+        events = events_of(story.lasting_faults(self.world), at_s)
+        if "alerted_faults" in vars(type(story)):
+            events |= alert_events(story.alerted_faults(self.world), at_s)
+        return events
 
     def run_calm(self, *, notes_sites: bool = False, is_brief: bool = False) -> Outcome:
         """Run the story without faults, and record its requests.

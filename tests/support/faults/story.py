@@ -9,9 +9,13 @@ from typing import Any
 
 import trio
 
+from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.world import World
+
+SENDING = "*@eth_sendRawTransaction*"
+"""The faults that a story sweeps if only its transaction differs from another story's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +91,10 @@ class Story(ABC):
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
         """Return the changes that keep this story's keeper from acting until its owner helps."""
+        return {}
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return faults by the kind of alert that each must raise. Subclasses do not run them."""
         return {}
 
     def audit(self, world: World, status: Mapping[str, Any]) -> str:

@@ -3,7 +3,7 @@
 import io
 import json
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
 from pathlib import Path
@@ -97,6 +97,11 @@ class World:
         for chain in self.chains:
             chain.advance()
 
+    def start(self, task: Callable[[], Awaitable[object]]) -> None:
+        """Run a task until it returns or the case ends."""
+        assert self._nursery is not None
+        self._nursery.start_soon(task)
+
     def show_output(self, text: str) -> None:
         """Take the output of a command that the user has run."""
         self.output = text
@@ -155,6 +160,10 @@ class World:
         """The lasting fault that keeps the keeper from acting."""
         self.advised: dict[str, Any] | None = None
         """The dashboard's verdict that the owner has followed, until its alert ends."""
+        self.missed_alert = ""
+        """How the keeper has failed to announce an `AlertedFault`."""
+        self.ending_alert = ""
+        """The kind of the alert whose fault is over, until its end is announced."""
         self.ignored_pauses: list[str] = []
         self.exceeded_limits: list[str] = []
         """How the keeper has exceeded the published rate limits of services."""

@@ -185,8 +185,12 @@ def watch_product() -> None:
     def refusals(request: str, *reasons: object) -> list[str]:
         return [f"refusal {request} {reason}" for reason in reasons if reason]
 
+    def is_shown(condition: Any) -> bool:
+        """A phase is never bad. It has the unknown state, and a cause."""
+        return condition.state is State.BAD or condition.kind == "phase"
+
     def bad_kinds(conditions: Iterable[Any], *_: object) -> list[str]:
-        return [f"alert {one.kind}" for one in conditions if one.state is State.BAD]
+        return [f"alert {one.kind}" for one in conditions if is_shown(one)]
 
     def reasons_of(request: str) -> Callable[..., list[str]]:
         return lambda rows, *_: refusals(request, *(row.reason for row in rows))

@@ -81,4 +81,8 @@ STORIES = {
     "interest-liquidation": "interest_liquidation:InterestLiquidation",
     "helper-rescue": "repay_helper:HelperRescue",
     "morpho-helper-rescue": "repay_helper:MorphoHelperRescue",
+    "free-loan-sale": "morpho_orders:FreeLoanSale",
+    "first-unwind": "unwind:FirstUnwind",
+    "share-liquidation": "liquidations:ShareLiquidation",
+    "lent-out-liquidation": "liquidations:LentOutLiquidation",
 }

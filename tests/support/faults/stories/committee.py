@@ -5,34 +5,43 @@ that it has not received. All members are whole nodes on one machine. The checke
 the first, and the endpoints of the others never fail.
 """
 
-from collections.abc import Callable
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from typing import Any
 from unittest.mock import patch
 
 import msgpack
 import trio
 
 from keeper.chain.web3_contracts import call_data
+from keeper.common.hashing import keccak
+from keeper.contracts import encode_call
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
+from keeper.network.node import Node
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.snapshot.competition.bids import Bid, BidVector, Commit, commit_hash, make_vector
 from p2p.consensus.signing import EcdsaSigner
 from p2p.identity import peer_id_of
 from p2p.port import Topic
+from p2p.service import Channel
+from tests.support.contracts import compact, vote_digest
+from tests.support.faults.alerted import AlertedFault, between
 from tests.support.faults.peers import PeerHost, Peers
 from tests.support.faults.services import Endpoint
-from tests.support.faults.stories.member import Member, _hex
+from tests.support.faults.stories.member import DEPOSIT, Member, _hex
 from tests.support.faults.transport import HttpReply, HttpRequest
 from tests.support.faults.world import World
-from tests.support.p2p_simulated import SimulatedNetwork
+from tests.support.p2p_simulated import LinkFaults, SimulatedNetwork
 
 BIDDER_ACCOUNTS = range(4, 8)
 EPOCH, VIEWS_AHEAD, REVEALS = 1, 2, "reveals/1"
+NOTARIZE = 1
+OMITTED_ACCOUNT, OTHER_ACCOUNT = b"\x11" * 32, b"\x22" * 32
 
 
 def _vector(key: bytes, view: int) -> BidVector:
@@ -79,6 +88,7 @@ class WithheldReveals(Member):
         self._peers, self._config = Peers(world, {REVEALS: old_reveals}), b""
         host = partial(PeerHost, self._peers)
         stack.enter_context(patch("keeper.network.node.Libp2pNetwork", host))
+        stack.enter_context(patch("keeper.network.epoch.observation_share.WINDOW_BLOCKS", 40))
         world.machine.program = partial(self._run, world)
 
     async def warm_up(self, world: World) -> None:
@@ -119,3 +129,94 @@ class WithheldReveals(Member):
             signature = EcdsaSigner(key).sign(commit_hash(self._cluster.spec.id, *fields))
             bidder.publish(Topic.BIDS, COMMIT_TAG + Commit(*fields, signature).encode())
             bidder.publish(Topic.BIDS, REVEAL_TAG + vector.encode(), frozenset({member}))
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return the faults that only a member with peers can notice."""
+        lag = partial(patch.object, world.services["venue"], "lags_s", (20,))
+        return {
+            "chain_behind": AlertedFault(lag),
+            "index_differs": AlertedFault(partial(self._omitted_deposit, world)),
+            "not_validating": AlertedFault(lag, raised_s=90),
+            "observations": AlertedFault(partial(self._late, world, Channel.CONSENSUS, 0.9)),
+            "quorum": AlertedFault(partial(self._cut_off, world)),
+            "seal_gap": AlertedFault(partial(self._late_seals, world)),
+            "tombstoned": AlertedFault(partial(between, partial(self._slash, world)), ends=False),
+        }
+
+    @contextmanager
+    def _cut_off(self, world: World) -> Iterator[None]:
+        """Close the first member's connections."""
+        wire, host = self._peers.wire, _host(world)
+        others = [peer for peer in wire.running() if peer != host.me]
+        wire.partition([host.me], others)
+        for peer in others:
+            host.gate.set_connected(peer, False)
+        with patch.object(host, "admitted", return_value=False):  # some frames are under way
+            yield
+        wire.partition()
+
+    def _late(self, world: World, channel: Channel, delay_s: float) -> AbstractContextManager[Any]:
+        """Delay the first member's frames of consensus, or all members' frames of sealing."""
+        wire, first, send = self._peers.wire, _host(world), PeerHost.send
+
+        def delayed(host: PeerHost, peer: bytes, frame: bytes) -> None:
+            usual = wire.faults
+            if frame[0] == channel and (host is first or channel is Channel.SEALING):
+                wire.faults = LinkFaults((delay_s, delay_s))
+            send(host, peer, frame)
+            wire.faults = usual
+
+        return patch.object(PeerHost, "send", delayed)
+
+    @contextmanager
+    def _late_seals(self, world: World) -> Iterator[None]:
+        """Seal each view several views late. The alert's threshold is lowered to that gap."""
+        with (
+            patch("keeper.network.status.consensus_checks.SEAL_GAP", 3),
+            self._late(world, Channel.SEALING, 3),
+        ):
+            yield
+
+    @contextmanager
+    def _omitted_deposit(self, world: World) -> Iterator[None]:
+        """Let the first member's endpoint leave out the logs of one of a block's two deposits."""
+        endpoint, spec = world.services["venue"], self._cluster.contracts[1]
+        assert isinstance(endpoint, Endpoint)
+        execute, token = endpoint.execute, spec.tokens[0].address
+
+        def omitting(*request: Any) -> Any:
+            if not isinstance(answer := execute(*request), list):
+                return answer
+            return [row for row in answer if OMITTED_ACCOUNT.hex() not in str(row)]
+
+        send = partial(world.chains[1].send, _hex(self._admin))
+        send(_hex(token), "mint(address,uint256)", self._admin, 2 * DEPOSIT)
+        send(_hex(token), "approve(address,uint256)", spec.vault, 2 * DEPOSIT)
+        for account in (OMITTED_ACCOUNT, OTHER_ACCOUNT):
+            deposit = encode_call("Vault", "deposit_for", account, token, DEPOSIT)
+            send(_hex(spec.vault), _hex(deposit))
+        with patch.object(endpoint, "execute", omitting):
+            yield
+        # Ten minutes of four members would be the gate's longest case.
+        patch("keeper.network.status.index_checks.REMEMBERED_S", 20).start()
+
+    def _slash(self, world: World) -> None:
+        """Report two conflicting votes of the first member. The other members keep their bonds."""
+        assert world.machine.node is not None
+        keys, place = world.machine.node.keys, (EPOCH, self._config)
+        votes = []
+        for block in map(keccak, (b"one block", b"another block")):
+            digest = vote_digest(*place, NOTARIZE, 7, block, self._cluster.spec.id)
+            votes.append((NOTARIZE, block, compact(keys.operator, digest)))
+        report = encode_call("Bonds", "slash_conflict", *place, 7, *votes)
+        bonds = self._cluster.contracts[0].contract("Bonds")
+        world.chains[0].send(_hex(self._admin), _hex(bonds), _hex(report))
+        self._keepers.remove(keys.address)
+
+
+def _host(world: World) -> PeerHost:
+    """Return the first member's end of the connections."""
+    assert isinstance(world.machine.node, Node)
+    host = world.machine.node.parts.p2p
+    assert isinstance(host, PeerHost)
+    return host

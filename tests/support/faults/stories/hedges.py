@@ -3,12 +3,13 @@
 import io
 import json
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from decimal import Decimal
 from fnmatch import fnmatch
 from functools import partial
+from unittest.mock import patch
 
 import trio
 import typer
@@ -25,6 +26,7 @@ from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from tests.support.cached_packages import CCXT, installed
 from tests.support.faults import clock
+from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.machine import RESTART_S
@@ -303,6 +305,20 @@ class CarryPair(BinancePair):
     """The price falls just before the node samples the carry and reads the account's mode again."""
 
     incident_at_s = 59.0
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return a funding rate at which the pair loses money."""
+        return {"carry": AlertedFault(partial(self._costly_funding, world), raised_s=150)}
+
+    @contextmanager
+    def _costly_funding(self, world: World) -> Iterator[None]:
+        """Let the short pay funding. The owner asks for the alert, and samples are frequent."""
+        patch("keeper.guard.margin.carry.SAMPLE_S", 30).start()
+        pair = "guard", "pair", "hyperliquid:ETH", f"{self.long.kind}:ETH", "--carry-alert=30s"
+        world.start(partial(_run_beside_node, world, *pair))
+        self.short.markets["ETH"].funding = Decimal("-0.001")
+        yield
+        self.short.markets["ETH"].funding = Decimal("0.001")
 
 
 class BybitPair(BinancePair):

@@ -11,6 +11,8 @@ import json
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -18,18 +20,22 @@ import trio
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.venues import close_contract
 from keeper.venues.deployments import section_of
+from tests.support.aave_borrowers import compiled
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import BASE
+from tests.support.faults import node_faults
+from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import BASE_RULES
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.stories.loans import raw
-from tests.support.faults.story import Story, Truth
+from tests.support.faults.story import SENDING, Story, Truth
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, E8, ETHER, USD, lending
 from tests.support.morpho import deploy_morpho
 from tests.support.price_oracles import morpho_oracle
+from tests.support.stand_in_tokens import SHARE
 
 COLLATERAL, CALM_PRICE, CRASH_PRICE = 10 * ETHER, 2_000, 1_890
 MAX_LOSS_USD = 5
@@ -134,6 +140,10 @@ class AaveLiquidation(Story):
         """Return the loss of the liquidator's gas."""
         return {"no-gas": without_gas([self.base], self.admin, self.account)}
 
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return the failure of a remote signer."""
+        return {"signer": AlertedFault(partial(node_faults.failing_signer, world))}
+
     async def _price_moves(self, world: World, fault: Fault) -> None:
         self.set_price(self.price * (0.98 if self._fallen else 0.997))
 
@@ -179,6 +189,68 @@ class AaveLiquidation(Story):
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether no liquidator reports an error."""
         return bool(status["desks"]) and not any(row["trouble"] for row in status["desks"])
+
+
+class ShareLiquidation(AaveLiquidation):
+    """The collateral is a vault's share, which the sandbox redeems. Morpho Blue lends the debt."""
+
+    swept, calm_run_s = SENDING, 180
+
+    async def open_loans(self) -> Sequence[str]:
+        """List the share at Aave, deploy Morpho Blue, and open the first loan."""
+        market, (first, second) = self.market, self.borrowers
+        share = await market.harness.deploy(*compiled(SHARE), market.weth.address, 0)
+        await market.aave.list_reserve(share, market.feed, (8_000, 8_300, 10_500))
+        await market.aave.borrow(first, share, COLLATERAL, market.usdc, self.debt)
+        await market.aave.lend(share, COLLATERAL, second)
+        blue = section_of("aave_v3@base")["morpho"]
+        await deploy_morpho(market.harness, market.usdc, market.weth, 10**6 * USD, CACHE, at=blue)
+        return ["aave_v3@base"]
+
+
+class LentOutLiquidation(AaveLiquidation):
+    """All ether is lent out, so the keeper buys aTokens with its own USDC, and sells them later."""
+
+    swept, calm_run_s = SENDING, 180
+    outside_s = 20.0
+    """A lender supplies ether this long after the fall."""
+    funds = 40_000 * USD
+
+    async def build(self, world: World, stack: AsyncExitStack) -> None:
+        """Give the keeper its USDC."""
+        await super().build(world, stack)
+        mint = "mint(address,uint256)", raw(self.account), self.funds
+        self.base.send(self.admin, self.market.usdc.address, *mint)
+
+    async def open_loans(self) -> Sequence[str]:
+        """Open the first loan, and let a third borrower take all ether."""
+        market, venue = self.market, await super().open_loans()
+        self._a_token = (await market.aave.a_token(market.weth)).address
+        cash, whale = await market.weth.call("balanceOf", self._a_token), market.harness.accounts[3]
+        await market.aave.borrow(whale, market.usdc, 70_000_000 * USD, market.weth, cash)
+        await market.weth.tx("approve", market.aave.pool.address, MAX_UINT)
+        self.borrowers = [*self.borrowers, whale]
+        return [*venue, "--set=shares_ppm=40000"]
+
+    async def incident(self, world: World, prices: Sequence[float]) -> None:
+        """Let the price fall, and supply ether later."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(super().incident, world, prices)
+            await trio.sleep(self.outside_s)
+            supply = "supply(address,uint256,address,uint16)", self.market.weth.raw, 100 * ETHER
+            self.base.send(self.admin, self.market.aave.pool.address, *supply, raw(self.admin), 0)
+
+    def truth(self, world: World) -> Truth:
+        """The keeper must also sell its aTokens, for more USDC than it has paid."""
+        truth = super().truth(world)
+        shares, usdc = (
+            self.base.read(token, "balanceOf(address)", raw(self.account))[0]
+            for token in (self._a_token, self.market.usdc.address)
+        )
+        is_sold = shares < ETHER // 1_000
+        if is_sold and usdc < self.funds:
+            return replace(truth, unsafe=f"the keeper has lost ${(self.funds - usdc) / USD:,.0f}")
+        return replace(truth, done=truth.done and is_sold)
 
 
 class MorphoLiquidation(AaveLiquidation):

@@ -7,6 +7,7 @@ guards a second loan that is never in danger, and on which it must spend nothing
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any
 
 import trio
@@ -16,6 +17,8 @@ from keeper.devnet.contract_harness import automining
 from keeper.guard.orders.model import Loan
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
+from tests.support.faults import node_faults
+from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES, WorldChain
 from tests.support.faults.circle import ATTESTATION_S, circle_of
@@ -152,6 +155,15 @@ class LocalRescue(Story):
         if self.funds[0] and not self.funds[1]:
             faults["funds-withdrawn"] = LastingFault(self._withdraw_funds, self._return_funds)
         return faults
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return the faults of the machine, the notifications and the search for loans."""
+        return {
+            "disk": AlertedFault(partial(node_faults.free_space, 100)),
+            "little_disk": AlertedFault(partial(node_faults.free_space, 1_000)),
+            "notify": AlertedFault(partial(node_faults.failing_receiver, world), raised_s=240),
+            "unsearched": AlertedFault(partial(node_faults.failing_search, world), raised_s=180),
+        }
 
     def _withdraw_funds(self) -> None:
         amount = self.funds[0] * USD

@@ -24,7 +24,13 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.network.deploy.contracts import install_committee
+from keeper.node.monitoring.gas_balance import GasBalanceMonitor
+from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.snapshot.competition.award import AwardRule
+from keeper.snapshot.governance import announcement
 from tests.support.anvil import pinned_anvil
+from tests.support.faults import node_faults
+from tests.support.faults.alerted import AlertedFault, between, raising
 from tests.support.faults.anvil_client import NodeError
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, ChainRules
@@ -182,6 +188,25 @@ class Member(Story):
         return {
             f"no-gas-{role}": without_gas(world.chains[1:], _hex(self._admin), self._senders[role])
             for role in ("urgent", "settlement")
+        }
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return bugs of the keeper, mistakes of its operator, and an unknown rule set."""
+
+        def announce(rule_set: int) -> None:
+            call = encode_call("Breaker", "propose_parameters", announcement(rule_set, 2**32))
+            breaker = self._cluster.contracts[0].contract("Breaker")
+            world.chains[0].send(_hex(self._admin), _hex(breaker), _hex(call))
+
+        unknown, known = (partial(announce, NEWEST_RULE_SET + step) for step in (1, 0))
+        return {
+            "clock": AlertedFault(node_faults.slow_clock),
+            "component": AlertedFault(partial(raising, GasBalanceMonitor, "conditions")),
+            "margin_engine": AlertedFault(partial(node_faults.wrong_vectorised_engine, world)),
+            "outdated": AlertedFault(partial(between, unknown, known)),
+            "policy_settings": AlertedFault(partial(node_faults.misspelt_setting, world)),
+            "rule": AlertedFault(partial(raising, AwardRule, "derive")),
+            "stopping": AlertedFault(partial(node_faults.orderly_restart, world)),
         }
 
     async def _too_many_logs(self, world: World, fault: Fault | None = None) -> None:

@@ -3,17 +3,19 @@
 Neither job ends a danger to an account, so only a refusal for good judges what the member shows.
 """
 
-from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from functools import partial
 from typing import Any
 
 from keeper.devnet.playground import run_bridge
 from keeper.devnet.traders import USD
+from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event
 from tests.support.faults.circle import ATTESTATION_S, Circle
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.services import Service
-from tests.support.faults.stories.member import Member, _hex, _until
+from tests.support.faults.stories.member import MARKET, Member, _hex, _until
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
 from tests.support.virtual_devnet.routing_policy import refill_policy
@@ -63,6 +65,21 @@ class Routing(WithoutLiquidation):
         await super().join(world, stack)
         circle = Circle(cluster.bridge.key, dict(enumerate(world.chains)), world)
         world.add_service(Service("circle", circle.answer), cluster.bridge.port)
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return rises of the price at which the traders' gains strain the pool, or exceed it."""
+        return {
+            "pool_cover": AlertedFault(partial(self._risen_price, world, 25)),
+            "pool_insolvent": AlertedFault(partial(self._risen_price, world, 200)),
+        }
+
+    @contextmanager
+    def _risen_price(self, world: World, factor: int) -> Iterator[None]:
+        self._prices[MARKET] *= factor
+        self._publish(world)
+        yield
+        self._prices[MARKET] //= factor
+        self._publish(world)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Give the member its funds."""

@@ -18,7 +18,7 @@ from tests.support.faults.relay import Relay
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import CALM_PRICE, COLLATERAL, THRESHOLD, LocalRescue, raw
 from tests.support.faults.stories.orders import BridgeOrderRescue, SaleOrderRescue
-from tests.support.faults.story import Truth
+from tests.support.faults.story import SENDING, Truth
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import PAR, PARAMS, deploy_morpho
@@ -92,6 +92,19 @@ class MorphoSale(MorphoLoans, SaleOrderRescue):
         """Only a cancellation may go to the public endpoint."""
         truth, leaked = super().truth(world), self.relay.leaked
         return replace(truth, unsafe=f"{leaked} went to the public endpoint") if leaked else truth
+
+
+class FreeLoanSale(SaleOrderRescue):
+    """The order sells collateral at Aave, with a flash loan from Morpho Blue."""
+
+    swept, calm_run_s = SENDING, 180
+
+    async def deploy(self) -> None:
+        """Deploy Morpho Blue with enough USDC."""
+        await super().deploy()
+        stage, blue = self.stage, section_of(_VENUE)["blue"]
+        market = stage.usdc[BASE], stage.weth, 10**6 * USD
+        await deploy_morpho(stage.harnesses[BASE], *market, CACHE, at=blue)
 
 
 class AcrossOrder(MorphoLoans, BridgeOrderRescue):

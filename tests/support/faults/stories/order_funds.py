@@ -4,6 +4,7 @@ import os
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from json import loads
 from typing import Any
 from unittest.mock import patch
@@ -30,6 +31,7 @@ from tests.support.aave_borrowers import compiled
 from tests.support.across_contracts import deploy_across
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.faults.across import FILL_S
+from tests.support.faults.alerted import AlertedFault, between
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.services import Service
 from tests.support.faults.stories.loans import CALM_PRICE, CRASH_PRICE, THRESHOLD, LocalRescue, raw
@@ -167,6 +169,13 @@ class MixedOrders(SeveralLoans):
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
         """Return none, because the keeper's ether is both its gas and one loan's funds."""
         return {}
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return a pause of the reserve that the stop loss sells."""
+        call = self.stage.aave.configurator.address, "setReservePause(address,bool)"
+        pause = partial(self.base.send, self.admin, *call, self._share.raw)
+        paused = partial(between, partial(pause, True), partial(pause, False))
+        return {"blocked_stop": AlertedFault(paused)}
 
     def _further_orders(self) -> Mapping[str, SignedProtectOrder[Order]]:
         vault, swap, ether, stop = self._borrowers.values()

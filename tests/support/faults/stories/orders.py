@@ -5,9 +5,10 @@ which stands for another keeper.
 """
 
 import re
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -33,9 +34,12 @@ from keeper.guard.orders.model import (
     Source,
     Terms,
 )
+from keeper.guard.orders.typed_data import digest
+from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.faults import clock
+from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
 from tests.support.faults.chain import WorldChain
 from tests.support.faults.checker import FALSE_GREEN_S
@@ -71,13 +75,21 @@ def _send(chain: WorldChain, sender: str, call: BridgeCall) -> None:
     chain.send(sender, "0x" + call.to.hex(), "0x" + call.data.hex())
 
 
+def _guard_store(world: World) -> closing[GuardStore]:
+    return closing(GuardStore(Store(world.machine.home / "guard.db")))
+
+
+def _account_of(store: GuardStore, borrower: str) -> GuardedAccount:
+    (account,) = (one for one in store.guarded_accounts() if one.owner == raw(borrower))
+    return account
+
+
 def store_orders(
     story: LocalRescue, world: World, borrower: str, *orders: SignedProtectOrder[Order]
 ) -> None:
     """Give the keeper a loan's orders, and send the approvals of their owners."""
-    with closing(GuardStore(Store(world.machine.home / "guard.db"))) as store:
-        (account,) = (one for one in store.guarded_accounts() if one.owner == raw(borrower))
-        store.save_signed(account, *orders)
+    with _guard_store(world) as store:
+        store.save_signed(_account_of(store, borrower), *orders)
     for signed in orders:
         terms = signed.order.terms
         chain = story.base if terms.chain == BASE else story.arbitrum
@@ -128,6 +140,42 @@ class OrderRescue(LocalRescue):
         if self._funds.source == Source.SHARES:
             events["rival-repays"] = self._rival_repays
         return {**super().events(), **events}
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return what can be wrong with the keeper's stored orders."""
+        return {
+            "cancellation": AlertedFault(partial(self._undone_cancellation, world)),
+            "expiry": AlertedFault(partial(self._expiring_order, world)),
+        }
+
+    def _order_until(self, until: int) -> ProtectionOrder:
+        order = self.order_for(self.bystander)
+        return replace(order, terms=replace(order.terms, until=until))
+
+    @contextmanager
+    def _undone_cancellation(self, world: World) -> Iterator[None]:
+        """Store a cancellation that the chain lacks, as after a reorg. The saver repeats it."""
+        order = self._order_until(UNTIL - 1)
+        with _guard_store(world) as store:
+            store.end_signed([order], self.base.number_at(clock.now()))
+        yield
+        _send(self.base, self.saver, calls.cancel_call(order))
+
+    @contextmanager
+    def _expiring_order(self, world: World) -> Iterator[None]:
+        """Replace the safe loan's order by one that ends in a day, and then renew it."""
+
+        def keep_only(order: ProtectionOrder) -> None:
+            key = self.stage.harnesses[BASE].anvil.key(SAVER)
+            with _guard_store(world) as store:
+                account = _account_of(store, self.bystander)
+                earlier = [digest(one.order) for one in store.signed_orders()[account.key]]
+                store.save_signed(account, sign(order, key))
+                store.remove_signed(account, *earlier)
+
+        keep_only(self._order_until(int(clock.now()) + 86_400))
+        yield
+        keep_only(self._order_until(UNTIL))
 
     async def _withdraw_approval(self, world: World, fault: Fault) -> None:
         _send(self.base, self.saver, calls.approval_call(self.signed.order, 0))
