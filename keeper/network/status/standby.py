@@ -31,6 +31,7 @@ from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
+from keeper.node.dashboard.guard_alerts import gas_remedy
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.competition.duty_state import DutyAward, DutyOutcome, DutyResult
 from keeper.transactions.request import Mode, TaskOutcome
@@ -137,7 +138,7 @@ class StandbyReport:
                 )
                 yield f"they can take {needs} of {name}, and it has {has}", remedy
         if (need := inventory.gas(len(orders))).is_short:
-            yield _gas_text(need, len(orders)), _CHECK_BALANCES
+            yield _gas_text(need, len(orders)), gas_remedy(need, f"0x{service.account.hex()}")
         cap = PPM * min(map(chain.fee_cap_usd, orders))
         if inventory.balances.gas_cost(at, FILL_GAS) > cap:
             yield (f"a fill's gas limit now costs more than its cap of {truncated_dollars(cap)}",)

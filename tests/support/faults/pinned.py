@@ -36,6 +36,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     "duty": (
         "sequencer-outage@venue@eth_call:many-88ed@0+60",
         "empty-list@venue@eth_getLogs:3e1615f1@20+60",
+        "no-gas@*@*@0+0",
     ),
     "stop-loss": (
         "kill-before@venue@eth_call:feaf968c@19.82+5 logs-pruned@venue@*@24.86+37",
