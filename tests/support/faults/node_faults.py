@@ -11,8 +11,11 @@ from unittest.mock import patch
 from coincurve import PrivateKey
 
 from keeper.common import ecdsa
+from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
 from keeper.margin.columns import Margins
+from keeper.network.duties.head_logs import HeadLogs
 from keeper.policy_runtime.control import control_of
 from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.request import SenderRole
@@ -36,13 +39,21 @@ def failing_receiver(world: World) -> AbstractContextManager[Any]:
     return patch.object(world.services["owner"], "handle", lambda _: _UNAVAILABLE)
 
 
+def failing_endpoint(world: World, name: str) -> AbstractContextManager[Any]:
+    """Let an endpoint refuse all requests."""
+    return patch.object(world.services[name], "answer", return_value=_UNAVAILABLE)
+
+
+def unread_head_logs() -> AbstractContextManager[Any]:
+    """Let only the reads of unfinalized logs time out."""
+    fault = RemoteFault("venue", Reason.UNREACHABLE)
+    return patch.object(HeadLogs, "_read_head", side_effect=fault)
+
+
 @contextmanager
 def failing_search(world: World) -> Iterator[None]:
     """Let the endpoint of the loans' chain fail, and the hourly search for loans be due."""
-    with (
-        patch("keeper.guard.setup.watch.SEARCH_S", 10),
-        patch.object(world.services["base"], "answer", return_value=_UNAVAILABLE),
-    ):
+    with patch("keeper.guard.setup.watch.SEARCH_S", 10), failing_endpoint(world, "base"):
         yield
 
 

@@ -5,8 +5,8 @@ trader's long position becomes liquidatable, and another's stays safe.
 """
 
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -33,7 +33,7 @@ from tests.support.faults import node_faults
 from tests.support.faults.alerted import AlertedFault, between, raising
 from tests.support.faults.anvil_client import NodeError
 from tests.support.faults.catalog import Event, Fault
-from tests.support.faults.chain import ARBITRUM_RULES, ChainRules
+from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, WorldChain
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.lasting import LastingFault, without_gas
 from tests.support.faults.story import Story, Truth
@@ -202,12 +202,24 @@ class Member(Story):
         return {
             "clock": AlertedFault(node_faults.slow_clock),
             "component": AlertedFault(partial(raising, GasBalanceMonitor, "conditions")),
+            "head_logs": AlertedFault(node_faults.unread_head_logs, raised_s=100),
+            "little_gas": AlertedFault(partial(self._little_gas, world.chains[0]), raised_s=120),
             "margin_engine": AlertedFault(partial(node_faults.wrong_vectorised_engine, world)),
             "outdated": AlertedFault(partial(between, unknown, known)),
             "policy_settings": AlertedFault(partial(node_faults.misspelt_setting, world)),
             "rule": AlertedFault(partial(raising, AwardRule, "derive")),
             "stopping": AlertedFault(partial(node_faults.orderly_restart, world)),
         }
+
+    @contextmanager
+    def _little_gas(self, chain: WorldChain) -> Iterator[None]:
+        """Leave a sending account the gas for a few transactions, and then refill it."""
+        account, admin = self._senders["settlement"], _hex(self._admin)
+        before = chain.balance(account)
+        chain.anvil("anvil_setBalance", account, hex(3_000_000 * chain.base_fee))
+        chain.send(admin, admin)  # the next block has the new balance
+        yield
+        chain.send(admin, account, wei=before)
 
     async def _too_many_logs(self, world: World, fault: Fault | None = None) -> None:
         """Refuse every query for the logs of the next block that has some, on each chain.

@@ -9,7 +9,9 @@ from functools import partial
 from typing import Any
 
 from keeper.devnet.playground import run_bridge
+from keeper.devnet.sizing import POOL_FUNDS
 from keeper.devnet.traders import USD
+from tests.support.contracts import E8
 from tests.support.faults.alerted import AlertedFault
 from tests.support.faults.catalog import Event
 from tests.support.faults.circle import ATTESTATION_S, Circle
@@ -69,16 +71,18 @@ class Routing(WithoutLiquidation):
     def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
         """Return rises of the price at which the traders' gains strain the pool, or exceed it."""
         return {
-            "pool_cover": AlertedFault(partial(self._risen_price, world, 25)),
+            "pool_cover": AlertedFault(partial(self._risen_price, world, 97)),
             "pool_insolvent": AlertedFault(partial(self._risen_price, world, 200)),
         }
 
     @contextmanager
-    def _risen_price(self, world: World, factor: int) -> Iterator[None]:
-        self._prices[MARKET] *= factor
+    def _risen_price(self, world: World, percent: int) -> Iterator[None]:
+        """Raise the price until the traders' gains are a percentage of the pool's funds."""
+        funds_usd, before = len(world.chains) * POOL_FUNDS // USD, self._prices[MARKET]
+        self._prices[MARKET] += funds_usd * percent * E8 * E8 // (100 * sum(self._sizes))
         self._publish(world)
         yield
-        self._prices[MARKET] //= factor
+        self._prices[MARKET] = before
         self._publish(world)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:

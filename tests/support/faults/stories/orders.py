@@ -45,6 +45,7 @@ from tests.support.faults.chain import WorldChain
 from tests.support.faults.checker import FALSE_GREEN_S
 from tests.support.faults.circle import ATTESTATION_S, NOTICE_S, SLOW_TRIGGER
 from tests.support.faults.lasting import LastingFault
+from tests.support.faults.node_faults import failing_endpoint
 from tests.support.faults.stories.loans import (
     BYSTANDER,
     CRASH_PRICE,
@@ -262,6 +263,10 @@ class PublishedOrder(OrderRescue):
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
         """Return none, because the story counts every loss of gas as the keeper's spending."""
         return {}
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return an outage in which the served loans cannot be read."""
+        return {"published": AlertedFault(partial(failing_endpoint, world, "base"), raised_s=200)}
 
     def audit(self, world: World, status: Mapping[str, Any]) -> str:
         """Check that /status lists the loan, if the keeper has earned its fee."""
