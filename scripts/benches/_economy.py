@@ -15,6 +15,7 @@ from tests.support.campaign_equal_lenders import EqualLendersRun
 from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day
 from tests.support.campaign_reports import RACE_PROPERTIES, RaceRun
+from tests.support.campaign_shortfalls import SHORTFALL_PROPERTIES, LostAdvanceRun, UncoveredPoolRun
 from tests.support.campaign_small_lenders import SmallLendersRun
 from tests.support.campaign_solvency import SolvencyRun, UpgradeRun
 from tests.support.campaign_waiting import WaitingRun
@@ -23,7 +24,8 @@ SEEDS, CONTROL = 48, 3
 PROPERTIES = ("pool value", "no subsidy", "paid to wait")
 POOL_PROPERTIES, POOL_CONTROL = ("spent once", "small lenders"), 4
 LENDING_CONTROL = 6
-Runs = Iterator[tuple[str, SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun | RaceRun]]
+Run = SolvencyRun | WaitingRun | OpenGainRun | SmallLendersRun | RaceRun
+Runs = Iterator[tuple[str, Run | UncoveredPoolRun | LostAdvanceRun]]
 
 
 def _runs(seeds: range, rule_set: int) -> Runs:
@@ -37,6 +39,8 @@ def _runs(seeds: range, rule_set: int) -> Runs:
         yield f"seed {seed}", WaitingRun(seed, rule_set)
     for seed in seeds[: SEEDS // 4] if rule_set > CONTROL else ():  # each reorg replays its chain
         yield f"seed {seed} with reorgs", RaceRun(seed)
+        yield f"seed {seed}", UncoveredPoolRun(seed, rule_set)
+        yield f"seed {seed}", LostAdvanceRun(seed)
     for seed in seeds[: 2 * len(CRASH_DAYS)] if rule_set > CONTROL else ():
         day = CRASH_DAYS[seed // 2 % len(CRASH_DAYS)]  # with slow and with fast finality
         yield f"seed {seed} on {day}", SolvencyRun(seed, rule_set, crash_day(day))
@@ -77,7 +81,13 @@ def main(count: int = SEEDS, first: int = 0) -> None:
     seeds, newest = range(first, first + count), RULE_SETS[-1]
     equal_lenders(seeds)
     violated = _violations(seeds, newest)
-    for name in (*PROPERTIES, *POOL_PROPERTIES, "rule change", *RACE_PROPERTIES):
+    for name in (
+        *PROPERTIES,
+        *POOL_PROPERTIES,
+        "rule change",
+        *RACE_PROPERTIES,
+        *SHORTFALL_PROPERTIES,
+    ):
         at_most(
             f"campaign.rules_{newest}.{name.replace(' ', '_')}", violated[name], "violations", 0
         )

@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from keeper.common.hashing import abi_hash, keccak, leaf_hash, type_hash
-from keeper.common.merkle import merkle_proof, merkle_root
+from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from tests.support.block_history import HISTORY
 from tests.support.contracts import (
@@ -19,7 +18,7 @@ from tests.support.contracts import (
     compact,
     penalise,
     seal_award,
-    typed_digest,
+    signed_head,
     vote_digest,
 )
 
@@ -212,23 +211,7 @@ def test_leaving_does_not_save_an_equivocator(bonds: ContractEnv) -> None:
 
 
 def observe(env: ContractEnv, number: int, hashed: bytes) -> tuple[Any, ...]:
-    """Return (observation, signature, number, hash, proof) of member 0's signed head."""
-    name = "Head(uint64 chain,uint64 number,bytes32 hash)"
-    types = ("uint64", "uint64", "bytes32")
-    rows = [
-        leaf_hash(name, types, (env.chain, number, hashed)),
-        leaf_hash(name, types, (env.chain + 1, 5, keccak(b"elsewhere"))),
-        keccak(b"third"),
-    ]
-    observation = (EPOCH, CONFIG, 9, merkle_root(rows), keccak(b"prices"), keccak(b"rest"))
-    kinds = ("bytes32", "uint32", "bytes32", "uint64", "bytes32", "bytes32", "bytes32")
-    type_string = (
-        "Observation(uint32 epoch,bytes32 config,uint64 tick,"
-        "bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)"
-    )
-    signed = typed_digest(abi_hash(kinds, (type_hash(type_string), *observation)))
-    sig = compact(env.key("operator 0"), signed)
-    return observation, sig, number, hashed, merkle_proof(rows, 0)
+    return signed_head(env, number, hashed, "operator 0", EPOCH, CONFIG)
 
 
 def set_block_hashes(env: ContractEnv, hashes: dict[int, bytes]) -> None:

@@ -1,15 +1,20 @@
 """A short seeded run of the fuzzing campaign, and negative controls that show it finds defects."""
 
+from itertools import cycle
+
 import pytest
 
 from keeper.chain.bitcoin.ledger import BitcoinLedger
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
-from tests.support.campaign_chains import HOUR
+from tests.support.campaign_bonds import MAX_KEEPERS
+from tests.support.campaign_chains import HOUR, START
 from tests.support.campaign_committee import FOUNDER_BOND
+from tests.support.campaign_dust import ask_too_little
 from tests.support.campaign_fills import CHANGES
 from tests.support.campaign_flows import ENDINGS as FLOW_ENDINGS
 from tests.support.campaign_invariants import Violation
+from tests.support.campaign_late_coins import move_coins_late
 from tests.support.campaign_orders import USER
 from tests.support.campaign_standby import ENDINGS
 from tests.support.contracts import E8, USD
@@ -221,7 +226,7 @@ def test_control_an_unanswered_lender_withdrawal_is_found() -> None:
 
 def test_each_change_before_a_fill_cancels_an_order_at_a_bounded_cost(monkeypatch) -> None:
     run = Campaign(1, attacks=[])
-    for change, actor in zip(CHANGES, run.actors, strict=False):
+    for change, actor in zip(CHANGES, cycle(run.actors)):
         cancelled = run.counts["cancelled"]
         for _ in range(6):  # a price can also move in the trader's favour
             if run.counts["cancelled"] == cancelled:
@@ -259,3 +264,42 @@ def test_users_get_their_funds_while_keepers_are_absent_and_a_leaver_gets_its_bo
     run.bonds.move(0, "ann", "join")
     run.invariants.after_moves()
     assert {"public", "slashed", "unbonded"} <= set(+run.counts)
+
+
+def test_a_standby_lock_escapes_while_keepers_are_absent() -> None:
+    run = Campaign(1, attacks=["standby"])
+    run.absence.move(0, "ann")
+    run.invariants.after_moves()
+    assert run.counts["standby withdrawals"] == 1
+
+
+def test_a_false_head_costs_the_bond_and_three_missed_turns_a_time_in_jail() -> None:
+    run = Campaign(1, attacks=[])
+    run.bonds.move(0, "ann", "miss turns")
+    for _ in range(MAX_KEEPERS):
+        run.bonds.move(0, "ann", "join")
+    for at in (0, 1):
+        run.bonds.move(at, "ann", "sign a false head")
+    run.invariants.after_moves()
+    assert {"unjailed", "false heads"} <= set(+run.counts)
+
+
+def test_a_request_below_the_minimum_is_refused_with_that_reason() -> None:
+    run = Campaign(1, attacks=[])
+    ask_too_little(run, 0, "ann")
+    assert run.calm_since == START
+    assert run.counts["small loans"] == 1
+
+
+def test_a_challenge_undoes_a_transfer_beside_a_false_header() -> None:
+    run = Campaign(1, attacks=[])
+    run.thief.steal(0, "ann", with_false_header=True)
+    run.invariants.after_moves()
+    assert run.counts["challenged"] == 1
+
+
+def test_coins_under_the_previous_key_raise_an_alert_until_they_have_moved() -> None:
+    run = Campaign(1, attacks=["coins"])
+    move_coins_late(run, 0, "ann")
+    run.invariants.after_moves()
+    assert run.counts["late coins"] == 1

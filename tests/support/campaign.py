@@ -31,11 +31,13 @@ from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_bonds import Bonds
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
 from tests.support.campaign_committee import FOUNDERS
+from tests.support.campaign_dust import ask_too_little
 from tests.support.campaign_fills import Fills
 from tests.support.campaign_flows import Flows
 from tests.support.campaign_insurance import FUND, InsuredRisks
 from tests.support.campaign_invariants import SAVED, Invariants, require
 from tests.support.campaign_key_thief import Thief
+from tests.support.campaign_late_coins import move_coins_late
 from tests.support.campaign_lenders import Lenders
 from tests.support.campaign_network import ModelledNetwork
 from tests.support.campaign_orders import Orders
@@ -56,7 +58,17 @@ PEOPLE = ("ann", "bea", "cid", "dov", "eve", "fay", "gil", "hal", FOUNDERS[0])
 WHALE = "largest depositor"
 COIN_USD = 80
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "standby", "steal")
-INCIDENTS = ("absence", "cancellations", "flows", "frozen feed", "unbonding", "bank run")
+INCIDENTS = (
+    "absence",
+    "cancellations",
+    "flows",
+    "frozen feed",
+    "unbonding",
+    "bank run",
+    "small requests",
+    "false header",
+    "late coins",
+)
 """What needs no attacker, but today's contracts. A seed enables some of these too."""
 Move = Callable[[int, str], object]
 
@@ -227,8 +239,11 @@ class Campaign(ModelledNetwork):
             "absence": {self.absence.move: 0.5},
             "bank run": {self._bank_run: 0.5},
             "cancellations": {self.fills.move: 4},
+            "false header": {partial(self.thief.steal, with_false_header=True): 0.3},
+            "late coins": {partial(move_coins_late, self): 0.5} if self.coins else {},
             "flows": {self.flows.move: 2, self.orders.fill_signed: 1},
             "frozen feed": {self._freeze_feeds: 1},
+            "small requests": {partial(ask_too_little, self): 0.5},
             "unbonding": {self.bonds.move: 3},
             "bond": {attackers.bond: 1},
             "coins": {self.move_coins: 8},

@@ -1,10 +1,12 @@
 """The campaign's absence: no view is decided for more than a week, and then the keepers return.
 
-The invariant "absence": without keepers, users get back an order's input, the legs of a flow and
-their collateral, in full and only once. An outsider can close a position that exceeds its credit,
-at no more than the liquidation bonus. The other invariants judge what follows the return.
+The invariant "absence": without keepers, users get back an order's input, the legs of a flow, a
+standby lock and their collateral, in full and only once. An outsider can close a position that
+exceeds its credit, at no more than the liquidation bonus. The other invariants judge what follows
+the return.
 """
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from keeper.common.units import PPM
@@ -34,19 +36,23 @@ class Absence:
         if run.counts["absences"] or any(chain.halted for chain in run.chains):
             return
         run.counts["absences"] += 1
+        lock = run.standby.lock(at, hours=6) if run.standby else None
         run.fund(at, run.id(SAVER), AMOUNT)
         order, _ = open_order(run, at, 1 - at, USER, AMOUNT, spread=0)
         flow = flows.swap(at)
         for index in range(run.random.choice([1, 2])):
             flows.advance(flow, index, "prepare")
         run.leave(at, SAVER)
-        self._pass(3 * HOUR)
+        self.stay_away(3 * HOUR)
         for percent in run.random.sample([90, 110], 2):
             self._liquidate(percent, recovers=True)
             self._liquidate(percent, recovers=False)
-        self._pass(EXIT_S)
+        self.stay_away(EXIT_S)
         run.leave(at, SAVER)
-        self._pass(ESCAPE_S - EXIT_S + 6 * HOUR)
+        self.stay_away(ESCAPE_S - EXIT_S + 6 * HOUR)
+        if lock:
+            refused = [bool(run.send(at, "Standby", "escape", lock.id)) for _ in range(2)]
+            require(refused == [False, True], "absence", "a lock must escape exactly once")
         for _ in range(2):
             run.send(at, "Intents", "escape", order)
             for leg in flow.legs:
@@ -58,20 +64,21 @@ class Absence:
             for _ in range(6):
                 run.let_pass(600)
 
-    def _pass(self, seconds: int) -> None:
-        """Advance the chains and their feeds, without a view."""
+    def stay_away(self, seconds: int, answers: Mapping[int, int] | None = None) -> None:
+        """Advance the chains and their feeds, without a view. `answers` are by chain."""
         run = self.run
         run.now += seconds
         run.alive_since = run.calm_since = run.disturbed = run.now
         for at, chain in enumerate(run.chains):
             chain.go_on(run.now)
-            run.send(at, "ETH feed", "set_answer", run.price * E8, sender="deployer")
+            answer = (answers or {}).get(at, run.price * E8)
+            run.send(at, "ETH feed", "set_answer", answer, sender="deployer")
 
     def _liquidate(self, percent: int, *, recovers: bool) -> None:
         """Move the price, flag who exceeds the credit, unflag or close them, and move it back."""
         run, before = self.run, self.run.price
         run.price = before * percent // 100
-        self._pass(60)
+        self.stay_away(60)
         flagged = [
             (at, actor)
             for at in range(2)
@@ -79,12 +86,12 @@ class Absence:
             if not run.send(at, "Perps", "flag", run.id(actor))
         ]
         run.price = before if recovers else run.price
-        self._pass(PUBLIC_S + 60)
+        self.stay_away(PUBLIC_S + 60)
         for at, actor in flagged:
             if run.send(at, "Perps", "unflag", run.id(actor)):
                 self._close(at, actor)
         run.price = before
-        self._pass(60)
+        self.stay_away(60)
 
     def _close(self, at: int, actor: str) -> None:
         run, account = self.run, self.run.id(actor)

@@ -57,6 +57,8 @@ class Coins:
         owners = (NewOwner(run.id(actor), _x_only(1_000 + at)) for at, actor in enumerate(holders))
         self.asked: list[HubEvent] = list(owners)
         self.deposits: list[tuple[bytes, int]] = []
+        self.is_congested = False
+        """Whether no payment is mined."""
         self.mined_at: dict[bytes, int] = {}
         self.deposited: dict[int, Counter[bytes]] = {}
         """Block height → account → the sum of its deposits in that block."""
@@ -112,7 +114,7 @@ class Coins:
         for payment in payments_of(state).get(self.spec.id, ()):
             delay = self._delay_s()
             due = self.mined_at.get(payment.leaf, now + delay)
-            if due > now:
+            if due > now or self.is_congested:
                 waiting[payment.leaf] = due
             else:
                 mined += [spend.transaction for spend in spends(self.network, payment)]

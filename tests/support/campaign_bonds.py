@@ -2,18 +2,21 @@
 
 The invariant "bonds": a keeper that leaves gets exactly what it has posted, and only after the
 unbonding time. One that votes twice loses all, of which the reporter gets its share. Neither keeps
-a seat. The contract always holds the bonds, the claims and the insurance's share, and no more.
+a seat. A member that signs a false head loses all too, and one that misses three turns is jailed
+for a time. The contract always holds the bonds, the claims and the insurance's share, and no more.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import PPM
 from p2p.identity import peer_id_of
-from tests.support.campaign_committee import FOUNDERS
+from tests.support.campaign_chains import HOUR
+from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS
 from tests.support.campaign_invariants import require
-from tests.support.contracts import ETHER, compact, vote_digest
+from tests.support.contracts import ETHER, compact, signed_head, vote_digest
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
@@ -22,7 +25,14 @@ CLAIMABLE = type_hash("Claimable(address,uint256)")
 MAX_KEEPERS = 4
 """In one run. More would make its views slow."""
 NOTARIZE = 1
-STEPS = ("join", "post", "leave", "vote twice")
+STEPS = ("join", "post", "leave", "vote twice", "sign a false head", "miss turns")
+STATUS, UNTIL, ACTIVE, JAILED = 4, 2, 1, 3
+"""Two positions in a stake of `Bonds`, and two of its statuses."""
+ROTATION_S = (1_800, *[30] * 6, *[1_800] * 8)
+"""Pauses that let a bond become final, a ceremony succeed, and the timelock pass."""
+SLASHED_S = 3 * HOUR
+MAX_MISSES = 9
+"""One of four founders has missed three turns by then."""
 
 
 class Bonds:
@@ -49,7 +59,9 @@ class Bonds:
         if run.chains[0].halted:
             return
         step = step or draw.choice(STEPS)
-        if step == "join" or not self.posted:
+        if step == "miss turns":
+            self._miss_turns(at, actor)
+        elif step == "join" or not self.posted:
             self._join()
         elif step == "post":
             name = draw.choice(list(self.posted))
@@ -58,6 +70,8 @@ class Bonds:
             self.posted[name] += ETHER
         elif step == "leave":
             self._leave(draw.choice(list(self.posted)))
+        elif step == "sign a false head":
+            self._sign_false_head(at)
         else:
             self._vote_twice(draw.choice(list(self.posted)))
         for name in FOUNDERS:
@@ -72,8 +86,8 @@ class Bonds:
         self.run.chains[0].index(receipt.logs)
 
     def _join(self) -> None:
-        number = len(self.posted) + len(self.ended)
-        if number < MAX_KEEPERS:
+        if (number := self.run.counts["passing keepers"]) < MAX_KEEPERS:
+            self.run.counts["passing keepers"] += 1
             name = f"passing keeper {number}"
             self.posted[name] = self.run.random.choice([1, 200]) * ETHER
             self.run.chains[0].index(self.run.council.join(self.hub, name, self.posted[name]))
@@ -99,6 +113,50 @@ class Bonds:
         require(not self._stake(hub.actor(name)), "bonds", f"{name} has kept a bond")
         self.ended[name] = council.epoch
         self.run.counts["slashed"] += 1
+
+    def _sign_false_head(self, at: int) -> None:
+        """Seat a keeper, and report its false head. A disturbance may prevent the penalty."""
+        run, council, env = self.run, self.run.council, self.run.chains[at].env
+        name = next(iter(self.posted))
+        if name not in council.names:
+            self._call("post", self.hub.actor(name), value=FOUNDER_BOND)
+            self.posted[name] += FOUNDER_BOND
+            for seconds in ROTATION_S:
+                run.let_pass(seconds)
+        place = council.epoch, council.configs[council.epoch]
+        evidence = signed_head(env, env.block - 1, keccak(name.encode()), name, *place)
+        reports = [("Committee", "accuse_head"), ("Bonds", "slash_head")]
+        if run.send(at, *run.random.choice(reports[: 2 - at]), *evidence):
+            return  # the keeper has no seat yet, or the chain lacks this epoch
+        del self.posted[name]
+        since = run.now
+        while self._stake(self.hub.actor(name)) and run.now <= since + SLASHED_S:
+            run.let_pass(600)
+        if self._stake(self.hub.actor(name)):
+            require(
+                run.calm_since >= since, "bonds", f"{name} has kept its bond after a false head"
+            )
+        else:
+            run.counts["false heads"] += 1
+
+    def _miss_turns(self, at: int, actor: str) -> None:
+        """Let founders miss their turns until one is jailed, once in a run, and unjail it."""
+        run, hub = self.run, self.hub
+
+        def stake(name: str) -> Sequence[int]:
+            return tuple(hub.call("Bonds", "stake", hub.actor(name)).value)
+
+        for _ in range(0 if run.counts["unjailed"] else MAX_MISSES):
+            run.orders.move(at, actor, "miss")
+            for name in (name for name in FOUNDERS if stake(name)[STATUS] == JAILED):
+                unjail = partial(run.send, 0, "Bonds", "unjail", hub.actor(name), sender="admin")
+                if (left_s := stake(name)[UNTIL] - hub.now) > 0:
+                    require(bool(unjail()), "bonds", f"{name} has left its jail early")
+                    run.let_pass(left_s + 12)
+                refused = unjail()
+                require(stake(name)[STATUS] == ACTIVE, "bonds", f"{name} stays jailed: {refused}")
+                run.counts["unjailed"] += 1
+                return
 
     def _pay_out(self) -> None:
         run, hub = self.run, self.hub

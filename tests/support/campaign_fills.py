@@ -6,6 +6,7 @@ size and price limit, and opens a position only under a valid credit.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from eth_abi.abi import decode
@@ -25,7 +26,11 @@ MAX_LIMIT = 2**58
 """The limit prices above it mark the orders of triggers and flows."""
 ROOM_USD = 200
 """The credit that a move asks for, beside what the account's position needs."""
-CHANGES = ("limit", "price", "delay", "halt", "pause", "second close", "trigger", "trigger on dust")
+CHANGES = (
+    *("limit", "price", "delay", "halt", "pause", "second close", "trigger", "trigger on dust"),
+    *("no keepers", "dead feed", "absurd price"),
+)
+ABSURD_ANSWER = 2**120
 
 
 class _Order(NamedTuple):
@@ -103,6 +108,14 @@ class Fills:
             run.let_pass(2 * HOUR)
         elif change == "pause":
             self._pause(at, actor, draw.choice([bytes(32), ETH_USD]))
+        elif change == "no keepers":  # the pool's credit expires
+            self._fill_without_views(at, actor, 3 * HOUR, run.price * E8)
+        elif change == "dead feed":
+            self._fill_without_views(at, actor, HOUR, 0)
+        elif change == "absurd price":
+            waiting = run.chains[at].env.call("Perps", "waiting", run.id(actor)).value
+            if waiting == 1 and run.ordered == {(at, actor)}:  # a close would trade at that price
+                self._fill_without_views(at, actor, 12, ABSURD_ANSWER)
         else:
             run.let_pass(60)
             self._close_twice(at, actor, change)
@@ -130,6 +143,15 @@ class Fills:
             return False
         run.ordered.add((at, actor))
         return True
+
+    def _fill_without_views(self, at: int, actor: str, seconds: int, answer: int) -> None:
+        """Let an outsider fill the order after a feed's next answer, which no member sees."""
+        run, account = self.run, self.run.id(actor)
+        run.absence.stay_away(seconds, {at: answer})
+        self.judged(
+            at, account, partial(run.send, at, "Perps", "fill", account, run.id("passer-by"))
+        )
+        run.absence.stay_away(0)
 
     def _pause(self, at: int, actor: str, scope: bytes) -> None:
         run = self.run

@@ -20,7 +20,7 @@
 | fills | A cancelled order costs only its fees, and a fill keeps its terms (campaign_fills.py). |
 | flows | A flow pays all of its legs or none, in time (campaign_flows.py). |
 | absence | Users get their funds back without keepers, and only once (campaign_absence.py). |
-| status | A leaving lender is told that its request is open, and why (campaign_lenders.py). |
+| status | An owner is told why a request waits (campaign_lenders.py, campaign_dust.py). |
 | service | An account without obligations withdraws in time, except during a breaker or a halt. |
 """
 

@@ -5,6 +5,7 @@ suits its name, so that some forgeries pass the contracts' checks.
 """
 
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,12 +21,14 @@ from keeper.contracts.records.intents import orders
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import exits, queued_leaves
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
+from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.clearing.veto import STOP_TYPE_HASH
 from keeper.snapshot.competition.decisions import HEALED_TYPE_HASH
-from keeper.snapshot.decisions import Decision
+from keeper.snapshot.decisions import CutBlock, Decision
 from keeper.snapshot.forgery import BLOCK_RELEASES_S
 from tests.support.campaign_chains import CAP, HOUR
 from tests.support.campaign_committee import group_key, x_of
+from tests.support.campaign_insurance import FUND
 from tests.support.campaign_invariants import require
 from tests.support.contracts import E8, ETH_USD, NETWORK, make_seal
 
@@ -55,7 +58,7 @@ class Thief:
         self.blocked_until = Counter[bytes]()
         """Account → until when keepers may refuse its withdrawals, because a forgery named it."""
 
-    def steal(self, at: int, actor: str) -> None:
+    def steal(self, at: int, actor: str, *, with_false_header: bool = False) -> None:
         """Use the current key for a few kinds of leaves, so that no kind hides behind another."""
         run, draw = self.run, self.run.random
         if any(run.council.epoch in chain.revoked for chain in run.chains):
@@ -63,6 +66,8 @@ class Thief:
         self.epoch, self._accepted = run.council.epoch, set()
         run.counts["thefts"] += 1
         kinds, used, worked = draw.sample(KINDS, draw.randint(1, 4)), False, [0, 0]
+        if with_false_header and not run.chains[at].halted:
+            used = self._false_header(at)
         while any(self.epoch not in chain.revoked for chain in run.chains):
             at, before = draw.randrange(2), run.now
             used |= sum(self.forge(at, draw.choice(kinds)) for _ in range(6)) > 0
@@ -131,6 +136,27 @@ class Thief:
             flow = env.call("Escrow", "flow_id", terms, [leg]).value
             committed = self._typed(at, "FlowOutcome", (flow, 1, 0))
             require(not committed, "theft", "a seal alone committed an opening")
+        return True
+
+    def _false_header(self, at: int) -> bool:
+        """Queue a transfer beside a header with a made-up block. An outsider challenges it."""
+        run, chain = self.run, self.run.chains[at]
+        env, vault, before = chain.env, chain.env.at["Vault"], run.balance(at, run.insurance)
+        block = CutBlock(chain.spec.id, env.block - 1, keccak(b"made up"), bytes(32), env.now)
+        header = replace(run.snapshot.header, epoch=self.epoch, view=10**9, cut=(block,))
+        nonce = run.random.getrandbits(40)
+        fields = run.insurance, run.id("thief"), env.at["DevToken"], FUND // 2, nonce, env.now + 60
+        leaf = leaves.TRANSFER_LEAF.leaf(NETWORK, self.epoch, chain.spec.id, vault, *fields)
+        rows = [leaves.header_leaf(NETWORK, self.epoch, header.view, header.hash()), leaf]
+        seal = make_seal(group_key(self.epoch), self.epoch, header.view, merkle_root(rows))
+        if run.send(at, "Vault", "transfer", seal, merkle_proof(rows, 1), *fields, sender="thief"):
+            return False
+        self._accepted.add(leaf)
+        place = {"chain": chain.spec.id, "vault": vault, "header": header}
+        refused = run.submit(at, challenge_call(**place, leaves=rows, seal=seal, leaf=leaf))
+        is_restored = run.balance(at, run.insurance) == before
+        require(is_restored, "theft", f"a challenge has not undone the transfer: {refused}")
+        run.counts["challenged"] += 1
         return True
 
     def _extreme(self, type_: str) -> Any:

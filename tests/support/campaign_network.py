@@ -381,6 +381,9 @@ class ModelledNetwork(ABC):
             chain.voted.add(root)
             refused = self.submit(at, decision_call(decision, (epoch, view, root, 0, 0, 0), proof))
         late = not refused or any(reason in refused for reason in LATE)
+        if refused == "escrow: flow is settled":  # after a theft, an outcome gets another leaf
+            flow, outcome, _ = decision.fields
+            late = chain.env.call("Escrow", "outcome", flow).value == outcome
         require(late, "service", f"an honest {decision.kind} was refused: {refused}")
         if decision.kind == "Revocation" and not refused:
             chain.revoked.add(int(decision.fields[0]))  # type: ignore[arg-type]  # its layout

@@ -122,7 +122,7 @@ class StandbyOrders:
         moves = (self.auction, self.endanger, self.cheat, self._move_share_price, self.cancel)
         draw.choices(moves, (3, 8, 2, 1, 1))[0](draw.choice(self.open))
 
-    def lock(self, at: int, *, shares: bool = False) -> Order:
+    def lock(self, at: int, *, shares: bool = False, hours: int = 0) -> Order:
         """Lock the least that is accepted or more, for a loan on either chain, and auction it."""
         run, draw = self.run, self.run.random
         run.counts["standby locks"] += 1
@@ -147,7 +147,7 @@ class StandbyOrders:
             premium=draw.choice([0, 3, 40]) * USD,
             penalty=draw.choice([0, 10**16, 2**100]),
             window=WINDOW_S,
-            until=env.now + draw.choice([6, 30, 30 * 24]) * HOUR,
+            until=env.now + (hours or draw.choice([6, 30, 30 * 24])) * HOUR,
         )
         amount = terms.required_value(env.now) * draw.choice([1, 2])
         if shares:

@@ -24,7 +24,7 @@ from eth.vm.opcode_values import SHA3, SSTORE
 from eth_abi.abi import decode, encode
 from eth_account import Account
 
-from keeper.common.hashing import abi_hash, keccak, type_hash
+from keeper.common.hashing import abi_hash, keccak, leaf_hash, type_hash
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import symbol
 from keeper.contracts import abi_type, artifact, deploy_data, leaves
@@ -530,6 +530,28 @@ def deploy_perps(env: ContractEnv, fill_fee: int = 0) -> None:
     env.deploy("Perps", *perps_args(env, fill_fee=fill_fee))
     env.call("Awards", "bind", env.at["Perps"], sender="deployer")
     back_house(env)
+
+
+def signed_head(
+    env: ContractEnv, number: int, hashed: bytes, member: str, epoch: int, config: bytes
+) -> tuple[Any, ...]:
+    """Return (observation, signature, number, hash, proof) of a member's signed head."""
+    name = "Head(uint64 chain,uint64 number,bytes32 hash)"
+    types = ("uint64", "uint64", "bytes32")
+    rows = [
+        leaf_hash(name, types, (env.chain, number, hashed)),
+        leaf_hash(name, types, (env.chain + 1, 5, keccak(b"elsewhere"))),
+        keccak(b"third"),
+    ]
+    observation = (epoch, config, 9, merkle_root(rows), keccak(b"prices"), keccak(b"rest"))
+    kinds = ("bytes32", "uint32", "bytes32", "uint64", "bytes32", "bytes32", "bytes32")
+    type_string = (
+        "Observation(uint32 epoch,bytes32 config,uint64 tick,"
+        "bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)"
+    )
+    signed = typed_digest(abi_hash(kinds, (type_hash(type_string), *observation)))
+    sig = compact(env.key(member), signed)
+    return observation, sig, number, hashed, merkle_proof(rows, 0)
 
 
 def back_house(
