@@ -17,7 +17,7 @@ from pathlib import Path
 
 from scripts.benches._baseline import ROOT
 from scripts.benches._figure import at_most, figure
-from tests.support.reach.excuses import CASES, HARMLESS
+from tests.support.reach.excuses import CASES, HARMLESS, TESTED_ELSEWHERE
 from tests.support.reach.states import all_states
 
 CHECKERS = (
@@ -72,12 +72,16 @@ def main() -> None:
     for reason, excused in HARMLESS.items():
         _list(reason, missing.intersection(excused))
     serious = missing.difference(*HARMLESS.values())
+    for excuse in TESTED_ELSEWHERE:
+        _list(f"{excuse.reason} See {excuse.test}", serious.intersection(excuse.states))
+    unexcused = serious.difference(*(excuse.states for excuse in TESTED_ELSEWHERE))
     for arguments, excused in CASES.items():
-        _list(f"Not recorded: scripts/bench {arguments}", serious.intersection(excused))
-    gaps = serious.difference(*CASES.values())
+        _list(f"Not recorded: scripts/bench {arguments}", unexcused.intersection(excused))
+    gaps = unexcused.difference(*CASES.values())
     _list("Gaps", gaps)
     figure("reach.unreached and harmless", len(missing - serious), "states")
-    figure("reach.unrecorded, with a case that enters them", len(serious - gaps), "states")
+    figure("reach.beyond the checkers, and entered by a test", len(serious - unexcused), "states")
+    figure("reach.unrecorded, with a case that enters them", len(unexcused - gaps), "states")
     at_most("reach.unreached without an excuse", len(gaps), "states", 0)
 
 

@@ -1,17 +1,28 @@
 """The states of `scripts/bench reach`, its excuses, and the merging of its records."""
 
 import json
+import re
+
+import pytest
 
 from scripts.benches.reach import CHECKERS, read_records
 from tests.support.faults.stories import STORIES
-from tests.support.reach.excuses import CASES, HARMLESS
+from tests.support.reach.excuses import CASES, HARMLESS, TESTED_ELSEWHERE
 from tests.support.reach.states import all_states
+from tests.support.shared_data import ROOT
 
 
 def test_every_excuse_names_an_existing_state_once():
-    excused = [state for states in (*HARMLESS.values(), *CASES.values()) for state in states]
+    groups = *HARMLESS.values(), *CASES.values(), *(one.states for one in TESTED_ELSEWHERE)
+    excused = [state for states in groups for state in states]
     assert set(excused) - all_states() == set()
     assert len(excused) == len(set(excused))
+
+
+@pytest.mark.parametrize("test", [excuse.test for excuse in TESTED_ELSEWHERE])
+def test_every_excuse_names_an_existing_test(test):
+    path, name = test.split("::")
+    assert re.search(rf"^(async )?def {name}\(", (ROOT / path).read_text(), re.MULTILINE)
 
 
 def test_every_case_names_a_checker_and_an_existing_story():

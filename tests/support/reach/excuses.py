@@ -3,8 +3,18 @@
 An alert decides a status unless it is a mere note: it is shown as a problem, or it ends readiness.
 """
 
+from typing import NamedTuple
+
 from keeper.node.monitoring.alerts import Readiness, Urgency
 from keeper.node.monitoring.kinds import ALERT_KINDS
+
+
+class Excuse(NamedTuple):
+    """States that no seeded checker can enter, why not, and the test that enters them instead."""
+
+    reason: str
+    test: str
+    states: tuple[str, ...]
 
 
 def _items(kind: str, names: str) -> tuple[str, ...]:
@@ -45,6 +55,42 @@ HARMLESS: dict[str, tuple[str, ...]] = {
     ),
 }
 """A reason why states move no money and decide no status → those states."""
+
+_REFUSING_TOKEN = (
+    "It needs a third party's token that refuses a receiver, and the checkers' networks list none."
+)
+TESTED_ELSEWHERE = (
+    Excuse(
+        "They need Morpho's `PreLiquidation`, which no package has. The test has a stand-in.",
+        "tests/integration/test_venue_morpho.py"
+        "::test_only_a_borrower_who_authorized_it_is_pre_liquidated",
+        _items("function", "Close.close_pre_liquidation Close.onPreLiquidate"),
+    ),
+    Excuse(
+        _REFUSING_TOKEN,
+        "tests/contracts/test_contracts_intents.py"
+        "::test_a_token_that_rejects_its_receiver_does_not_block_settlement",
+        ("function Intents.collect",),
+    ),
+    Excuse(
+        _REFUSING_TOKEN,
+        "tests/contracts/test_contracts_repay.py"
+        "::test_a_transfer_that_the_token_refuses_is_recorded_as_owed",
+        ("function Repay.collect",),
+    ),
+    Excuse(
+        "It needs Aave's pool on a chain of a network, and no checker with flows deploys Aave.",
+        "tests/integration/test_flow_repay.py::test_a_committed_flow_repays_at_aave",
+        ("function Repay.deposit_for",),
+    ),
+    Excuse(
+        "It measures real time, and the checkers' keepers and policies run on virtual time.",
+        "tests/integration/test_policy_control.py"
+        "::test_a_slow_machine_is_named_and_the_policy_is_not_blamed",
+        ("alert slow",),
+    ),
+)
+"""States that move money or decide a status, but lie beyond the checkers."""
 
 CASES: dict[str, tuple[str, ...]] = {
     "faults --story policy --only sweep --fault policy-does-not-load@*": ("alert policy",),
