@@ -152,8 +152,10 @@ class Thief:
         if run.send(at, "Vault", "transfer", seal, merkle_proof(rows, 1), *fields, sender="thief"):
             return False
         self._accepted.add(leaf)
-        place = {"chain": chain.spec.id, "vault": vault, "header": header}
-        refused = run.submit(at, challenge_call(**place, leaves=rows, seal=seal, leaf=leaf))
+        challenge = challenge_call(
+            chain=chain.spec.id, vault=vault, header=header, leaves=rows, seal=seal, leaf=leaf
+        )
+        refused = run.submit(at, challenge)
         is_restored = run.balance(at, run.insurance) == before
         require(is_restored, "theft", f"a challenge has not undone the transfer: {refused}")
         run.counts["challenged"] += 1
