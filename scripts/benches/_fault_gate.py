@@ -35,7 +35,13 @@ COSTLY = (
     "deleverage",
 )
 """A case of these stories takes several times longer, so they come last."""
-VARIANTS = "free-loan-sale", "first-unwind", "share-liquidation", "lent-out-liquidation"
+VARIANTS = (
+    "free-loan-sale",
+    "first-unwind",
+    "share-liquidation",
+    "lent-out-liquidation",
+    "flash-swap-unwind",
+)
 """These only vary another story's transaction, so they get the groups that are left."""
 LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4, "committee_lives": 2}
 """The lives of a borrower, a hedger, a trader and a committee, by their benchmarks."""

@@ -13,6 +13,7 @@ from tests.support.campaign_committee import FOUNDER_BOND
 from tests.support.campaign_dust import ask_too_little
 from tests.support.campaign_fills import CHANGES
 from tests.support.campaign_flows import ENDINGS as FLOW_ENDINGS
+from tests.support.campaign_insurance import FUND
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_late_coins import move_coins_late
 from tests.support.campaign_orders import USER
@@ -291,11 +292,18 @@ def test_a_request_below_the_minimum_is_refused_with_that_reason() -> None:
     assert run.counts["small loans"] == 1
 
 
-def test_a_challenge_undoes_a_transfer_beside_a_false_header() -> None:
+def test_a_challenge_or_a_veto_undoes_a_transfer_beside_a_false_header() -> None:
     run = Campaign(1, attacks=[])
     run.thief.steal(0, "ann", with_false_header=True)
     run.invariants.after_moves()
-    assert run.counts["challenged"] == 1
+    for _ in range(8):
+        run.let_pass(HOUR // 2)
+    run.thief.steal(1, "ann", with_false_header=True)
+    for _ in range(8):
+        run.let_pass(HOUR // 2)
+    run.invariants.after_moves()
+    assert (run.counts["challenged"], run.counts["left to members"]) == (1, 1)
+    assert all(run.balance(at, run.id("thief")) < FUND // 2 for at in range(2))
 
 
 def test_coins_under_the_previous_key_raise_an_alert_until_they_have_moved() -> None:

@@ -119,8 +119,9 @@ class Bonds:
         run, council, env = self.run, self.run.council, self.run.chains[at].env
         name = next(iter(self.posted))
         if name not in council.names:
-            self._call("post", self.hub.actor(name), value=FOUNDER_BOND)
-            self.posted[name] += FOUNDER_BOND
+            if (missing := FOUNDER_BOND - self.posted[name]) > 0:
+                self._call("post", self.hub.actor(name), sender=name, value=missing)
+                self.posted[name] += missing
             for seconds in ROTATION_S:
                 run.let_pass(seconds)
         place = council.epoch, council.configs[council.epoch]

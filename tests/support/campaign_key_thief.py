@@ -139,7 +139,7 @@ class Thief:
         return True
 
     def _false_header(self, at: int) -> bool:
-        """Queue a transfer beside a header with a made-up block. An outsider challenges it."""
+        """Queue a transfer beside a header with a false block. On the hub, it is challenged."""
         run, chain = self.run, self.run.chains[at]
         env, vault, before = chain.env, chain.env.at["Vault"], run.balance(at, run.insurance)
         block = CutBlock(chain.spec.id, env.block - 1, keccak(b"made up"), bytes(32), env.now)
@@ -152,6 +152,9 @@ class Thief:
         if run.send(at, "Vault", "transfer", seal, merkle_proof(rows, 1), *fields, sender="thief"):
             return False
         self._accepted.add(leaf)
+        if at:  # with fast finality, the veto can precede the revocation
+            run.counts["left to members"] += 1
+            return True
         challenge = challenge_call(
             chain=chain.spec.id, vault=vault, header=header, leaves=rows, seal=seal, leaf=leaf
         )

@@ -84,6 +84,11 @@ TESTED_ELSEWHERE = (
         ("function Repay.deposit_for",),
     ),
     Excuse(
+        "It ends the curse of a chain that reverts a final block, and no checker's chain does.",
+        "tests/integration/test_member_incidents.py::test_the_members_handle_an_incident",
+        ("function Breaker.lift",),
+    ),
+    Excuse(
         "It measures real time, and the checkers' keepers and policies run on virtual time.",
         "tests/integration/test_policy_control.py"
         "::test_a_slow_machine_is_named_and_the_policy_is_not_blamed",

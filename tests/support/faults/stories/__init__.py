@@ -85,4 +85,5 @@ STORIES = {
     "first-unwind": "unwind:FirstUnwind",
     "share-liquidation": "liquidations:ShareLiquidation",
     "lent-out-liquidation": "liquidations:LentOutLiquidation",
+    "flash-swap-unwind": "unwind:FlashSwapUnwind",
 }

@@ -102,3 +102,14 @@ class FirstUnwind(Unwind):
         data = helper_data(self.stage.aave.pool.raw, version=1)
         self.base.send(self.admin, "0x" + CREATE2_DEPLOYER.hex(), "0x" + data.hex())
         await world.next_blocks()
+
+
+class FlashSwapUnwind(Unwind):
+    """Aave gives no flash loans of USDC, so the swap's own pool must lend it."""
+
+    swept, calm_run_s = SENDING, 180
+
+    async def deploy(self) -> None:
+        """Deploy Uniswap, and switch the flash loans off."""
+        await super().deploy()
+        await self.stage.aave.configurator.tx("setReserveFlashLoaning", self.usdc, False)
