@@ -66,7 +66,8 @@ def followers(options: _Options) -> None:
     """Count the followers that get every view."""
     seen = story("followers", baseline=options.baseline)
     at_least(f"followers that get all {seen['views']} views", seen["served"], "followers", 100)
-    at_least("the next follower is told why not", seen["next_is_told"], "followers", 1)
+    figure("followers that a member has told that it is full", seen["told"], "followers")
+    at_most("followers that miss a view without being told why", seen["silent"], "followers", 0)
 
 
 def lowered(options: _Options) -> None:

@@ -243,7 +243,7 @@ async def replays(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:
 
 
 async def followers(cluster: Cluster, _: Feeds) -> dict[str, Any]:
-    """Follow the members with 101 hosts, each of which fetches and verifies every final block."""
+    """Follow the members with 110 hosts, each of which fetches and verifies every final block."""
     known = tuple(map(launch.bootstrap_multiaddr, cluster.keepers))
     keys = sorted((it.keys for it in cluster.keepers if it.keys), key=lambda it: it.address)
     members = tuple(Member(it.address, it.peer_id) for it in keys)
@@ -254,7 +254,7 @@ async def followers(cluster: Cluster, _: Feeds) -> dict[str, Any]:
         return int((await cluster.keepers[0].status() or {})["final_view"])
 
     async with trio.open_nursery() as nursery:
-        for number in range(1, 102):
+        for number in range(1, 111):
             host = Libp2pNetwork(number.to_bytes(32), "/ip4/127.0.0.1/tcp/0", known)
             host.set_roles(frozenset(it.peer_id for it in members), frozenset())
             on_final = heard.setdefault(host, []).append
@@ -268,11 +268,11 @@ async def followers(cluster: Cluster, _: Feeds) -> dict[str, Any]:
         await trio.sleep(FOLLOWED_S)
         views = set(range(first, await final_view()))
         await trio.sleep(2)
-        *_earlier, last = heard
-        told = sum(getattr(row, "turned_away", 0) for row in last.peers()) == len(members)
+        told = {it for it in heard if any(getattr(row, "turned_away", 0) for row in it.peers())}
         nursery.cancel_scope.cancel()
-    served = sum(views <= {block.view for block in blocks} for blocks in heard.values())
-    return {"views": len(views), "served": served, "next_is_told": told}
+    served = {it for it, blocks in heard.items() if views <= {block.view for block in blocks}}
+    unexplained = len(heard.keys() - served - told)
+    return {"views": len(views), "served": len(served), "told": len(told), "silent": unexplained}
 
 
 async def idle(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:

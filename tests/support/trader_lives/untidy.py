@@ -323,7 +323,8 @@ class Untidy:
         checker, world, owner = self._checker, self._world, self._owner
         for venue, size in list(checker.positions().items())[:1]:
             fields = {"market": MARKET, "chain": venue, "side": "close", "size": "50%"}
-            attempt = await owner.press("trade", **fields, slippage="0.01")  # below the spread
+            async with self._life.trading():  # a stopped market waits for a round
+                attempt = await owner.press("trade", **fields, slippage="0.01")  # below the spread
             checker.check_effect(attempt, checker.position(venue) != size)
         await self._life.finish_requests()
         await self._withdraw_as_shown()
