@@ -13,7 +13,7 @@ from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
-from tests.support.trader_lives.feeds import differing_feeds
+from tests.support.trader_lives.feeds import MAX_DELAY_S, differing_feeds
 from tests.support.trader_lives.keeper_urls import Conduct
 from tests.support.trader_lives.owner import Attempt, Owner
 from tests.support.trader_lives.stops import Stops
@@ -360,6 +360,7 @@ class Life:
                 fields = {"market": SECOND_MARKET, "chain": venue, "side": "close", "size": "100%"}
                 attempt = await self.owner.press("trade", **fields)
             checker.check_effect(attempt, not checker.position(venue, SECOND_MARKET))
+        await trio.sleep(MAX_DELAY_S + TICK_S)  # each feed follows the last move before `show`
         await self.settle()
         shown = shown_profit(await self.owner.show(), await self.owner.history())
         sizes, fees = checker.positions(), checker.borrowing_fees
