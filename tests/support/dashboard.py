@@ -15,7 +15,7 @@ import trio
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import IndexedBlock
-from keeper.common.clock import Clock, Instant
+from keeper.common.clock import NEVER, Clock, Instant
 from keeper.common.condition import ok
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -145,6 +145,7 @@ class DashboardFixture:
             policy=SimpleNamespace(host=SimpleNamespace(faults={})),
             filler=None,
             recent=[],
+            missed_at=NEVER,
             unfunded=0,
         )
         self.parts = cast(

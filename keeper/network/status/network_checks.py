@@ -42,6 +42,8 @@ log = structlog.get_logger(__name__)
 
 MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
+MISSED_BID_S = 600.0
+"""That alert ends this long after the last miss, because a keeper may not bid again for days."""
 MAX_LATENCY_S, RECOVERED_LATENCY_S = 2.0, 1.5
 """A liquidation waits for about 14 requests in a row, so the first latency delays it by half a
 minute. The alert then lasts until the latency is below the second."""
@@ -67,6 +69,7 @@ class NetworkConditions:
         clock: Clock = CLOCK,
     ) -> None:
         self._parts, self._epochs, self._status = parts, epochs, status
+        self._clock = clock
         self._slow_chains: set[ChainId] = set()
         self._has_logged_early_fills = False
         self._coin_checks = Schedule(clock=clock)
@@ -199,7 +202,10 @@ class NetworkConditions:
             " not at fault"
         )
         step = Remedy("Check the machine's load and the round trips:", "keeper network peers")
-        yield check("uncertified", "", cause * (missed >= MISSED_BIDS_THRESHOLD), step)
+        is_recent = self._clock.age_s(work.auction.missed_at) < MISSED_BID_S
+        yield check(
+            "uncertified", "", cause * (is_recent and missed >= MISSED_BIDS_THRESHOLD), step
+        )
 
     def _early_fills(self, limit: int) -> Iterator[Condition]:
         filling = control_of(self._parts.store).kinds.get(Kind.FILLING)

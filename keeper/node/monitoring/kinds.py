@@ -485,7 +485,7 @@ _NETWORK = {
         "Check the clock, the machine's load, and the round trips in `keeper network peers`.",
     ),
     "uncertified": AlertKind(
-        SOON, NOTE, "uncertified", "Your bids come too late.", "Bids are certified again",
+        SOON, NOTE, "uncertified", "Your bids come too late.", "Bids are no longer missed",
         "This keeper's bid commitments reach consensus after their round.",
         "Check the machine's load, and the round trips in `keeper network peers`.",
     ),

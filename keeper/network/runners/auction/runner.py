@@ -23,6 +23,7 @@ import structlog
 import trio
 
 from keeper.chain.gas_estimates import CallKind
+from keeper.common.clock import CLOCK, NEVER
 from keeper.common.formatting import count
 from keeper.common.json_object import Json
 from keeper.common.pending_work import PendingWork
@@ -146,6 +147,8 @@ class AuctionRunner:
         self.uncertified = self.unfunded = 0
         self.recent = deque[bool](maxlen=RECENT_BIDS)
         """Whether each of the latest commitments was certified."""
+        self.missed_at = NEVER
+        """When this keeper last learned of an uncertified commitment."""
         self._uncertified_total = node.metrics.counter(
             "keeper_bids_uncertified_total", "Bids that came too late for their auction."
         )
@@ -252,6 +255,7 @@ class AuctionRunner:
             self.recent.append(not certification.refused)
             if certification.refused:
                 self.uncertified += 1
+                self.missed_at = CLOCK.now()
                 self._uncertified_total.inc()
                 log.info(
                     "bid_not_certified",

@@ -16,6 +16,7 @@ from keeper.contracts.records.committee import KEY_REVOKED, committee_of
 from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
 from keeper.network.status.consensus_checks import CATCH_UP_S, SEAL_GAP, STALE_VIEWS_S
+from keeper.network.status.network_checks import MISSED_BID_S
 from keeper.network.status.reachability import Reach, Reachability
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.running import check_status
@@ -153,12 +154,20 @@ def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -
 
 def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.work.auction.recent = [False, True] * 5
+    page.work.auction.recent, page.work.auction.missed_at = [False, True] * 5, page.now
     page.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     page.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
     causes = {alert.kind: alert.cause for alert in alerts(page.monitor)}
     assert causes.keys() == {"uncertified", "barred", "address"}
     assert causes["barred"].endswith("until 1970-01-02 00:00:00 UTC")
+
+
+def test_the_alert_on_missed_bids_ends_without_a_later_bid(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    page.work.auction.recent = [False] * 10
+    for age_s, expected in ((MISSED_BID_S - 1, {"uncertified"}), (MISSED_BID_S, set())):
+        page.work.auction.missed_at = page.now - age_s
+        assert {alert.kind for alert in alerts(page.monitor)} == expected
 
 
 def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
