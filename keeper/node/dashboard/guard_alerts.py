@@ -14,6 +14,7 @@ from keeper.common.formatting import chain_name, gas, sentence, short
 from keeper.guard.formatting import USD, round_up
 from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.margin.state import MarginState
+from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.planner import Shortage, needed_limit
 from keeper.guard.port import KeyRefused
 from keeper.guard.position import Position
@@ -265,5 +266,6 @@ def _may_still_apply(status: AccountStatus, kind: ConcernKind) -> bool:
         return kind is ConcernKind.UNEVEN and bool(status.protection.open_delta)
     sources = status.planned.sources if status.planned else ()
     if kind is ConcernKind.DOUBT:
-        sources = [one for one in sources if one.order and one.method is RescueMethod.UNWIND]
+        sales = (one for one in sources if one.order and one.method is RescueMethod.UNWIND)
+        sources = [one for one in sales if OrderProblem.CANCELLED.sentence not in one.unusable]
     return any(one.unusable for one in sources if one.order or one.method is RescueMethod.UNWIND)
