@@ -41,6 +41,7 @@ VARIANTS = (
     "share-liquidation",
     "lent-out-liquidation",
     "flash-swap-unwind",
+    "two-pool-unwind",
 )
 """These only vary another story's transaction, so they get the groups that are left."""
 LIVES = {"lives": 6, "hedge_orders": 6, "trader_lives": 4, "committee_lives": 2}

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
+import trio
 from coincurve import PrivateKey
 
 from keeper.common import ecdsa
@@ -16,6 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.margin.columns import Margins
 from keeper.network.duties.head_logs import HeadLogs
+from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.policy_runtime.control import control_of
 from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.request import SenderRole
@@ -48,6 +50,23 @@ def unread_head_logs() -> AbstractContextManager[Any]:
     """Let only the reads of unfinalized logs time out."""
     fault = RemoteFault("venue", Reason.UNREACHABLE)
     return patch.object(HeadLogs, "_read_head", side_effect=fault)
+
+
+@contextmanager
+def late_commitments(world: World) -> Iterator[None]:
+    """Publish each bid after its round. The alert must then end without further bids."""
+    publish = AuctionRunner._publish
+
+    def delayed(runner: AuctionRunner, kind: bytes, body: bytes) -> None:
+        async def send() -> None:
+            await trio.sleep(10)
+            publish(runner, kind, body)
+
+        world.start(send)
+
+    with patch.object(AuctionRunner, "_publish", delayed):
+        yield
+    patch("keeper.network.status.network_checks.MISSED_BID_S", 30).start()
 
 
 @contextmanager

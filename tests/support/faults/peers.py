@@ -25,6 +25,8 @@ _ANSWERS: dict[str, bytes] = {
     "garbage": b"\xc1 is no message",
 }
 PEER_FAULTS = ("no-answer", "answer-lost", "slow", "unknown-error", OLD_ANSWER, *_ANSWERS)
+SEEN_AT = "127.0.0.1"
+"""The address at which every dial-back reaches a node."""
 
 
 class Peers(Service):
@@ -69,11 +71,16 @@ class Peers(Service):
 class PeerHost(SimulatedNetwork):
     """Takes the arguments of `Libp2pNetwork`, and passes its requests through `Peers`."""
 
-    addresses = ()
+    addresses: tuple[str, ...] = ()
 
     def __init__(self, peers: Peers, seed: bytes, *_: Any, **options: Any) -> None:
         super().__init__(peers.wire, seed, None, options["metrics"], options["score_store"])
         self._peers = peers
+        self.serve(StreamProtocol.DIAL_BACK, lambda *_: b"\x01" + SEEN_AT.encode())
+
+    def announce(self, addresses: tuple[str, ...]) -> None:
+        """Keep the addresses. Nobody dials them."""
+        self.addresses = addresses
 
     async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
         """Return a peer's response."""

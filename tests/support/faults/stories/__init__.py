@@ -86,4 +86,5 @@ STORIES = {
     "share-liquidation": "liquidations:ShareLiquidation",
     "lent-out-liquidation": "liquidations:LentOutLiquidation",
     "flash-swap-unwind": "unwind:FlashSwapUnwind",
+    "two-pool-unwind": "unwind:TwoPoolUnwind",
 }

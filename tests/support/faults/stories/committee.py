@@ -5,6 +5,7 @@ that it has not received. All members are whole nodes on one machine. The checke
 the first, and the endpoints of the others never fail.
 """
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
 from dataclasses import replace
@@ -24,23 +25,29 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.node import Node
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
+from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import Bid, BidVector, Commit, commit_hash, make_vector
 from p2p.consensus.signing import EcdsaSigner
+from p2p.frost import messages
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.identity import peer_id_of
 from p2p.port import Topic
 from p2p.service import Channel
 from tests.support.contracts import compact, vote_digest
 from tests.support.faults.alerted import AlertedFault, between
-from tests.support.faults.peers import PeerHost, Peers
+from tests.support.faults.machine import RESTART_S
+from tests.support.faults.peers import SEEN_AT, PeerHost, Peers
 from tests.support.faults.services import Endpoint
-from tests.support.faults.stories.member import DEPOSIT, Member, _hex
+from tests.support.faults.stories.member import DEPOSIT, EPOCH, Member, _hex
 from tests.support.faults.transport import HttpReply, HttpRequest
 from tests.support.faults.world import World
 from tests.support.p2p_simulated import LinkFaults, SimulatedNetwork
 
 BIDDER_ACCOUNTS = range(4, 8)
-EPOCH, VIEWS_AHEAD, REVEALS = 1, 2, "reveals/1"
+VIEWS_AHEAD, REVEALS = 2, "reveals/1"
 NOTARIZE = 1
+SETTLE_S, CEREMONY_S, BARRED_S = 5, 10, 45
+"""A later ceremony's delay and timeout, and the bar for missing it. A tick takes a second."""
 OMITTED_ACCOUNT, OTHER_ACCOUNT = b"\x11" * 32, b"\x22" * 32
 
 
@@ -63,6 +70,16 @@ class WithheldReveals(Member):
 
     own_sites = ()
     members, swept, calm_run_s = 4, f"*@peers@{REVEALS}@*", 120
+
+    def adjust(self, parameters: Parameters) -> Parameters:
+        """Shorten the times of a committee change."""
+        rotation = replace(
+            parameters.rotation,
+            settle_ticks=SETTLE_S,
+            ceremony_ticks=CEREMONY_S,
+            barred_ticks=BARRED_S,
+        )
+        return replace(parameters, rotation=rotation)
 
     async def join(self, world: World, stack: AsyncExitStack) -> None:
         """Create all members, and connect them in memory."""
@@ -134,6 +151,9 @@ class WithheldReveals(Member):
         """Return the faults that only a member with peers can notice."""
         lag = partial(patch.object, world.services["venue"], "lags_s", (20,))
         return {
+            "address": AlertedFault(partial(_old_address, world)),
+            "bad_shares": AlertedFault(partial(self._wrong_shares, world)),
+            "barred": AlertedFault(partial(self._missed_ceremony, world)),
             "chain_behind": AlertedFault(lag),
             "index_differs": AlertedFault(partial(self._omitted_deposit, world)),
             "not_validating": AlertedFault(lag, raised_s=90),
@@ -141,6 +161,7 @@ class WithheldReveals(Member):
             "quorum": AlertedFault(partial(self._cut_off, world)),
             "seal_gap": AlertedFault(partial(self._late_seals, world)),
             "tombstoned": AlertedFault(partial(between, partial(self._slash, world)), ends=False),
+            "turned_away": AlertedFault(partial(self._turned_away, world)),
         }
 
     @contextmanager
@@ -154,6 +175,43 @@ class WithheldReveals(Member):
         with patch.object(host, "admitted", return_value=False):  # some frames are under way
             yield
         wire.partition()
+
+    @contextmanager
+    def _turned_away(self, world: World) -> Iterator[None]:
+        """Let the others close the first member's connections after each handshake."""
+        host = _host(world)
+        links = [host.gate.traffic(peer) for peer in self._members if peer != host.me]
+        with self._cut_off(world):
+            for link in links:
+                link.turned_away = True  # as `Libp2pNetwork.dial` records it
+            yield
+        for link in links:
+            link.turned_away = False
+
+    def _missed_ceremony(self, world: World) -> AbstractContextManager[Any]:
+        """Let a newcomer qualify for a seat, and cut off the first member during its ceremony."""
+
+        async def miss() -> None:
+            post = encode_call("Bonds", "post", BatchSender.account(self._bidder_keys[-1]))
+            bonds = self._cluster.contracts[0].contract("Bonds")
+            world.chains[0].send(_hex(self._admin), _hex(bonds), _hex(post), wei=launch.BOND_WEI)
+            with self._cut_off(world):
+                await trio.sleep(SETTLE_S + CEREMONY_S + 15)
+
+        return between(partial(world.start, miss))
+
+    def _wrong_shares(self, world: World) -> AbstractContextManager[Any]:
+        """Change the signature shares of another member."""
+        faulty, send = next(one for one in self._members if one != _host(world).me), PeerHost.send
+
+        def changed(host: PeerHost, peer: bytes, frame: bytes) -> None:
+            if host.me == faulty and frame[0] == Channel.SEALING:
+                share = messages.decode(TAPROOT_SUITE, frame[1:])
+                if isinstance(share, messages.Share):
+                    frame = frame[:1] + messages.encode(TAPROOT_SUITE, replace(share, z=1))
+            send(host, peer, frame)
+
+        return patch.object(PeerHost, "send", changed)
 
     def _late(self, world: World, channel: Channel, delay_s: float) -> AbstractContextManager[Any]:
         """Delay the first member's frames of consensus, or all members' frames of sealing."""
@@ -212,6 +270,18 @@ class WithheldReveals(Member):
         bonds = self._cluster.contracts[0].contract("Bonds")
         world.chains[0].send(_hex(self._admin), _hex(bonds), _hex(report))
         self._keepers.remove(keys.address)
+
+
+def _old_address(world: World) -> AbstractContextManager[Any]:
+    """Announce an address at which no peer sees the first member, until the advice is followed."""
+
+    def announce(host: str) -> None:
+        file = world.machine.home / "keeper.toml"
+        text = re.sub(r"(?m)^announce = .*\n", "", file.read_text())
+        file.write_text(text.replace("[p2p]\n", f'[p2p]\nannounce = ["/ip4/{host}/tcp/4001"]\n'))
+        world.machine.kill(RESTART_S)
+
+    return between(partial(announce, "127.0.0.2"), partial(announce, SEEN_AT))
 
 
 def _host(world: World) -> PeerHost:

@@ -13,10 +13,13 @@ from typing import Any
 from unittest.mock import patch
 
 import trio
+from coincurve import PrivateKey
 
 from keeper.chain.http import HttpRpc
+from keeper.common.hashing import abi_hash, keccak
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.contracts import encode_call
+from keeper.contracts.leaves import COMMITTEE_CHANGE
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
@@ -24,11 +27,16 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import first_prices
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.network.deploy.contracts import install_committee
+from keeper.network.deploy.creation import Delays
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
+from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.governance import announcement
+from keeper.snapshot.rotation import NO_EXPIRY
+from p2p.types import block_digest
 from tests.support.anvil import pinned_anvil
+from tests.support.contracts import compact, vote_digest
 from tests.support.faults import node_faults
 from tests.support.faults.alerted import AlertedFault, between, raising
 from tests.support.faults.anvil_client import NodeError
@@ -46,6 +54,7 @@ LEVERAGES_PPM = (7_200_000, 1_500_000)
 FALL, DEPOSIT = 0.88, 10_000 * USD
 STATUS, TOMBSTONED = 4, 4
 """The position of the status in a stake of `Bonds`, and the status of a keeper that voted twice."""
+EPOCH, FINALIZE, LATER_VIEW = 1, 3, 10**6
 
 
 async def join(world: World, cluster: Cluster, rules: Mapping[str, ChainRules]) -> bytes:
@@ -103,7 +112,7 @@ class Member(Story):
             spec = AnvilSpec(chain, block_time_s=None, accounts=12)
             anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         cluster = self._cluster = await launch.deploy(
-            world.machine.home.parent, anvils, self.members, tick_ms=TICK_MS
+            world.machine.home.parent, anvils, self.members, tick_ms=TICK_MS, adjust=self.adjust
         )
         self._prices = first_prices(cluster)
         self._traders = [
@@ -118,6 +127,10 @@ class Member(Story):
         self._admin = cluster.wallets[cluster.spec.hub].address
         self._sizes: list[int] = []
         self._fell = False
+
+    def adjust(self, parameters: Parameters) -> Parameters:
+        """Return the network's parameters, given those of a devnet."""
+        return parameters
 
     async def join(self, world: World, stack: AsyncExitStack) -> None:
         """Create and bond the members, and add the chains."""
@@ -203,13 +216,49 @@ class Member(Story):
             "clock": AlertedFault(node_faults.slow_clock),
             "component": AlertedFault(partial(raising, GasBalanceMonitor, "conditions")),
             "head_logs": AlertedFault(node_faults.unread_head_logs, raised_s=100),
+            "keys_differ": AlertedFault(partial(self._change_on_hub, world), raised_s=90),
             "little_gas": AlertedFault(partial(self._little_gas, world.chains[0]), raised_s=120),
             "margin_engine": AlertedFault(partial(node_faults.wrong_vectorised_engine, world)),
             "outdated": AlertedFault(partial(between, unknown, known)),
             "policy_settings": AlertedFault(partial(node_faults.misspelt_setting, world)),
             "rule": AlertedFault(partial(raising, AwardRule, "derive")),
             "stopping": AlertedFault(partial(node_faults.orderly_restart, world)),
+            "uncertified": AlertedFault(partial(node_faults.late_commitments, world)),
         }
+
+    @contextmanager
+    def _change_on_hub(self, world: World) -> Iterator[None]:
+        """Install a next key on the hub alone. Its proposal reaches the other chain only later."""
+
+        async def activate() -> None:
+            await trio.sleep(Delays().timelock + 2)
+            committee = self._cluster.contracts[0].contract("Committee")
+            call = encode_call("Committee", "activate", self._keepers)
+            world.chains[0].send(_hex(self._admin), _hex(committee), _hex(call))
+
+        self._propose_forgotten_key(world, 0)
+        world.start(activate)
+        yield
+        self._propose_forgotten_key(world, 1)
+
+    def _propose_forgotten_key(self, world: World, at: int) -> None:
+        """Propose a key with the member's vote in a view that it lacks, as after a restore."""
+        assert world.machine.node is not None
+        chain, network = world.chains[at], self._cluster.spec.id
+        committee = self._cluster.contracts[at].contract("Committee")
+        assert committee is not None
+        key = int.from_bytes(PrivateKey(keccak(b"next key")).public_key.format()[1:])
+        members_hash = abi_hash(("address[]",), (self._keepers,))
+        change = EPOCH + 1, key, keccak(b"next config"), members_hash, NO_EXPIRY
+        root = COMMITTEE_CHANGE.leaf(network, EPOCH, chain.id, committee, *change)
+        block = LATER_VIEW - 1, keccak(b"parent"), LATER_VIEW, keccak(b"body")
+        (config,) = chain.read(_hex(committee), "config(uint32)", EPOCH)
+        place = EPOCH, config.to_bytes(32), FINALIZE, LATER_VIEW
+        digest = vote_digest(*place, block_digest(*block, root), network)
+        certificate = EPOCH, LATER_VIEW, root, *block, 1
+        votes = [compact(world.machine.node.keys.operator, digest)]
+        call = encode_call("Committee", "propose_change_by_votes", certificate, votes, [], change)
+        chain.send(_hex(self._admin), _hex(committee), _hex(call))
 
     @contextmanager
     def _little_gas(self, chain: WorldChain) -> Iterator[None]:

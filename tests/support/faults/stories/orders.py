@@ -19,15 +19,20 @@ from keeper.common.store import Store
 from keeper.common.units import PPM
 from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import automining
+from keeper.guard.known_loan import KnownLoan
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding.foreign import SEARCH_S
+from keeper.guard.orders.funding.published import SCAN_S
 from keeper.guard.orders.model import (
+    ANY_HEALTH,
+    PRICE_SCALE,
     UNLIMITED,
     ZERO,
     BridgeKind,
     BridgeOrder,
     Funds,
     Order,
+    OrderAction,
     OrderLimits,
     ProtectionOrder,
     SignedProtectOrder,
@@ -70,6 +75,9 @@ SERVING_GAS_WEI, MAX_LOSS = ETHER // 10, 30
 """The gas of a keeper that serves strangers, and the dollars that one lost race may cost it."""
 STANDBY_S = 10
 """A keeper waits this long before it delivers another keeper's transfer."""
+STOP_PRICE = 1_800
+"""The incident passes this price."""
+_BORROW = "borrow(address,uint256,uint256,uint16,address)"
 
 
 def _send(chain: WorldChain, sender: str, call: BridgeCall) -> None:
@@ -96,6 +104,25 @@ def store_orders(
         chain = story.base if terms.chain == BASE else story.arbitrum
         if signed.signature:  # the keeper approves its own funds by itself
             _send(chain, "0x" + terms.owner.hex(), calls.approval_call(signed.order, UNLIMITED))
+
+
+def _stop_loss(story: LocalRescue, a_token: bytes) -> SignedProtectOrder[ProtectionOrder]:
+    """Return a stop loss for the loan that is never in danger."""
+    loan = story.loan_in_order(story.bystander)
+    funds = Funds(Source.COLLATERAL, story.stage.weth.raw, a_token, loan.venue)
+    limits = OrderLimits(50 * ETHER, 50 * ETHER, fee_fixed=20 * USD)
+    order = repayment(
+        terms_of(BASE, story.bystander, funds, limits=limits),
+        loan,
+        raw(story.usdc),
+        action=OrderAction.CLOSE,
+        below_ppm=ANY_HEALTH,
+        above_ppm=ANY_HEALTH,
+        stop_price=STOP_PRICE * USD * PRICE_SCALE // ETHER,
+        price_pool=loan.venue,
+        slippage_ppm=int(SLIP * PPM),
+    )
+    return sign(order, story.stage.harnesses[BASE].anvil.key(BYSTANDER))
 
 
 class OrderRescue(LocalRescue):
@@ -259,14 +286,34 @@ class PublishedOrder(OrderRescue):
             _send(self.base, borrower, calls.publish_call(self.signed))
         (self.sender,) = re.findall("0x[0-9a-fA-F]{40}", await command("guard", "serve"))
         self.base.send(self.admin, self.sender, wei=SERVING_GAS_WEI)
+        self._a_token = (await self.stage.aave.a_token(self.stage.weth)).raw
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
         """Return none, because the story counts every loss of gas as the keeper's spending."""
         return {}
 
     def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
-        """Return an outage in which the served loans cannot be read."""
-        return {"published": AlertedFault(partial(failing_endpoint, world, "base"), raised_s=200)}
+        """Return an outage in which the served loans cannot be read, and a stop loss in doubt."""
+        return {
+            "published": AlertedFault(partial(failing_endpoint, world, "base"), raised_s=200),
+            "published_stop": AlertedFault(partial(self._changed_loan, world), SCAN_S + 100),
+        }
+
+    @contextmanager
+    def _changed_loan(self, world: World) -> Iterator[None]:
+        """Publish a stop loss, and borrow more before the keeper finds it. Then cancel it."""
+        stop, pool = _stop_loss(self, self._a_token), self.stage.aave.pool.address
+
+        async def borrow() -> None:
+            await world.next_blocks()
+            loan = raw(self.usdc), 1_000 * USD, 2, 0, raw(self.bystander)
+            self.base.send(self.bystander, pool, _BORROW, *loan)
+
+        _send(self.base, self.bystander, calls.approval_call(stop.order, UNLIMITED))
+        _send(self.base, self.bystander, calls.publish_call(stop))
+        world.start(borrow)
+        yield
+        _send(self.base, self.bystander, calls.cancel_call(stop.order))
 
     def audit(self, world: World, status: Mapping[str, Any]) -> str:
         """Check that /status lists the loan, if the keeper has earned its fee."""
@@ -424,6 +471,21 @@ class SaleOrderRescue(Unwind):
             slippage_ppm=int(SLIP * PPM),
         )
         store_orders(self, world, self.owner, sign(order, harness.anvil.key(OWNER)))
+
+    def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
+        """Return a stop loss in doubt, which must not sell although the price passes it."""
+        return {"doubt": AlertedFault(partial(self._stop_of_smaller_loan, world))}
+
+    @contextmanager
+    def _stop_of_smaller_loan(self, world: World) -> Iterator[None]:
+        """Store a stop loss whose loan has doubled while no keeper watched it. Then cancel it."""
+        stop, shares = _stop_loss(self, self._a_token), self.other_debt * USD // 2
+        with _guard_store(world) as store:
+            key = _account_of(store, self.bystander).key, digest(stop.order)
+            store.save_known_loan(key, KnownLoan(shares=shares, highest_shares=shares))
+        store_orders(self, world, self.bystander, stop)
+        yield
+        _send(self.base, self.bystander, calls.cancel_call(stop.order))
 
     def spent(self) -> tuple[float, float]:
         """Return the dollars that sales have repaid, without the owner's own repayments.

@@ -6,8 +6,8 @@ from math import isqrt
 from eth_account import Account
 from eth_account.messages import encode_typed_data
 
-from keeper.devnet.contract_harness import MAX_UINT
-from keeper.devnet.uniswap import NO_DEADLINE, deploy_uniswap
+from keeper.devnet.contract_harness import MAX_UINT, Contract
+from keeper.devnet.uniswap import NO_DEADLINE, Uniswap, deploy_uniswap
 from keeper.guard.unwind.order import helper_data
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
@@ -42,8 +42,8 @@ class Unwind(LocalRescue):
     async def deploy(self) -> None:
         """Deploy Uniswap v3 with its router and quoter at their addresses on Base."""
         stage, section = self.stage, section_of("aave_v3@base")
-        harness, tokens = stage.harnesses[BASE], (stage.weth, stage.usdc[BASE])
-        dex = await deploy_uniswap(harness, stage.weth.address, CACHE)
+        harness, (dex, ether) = stage.harnesses[BASE], await self.deploy_exchange()
+        tokens, self._traded = (ether, stage.usdc[BASE]), ether.raw
         await dex.add_pool(tokens, (POOL_ETHER * ETHER, POOL_ETHER * CALM_PRICE * USD))
         await harness.copy_to(dex.router02, section["router"])
         await harness.copy_to(dex.quoter, section["quoter"])
@@ -51,6 +51,11 @@ class Unwind(LocalRescue):
             await token.tx("mint", self.admin, 10**30)
             await token.tx("approve", dex.router.address, MAX_UINT)
         self._router, self._pool = dex.router.address, (await dex.pool(*tokens)).address
+
+    async def deploy_exchange(self) -> tuple[Uniswap, Contract]:
+        """Return Uniswap, and the wrapped ether that it trades against USDC."""
+        weth = self.stage.weth
+        return await deploy_uniswap(self.stage.harnesses[BASE], weth.address, CACHE), weth
 
     async def authorize(self, world: World) -> None:
         """Sign the owner's order."""
@@ -79,8 +84,9 @@ class Unwind(LocalRescue):
 
     def set_price(self, dollars: float) -> None:
         """Trade the pool to the price, and then set the oracle's."""
-        limit = isqrt((int(dollars * USD) << 192) // ETHER)  # WETH is the pool's first token
-        tokens = self.stage.weth.raw, raw(self.usdc)
+        amounts = {self._traded: ETHER, raw(self.usdc): int(dollars * USD)}
+        tokens = sorted(amounts)
+        limit = isqrt((amounts[tokens[1]] << 192) // amounts[tokens[0]])
         sold, bought = tokens if limit < self.base.read(self._pool, "slot0()")[0] else tokens[::-1]
         swap = sold, bought, 500, raw(self.admin), NO_DEADLINE, 10**28, 0, limit
         self.base.send(self.admin, self._router, _SWAP, swap)
@@ -102,6 +108,18 @@ class FirstUnwind(Unwind):
         data = helper_data(self.stage.aave.pool.raw, version=1)
         self.base.send(self.admin, "0x" + CREATE2_DEPLOYER.hex(), "0x" + data.hex())
         await world.next_blocks()
+
+
+class TwoPoolUnwind(FirstUnwind):
+    """The collateral trades only against ether, like staked ether, so Aave must lend the USDC."""
+
+    async def deploy_exchange(self) -> tuple[Uniswap, Contract]:
+        """Return Uniswap with another wrapped ether, and a deep pool of that and the collateral."""
+        harness, depth = self.stage.harnesses[BASE], 100 * POOL_ETHER * ETHER
+        ether = await harness.token("ETH", 18)
+        dex = await deploy_uniswap(harness, ether.address, CACHE)
+        await dex.add_pool((self.stage.weth, ether), (depth, depth), fee=100)
+        return dex, ether
 
 
 class FlashSwapUnwind(Unwind):
