@@ -98,7 +98,9 @@ TESTED_ELSEWHERE = (
 """States that move money or decide a status, but lie beyond the checkers."""
 
 CASES: dict[str, tuple[str, ...]] = {
-    "faults --story policy --only sweep --fault policy-does-not-load@*": ("alert policy",),
+    "faults --story policy --only sweep --fault policy-does-not-load@* --first 1": (
+        "alert policy",
+    ),
     "pairs --world usdc --rule-set 5": ("refusal pool open_request",),
     "trader_lives": ("function Breaker.propose_parameters",),
 }
