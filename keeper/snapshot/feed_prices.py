@@ -144,7 +144,7 @@ def median_round(
 ) -> Round:
     """Return the medians of the members' readings of a feed, however old; zeros without any."""
     rounds = [_rounds_of(network, observation.body)[feed] for observation in observed]
-    prices, times = zip(*rounds, strict=True)
+    prices, times = zip(*rounds or [(0, 0)], strict=True)
     return median_low(prices), median_low(times)
 
 
