@@ -11,7 +11,7 @@ from unittest.mock import patch
 import trio
 
 from keeper.chain.concurrent import gather
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import LocalError, RemoteFault
 from keeper.contracts import triggers
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.triggers import Side, Trigger
@@ -163,8 +163,9 @@ class Users:
         self.results.actions = list(names)
 
         async def timed(name: str) -> None:
-            await self.actions()[name]()
-            self.results.waits[name] = trio.current_time() - began
+            with suppress(LocalError):  # a late transaction can revert, so the action never ends
+                await self.actions()[name]()
+                self.results.waits[name] = trio.current_time() - began
 
         with counting_bids(self.cluster.keepers, self.results):
             async with trio.open_nursery() as watching:
