@@ -612,7 +612,7 @@
      },
      "annotations": {
       "summary": "Your keeper cannot sign.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover RECORD`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -624,7 +624,7 @@
      },
      "annotations": {
       "summary": "A key has no backup.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper backup create`, and keep the file on another machine. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper backup create FILE`, and keep the file on another machine. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -636,7 +636,7 @@
      },
      "annotations": {
       "summary": "A pending key is missing.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover`. The alert says what else replaces the key. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover RECORD`. The alert says what else replaces the key. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -647,7 +647,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "The chains have different keys.",
+      "summary": "The chains' keys differ.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Follow the alert's step. If the change cannot be completed, ask all users to withdraw. The keeper's dashboard shows the cause."
      }
     },
@@ -755,7 +755,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Members turn this node away.",
+      "summary": "Members refuse this node.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Wait for a free place, or post a bond. The keeper's dashboard shows the cause."
      }
     },

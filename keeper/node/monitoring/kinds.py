@@ -375,25 +375,25 @@ _NETWORK = {
         ACT, FAILS, "key_share", "Your keeper cannot sign.", "Your keeper has its key share",
         "This member lacks a current key share, and no peer supplies the record that restores it.",
         "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
-        " `keeper network committee recover`.",
+        " `keeper network committee recover RECORD`.",
         starting_code="starting",
     ),
     "key_backup": AlertKind(
         SOON, NOTE, "key_backup", "A key has no backup.", "A backup has the key",
         "A key ceremony has ended since the last backup. If all keepers returned to earlier"
         " backups, the key and the vaults' funds could be lost.",
-        "Run `keeper backup create`, and keep the file on another machine.",
+        "Run `keeper backup create FILE`, and keep the file on another machine.",
     ),
     "key_record": AlertKind(
         ACT, MAY_FAIL, "key_record", "A pending key is missing.", "No pending key is missing",
         "A committee change waits on a chain, and no linked keeper has the record of its key."
         " Anyone can activate it after the timelock. It is only a note until a chain has done so.",
         "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
-        " `keeper network committee recover`. The alert says what else replaces the key.",
+        " `keeper network committee recover RECORD`. The alert says what else replaces the key.",
         raise_after_s=20.0,
     ),
     "keys_differ": AlertKind(
-        ACT, FAILS, "keys_differ", "The chains have different keys.", "The chains have one key",
+        ACT, FAILS, "keys_differ", "The chains' keys differ.", "The chains have one key",
         "One chain has installed the next key, and another chain has no proposal of it. The old"
         " key expires on the first chain, and the new one works only once all chains have it.",
         "Follow the alert's step. If the change cannot be completed, ask all users to withdraw.",
@@ -457,7 +457,7 @@ _NETWORK = {
         "Ask its operator to run `keeper doctor`.",
     ),
     "turned_away": AlertKind(
-        SOON, NOTE, "turned_away", "Members turn this node away.", "A member admits this node",
+        SOON, NOTE, "turned_away", "Members refuse this node.", "A member admits this node",
         "Members answer and then close the connection. Their places for peers without a final"
         " bond are taken, or they have banned this peer.",
         "Wait for a free place, or post a bond.",
