@@ -58,6 +58,7 @@ async def violations(done_at=25, fault_end=0, pages=(), unsafe="", in_transit=Fa
         "injections": [Injection(Fault("lag", "base", "*", 0, lasts_s), 0, fault_end)],
         "messages": WARNED, "heartbeats": [], "sent": [], "ignored_pauses": [], "chains": [],
         "start_timed_events": lambda: None, "obstacle": "", "advised": None,
+        "missed_alert": "", "ending_alert": "",
         "output": "", "notes": io.StringIO(), "exceeded_limits": [], "undelivered_usd": lambda: 0,
     }  # fmt: skip
     baseline = Baseline([10], changes.pop("unhandled", None))

@@ -6,7 +6,7 @@ from typing import Any
 
 import trio
 
-from keeper.common.units import PPM, symbol
+from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import triggers
 from keeper.contracts.triggers import Side, Trigger
 from keeper.devnet.batch_sender import BatchSender
@@ -38,9 +38,9 @@ class InFlight:
     trader: Trader
     rounds: int = 0
 
-    def _wallet(self, chain: int) -> BatchSender:
+    def _wallet(self, chain: ChainId) -> BatchSender:
         anvil = self.cluster.chains[chain]
-        return BatchSender(anvil.rpc, anvil.chain, self.trader.secret)
+        return BatchSender(anvil.rpc, chain, self.trader.secret)
 
     async def prepare(self) -> None:
         """Set the stop loss, and give the owner its dollars."""

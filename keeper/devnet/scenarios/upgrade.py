@@ -91,7 +91,7 @@ async def _play(
     before = await _read_holdings(cluster, [old], all_traders.traders)
 
     if busy:
-        release = await _change_beside(InFlight(cluster, feeds, *busy), announce)
+        release = await _change_beside(InFlight(cluster, feeds, busy[0]), announce)
         # That owner has changed its own balances, the pool's and those that fees go to.
         idle = {trader.account for trader in (*traders, saver)}
         since = await _read_holdings(cluster, [old], all_traders.traders)
