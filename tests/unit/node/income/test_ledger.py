@@ -57,7 +57,13 @@ class Keeper:
     def mine(self, key: bytes, transaction: bytes) -> None:
         block = SimpleNamespace(number=1, hash=b"block")
         receipt = SimpleNamespace(
-            transaction=transaction, block=block, succeeded=True, fee=FEE, gas_used=1, data_gas=0
+            transaction=transaction,
+            block=block,
+            succeeded=True,
+            fee=FEE,
+            gas_used=1,
+            execution_gas=1,
+            data_gas=0,
         )
         attempt = Attempt(transaction, b"", FeeOffer(1, 1), 1, 1)
         signed = SignedTransaction(key, bytes(20), key[0], attempt)
