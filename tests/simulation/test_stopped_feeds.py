@@ -89,7 +89,7 @@ def test_a_deposit_waits_for_a_tokens_price_and_is_refunded_but_delays_no_leaver
     net.wait()
     net.leave(LARGE, "leaver")
     net.wait(3)
-    assert last_request(net, "newcomer") == (RequestState.ACCEPTED, Refusal.STALE_PRICE)
+    assert last_request(net, "newcomer") == (RequestState.ACCEPTED, Refusal.STALE_PRICE, False)
     assert not shares(net, "leaver")
     net.wait(6)
     assert (shares(net, "newcomer"), net.holds("newcomer")) == (0, LENT)
