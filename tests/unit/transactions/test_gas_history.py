@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import Receipt
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.transactions.fees import FeeOffer
@@ -29,10 +30,8 @@ def mine(ledger, nonce, gas_used, *, succeeded=True, reason=None, state=TaskStat
     """Store a task and its receipt, and return the task's key."""
     key = bytes([nonce])
     request = TransactionRequest(key, 1, SenderRole.URGENT, bytes(20), b"", 10**10, 1)
-    receipt = SimpleNamespace(
-        transaction=key, block=SimpleNamespace(number=1, hash=b"h"), succeeded=succeeded, fee=1,
-        gas_used=gas_used, data_gas=data,
-    )  # fmt: skip
+    block = SimpleNamespace(number=1, hash=b"h")
+    receipt = Receipt(key, block, succeeded, gas_used, 1, (), data_gas=data)
     changes = [
         NewTask(request, ledger.gas.label(1, KIND, b"", b"")),
         SignedTransaction(key, bytes(20), nonce, Attempt(key, b"", FeeOffer(1, 1), LIMIT, 1)),
