@@ -612,7 +612,7 @@
      },
      "annotations": {
       "summary": "Your keeper cannot sign.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover RECORD`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover RECORD --home HOME`. The keeper's dashboard shows the cause."
      }
     },
     {
@@ -636,7 +636,7 @@
      },
      "annotations": {
       "summary": "A pending key is missing.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover RECORD`. The alert says what else replaces the key. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Give `recovery-EPOCH.bin` of another operator or of a later backup to `keeper network committee recover RECORD --home HOME`. The alert says what else replaces the key. The keeper's dashboard shows the cause."
      }
     },
     {

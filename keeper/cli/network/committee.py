@@ -390,7 +390,7 @@ def recover(
     record: Annotated[
         Path, typer.Argument(help="`recovery-<epoch>.bin` of any member of the ceremony.")
     ],
-    home: Home = Path(),
+    home: Home,
 ) -> None:
     """Recover this member's lost or outdated share from the ceremony's public record."""
     settings, own_keys = _open_home(home)

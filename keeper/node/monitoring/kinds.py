@@ -375,7 +375,7 @@ _NETWORK = {
         ACT, FAILS, "key_share", "Your keeper cannot sign.", "Your keeper has its key share",
         "This member lacks a current key share, and no peer supplies the record that restores it.",
         "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
-        " `keeper network committee recover RECORD`.",
+        " `keeper network committee recover RECORD --home HOME`.",
         starting_code="starting",
     ),
     "key_backup": AlertKind(
@@ -389,7 +389,8 @@ _NETWORK = {
         "A committee change waits on a chain, and no linked keeper has the record of its key."
         " Anyone can activate it after the timelock. It is only a note until a chain has done so.",
         "Give `recovery-EPOCH.bin` of another operator or of a later backup to"
-        " `keeper network committee recover RECORD`. The alert says what else replaces the key.",
+        " `keeper network committee recover RECORD --home HOME`."
+        " The alert says what else replaces the key.",
         raise_after_s=20.0,
     ),
     "keys_differ": AlertKind(
