@@ -84,10 +84,11 @@ class ArenaTraders:
         """Whether the keepers are behind. Traders and prices then wait for them."""
 
     async def watch_load(self) -> None:
-        """Keep `is_overloaded` current, from the first keeper that has a view."""
+        """Keep `is_overloaded` current, from the first keeper that has derived a view."""
         while True:
             for keeper in self._cluster.keepers:
-                if "final_view" in (status := await keeper.status() or {}):
+                status = await keeper.status() or {}
+                if {"final_view", "sealed_view", "awards"} <= status.keys():
                     unsealed = status["final_view"] - status["sealed_view"]
                     self.is_overloaded = unsealed > MAX_UNSEALED or status["awards"] > MAX_AWARDS
                     break
