@@ -370,9 +370,8 @@ async def a_restarted_node_is_back(cluster: Cluster) -> None:
 
 async def peer_rows_list_the_connected_peers(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
-    # A keeper of another test can dial a port that it used earlier.
-    rows = [row for row in nodes[0].peers() if row.role is not Role.FOLLOWER]
-    assert [row.peer for row in rows] == sorted([id_of(1), id_of(2)]), rows
+    rows = nodes[0].peers()
+    assert [row.peer for row in rows] == sorted([id_of(1), id_of(2)])
     assert all(row.connected and row.role is Role.COMMITTEE for row in rows)
     nodes[0].record_lateness(id_of(1), 0.25)
     assert [r.lateness_s for r in nodes[0].peers() if r.peer == id_of(1)] == [0.25]

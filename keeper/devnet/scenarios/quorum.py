@@ -48,8 +48,8 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
             keeper.process = None
     await trio.sleep(3.0)
     before = await cluster.wait("the rest to answer", bool, 20, left)
-    # A slow keeper can still finalize and seal a view with the stopped keepers' last messages.
-    last_seal = max(page["final_view"] for page in before.values()) + 1
+    # A slow keeper can still receive a seal that another one has.
+    last_seal = max(page["sealed_view"] for page in before.values())
     await feeds.move(MARKET, SHOCK_PPM)
     await trio.sleep(SILENCE_S)
     after = await cluster.wait("the rest to answer", bool, 20, left)
