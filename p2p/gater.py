@@ -430,6 +430,11 @@ class Gate:
         else:
             self._followers.discard(peer)
 
+    def record_dial(self, peer: bytes, *, turned_away: bool) -> None:
+        """Record whether a dialled peer refused this node. Its silence adds no row to `peers`."""
+        if turned_away or peer in self._traffic:
+            self.traffic(peer).turned_away = turned_away
+
     def connected_peers(self) -> Iterator[bytes]:
         """Yield the peers that have a live connection."""
         return (peer for peer, traffic in self._traffic.items() if traffic.connected)

@@ -476,9 +476,9 @@ class Libp2pNetwork:
                         await swarm.dial_addr(Multiaddr(target), ID(peer))
                 except NETWORK_FAULTS:
                     continue
-                self.gate.traffic(peer).turned_away = False
+                self.gate.record_dial(peer, turned_away=False)
                 return
-        self.gate.traffic(peer).turned_away = peer in self._answered
+        self.gate.record_dial(peer, turned_away=peer in self._answered)
         raise LinkDown("no address answers")
 
     def _on_answer(self, peer: bytes) -> Reason | None:

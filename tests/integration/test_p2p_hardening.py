@@ -44,6 +44,7 @@ from p2p.transport.hardening import (
     NoDialler,
 )
 from p2p.transport.host import Libp2pNetwork, _close
+from p2p.transport.links import LinkDown
 from p2p.transport.noise_io import Socket
 from p2p.transport.yamux import STREAMS_INBOUND, Muxer
 from tests.support.p2p_attacker import MESHSUB, Attacker, prefixed, rpc
@@ -347,6 +348,15 @@ async def test_a_follower_without_a_place_says_why(nursery) -> None:
     await eventually(lambda: "places" in admission_condition(follower.peers()).cause)
     member.set_roles(ids(0), ids(1))
     await eventually(lambda: not admission_condition(follower.peers()).cause)
+
+
+async def test_a_bootstrap_peer_that_has_never_answered_gets_no_row(nursery) -> None:
+    absent = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}/p2p/{peer_id_text(id_of(1))}"
+    network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0", (absent,))
+    await nursery.start(network.run)
+    with pytest.raises(LinkDown, match="no address answers"):
+        await network.dial(id_of(1))
+    assert network.peers() == ()
 
 
 async def test_5_half_open_connections_are_bounded_and_fair() -> None:

@@ -180,13 +180,13 @@ class WithheldReveals(Member):
     def _turned_away(self, world: World) -> Iterator[None]:
         """Let the others close the first member's connections after each handshake."""
         host = _host(world)
-        links = [host.gate.traffic(peer) for peer in self._members if peer != host.me]
+        others = [peer for peer in self._members if peer != host.me]
         with self._cut_off(world):
-            for link in links:
-                link.turned_away = True  # as `Libp2pNetwork.dial` records it
+            for peer in others:
+                host.gate.record_dial(peer, turned_away=True)
             yield
-        for link in links:
-            link.turned_away = False
+        for peer in others:
+            host.gate.record_dial(peer, turned_away=False)
 
     def _missed_ceremony(self, world: World) -> AbstractContextManager[Any]:
         """Let a newcomer qualify for a seat, and cut off the first member during its ceremony."""
