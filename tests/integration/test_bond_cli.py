@@ -15,10 +15,10 @@ from keeper.cli.network.bond import check_funds, check_posted, fund_senders
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.contracts import encode_call
+from keeper.contracts import encode_call, leaves
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy.contracts import deploy_chain
+from keeper.network.deploy.contracts import deploy_chain, install_committee
 from keeper.network.deploy.creation import UNBONDING_S
 from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec, account_id
@@ -28,11 +28,12 @@ from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
+from tests.support.contracts import NETWORK, make_seal, members
+from tests.support.trader_chains import GROUP
 
 pytestmark = pytest.mark.anvil
 HUB = ChainId(31501)
 ETHER = 10**18
-NETWORK = keccak(b"bond cli")
 
 
 async def deployed(anvil: Anvil) -> NetworkSpec:
@@ -132,6 +133,56 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         assert "reverted" in await operator.refused("claim", "--to", payee)
 
 
+async def lock_as_outsider(anvil, hub, keeper, task, *, is_hidden):
+    """Submit a sealed award of a keeper. A hidden one is sent by a contract, with no input."""
+    bonds, awards = hub.contract("Bonds"), b"\x05" * 20
+    award = task, bytes(32), awards, bytes(32), 1, 0, [keeper], 0, 1, 1, 2, 3, ETHER // 10, 1
+    seal = make_seal(GROUP, 1, 1, leaves.AWARD_LEAF.leaf(NETWORK, 1, 7, awards, *award))
+    call = BatchCall(bonds, encode_call("Bonds", "lock", seal, (), 7, awards, award))
+    if is_hidden:
+        # CODECOPY the call from byte 39 of the code, and CALL Bonds with it.
+        size = f"61{len(call.data):04x}"
+        code = f"0x{size}60275f395f5f{size}5f5f73{bonds.hex()}5af15000"
+        await anvil.rpc.call("anvil_setCode", ["0x" + awards.hex(), code + call.data.hex()])
+        call = BatchCall(awards, gas=1_000_000)
+    await BatchSender(anvil.rpc, HUB, anvil.key(5)).send(call)
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+async def test_an_outsiders_locks_do_not_keep_a_bond(anvil_binary, tmp_path, is_hidden):
+    async with chain_of(anvil_binary, HUB) as anvil:
+        spec = await deployed(anvil)
+        await install_committee(
+            {HUB: BatchSender(anvil.rpc, HUB, anvil.key(0))},
+            spec.chains,
+            epoch=1,
+            group_key=int.from_bytes(GROUP.public_key.format()[1:]),
+            config=b"\x01" * 32,
+            members=members(),
+        )
+        operator = Operator(anvil, tmp_path, spec)
+        keeper = operator.made.address
+        await anvil.rpc.call("anvil_setBalance", ["0x" + keeper.hex(), hex(10 * ETHER)])
+        admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
+        await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2")
+        await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"1"), is_hidden=False)
+        await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"2"), is_hidden=is_hidden)
+        block = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
+        key, payee = ("--admin-key", str(operator.admin)), "0x" + keccak(b"payee")[:20].hex()
+        assert (await operator.invoke("leave", *key))["locked_wei"] == ETHER // 5
+        withdraw = ["withdraw", *key, "--to", payee]
+        assert "is unbonding until" in await operator.refused(*withdraw)
+        await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
+        await anvil.mine()
+        if is_hidden:
+            refusal = await operator.refused(*withdraw)
+            assert "0.1 of the bond" in refusal
+            assert block["transactions"][0] in refusal
+            withdraw += ["--unlock", keccak(b"2").hex()]
+        assert (await operator.invoke(*withdraw))["status"] == "none"
+        assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 2 * ETHER
+
+
 async def test_a_pending_transaction_is_not_sent_twice(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +232,10 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
         (
             ("withdraw", "--to", "0x" + "00" * 20, "--admin-key", "{key}"),
             "zero address is not allowed",
+        ),
+        (
+            ("withdraw", "--to", "0x" + "11" * 20, "--admin-key", "{key}", "--unlock", "0x12"),
+            "not 32 bytes",
         ),
         (("claim", "--to", "nobody"), "not an address"),
         (("join", "--admin", "0x1", "--amount", "1"), "not an address"),

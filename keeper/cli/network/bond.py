@@ -19,13 +19,14 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import call_view, read_secret, send, session_of
+from keeper.cli.common.onchain import call_view, print_progress, read_secret, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
+from keeper.cli.network.bond_locks import find_locks
 from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.formatting import utc_time
-from keeper.common.hex_input import parse_address_option
+from keeper.common.hex_input import parse_address_option, read_bytes
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
@@ -116,6 +117,39 @@ class _Bonds:
                 remedy="see `keeper network bond status`",
             )
         return until, BondStatus(status)
+
+    async def withdraw(self, admin: bytes, receiver: bytes, tasks: list[bytes]) -> str:
+        """Withdraw the bond, and release its locks if only they prevent that."""
+        try:
+            return await self.send(admin, "withdraw", self.keys.address, receiver)
+        except WouldRevert as error:
+            if "bonds: locked" not in error.reason:
+                raise
+        await self._unlock(admin, tasks)
+        return await self.send(admin, "withdraw", self.keys.address, receiver)
+
+    async def _unlock(self, secret: bytes, tasks: list[bytes]) -> None:
+        """Release the locks of these tasks and of all that the hub's transactions show.
+
+        Raises:
+            LocalError: the task of a lock was not found.
+        """
+        hub, keeper = self.spec.chain(self.spec.hub), self.keys.address
+        _, locked, *_ = await self.read("stake", keeper)
+        print_progress(f"{_tokens(locked)} of the bond is locked for awards; searching for them")
+        search = partial(
+            find_locks, contract=self.contract, keeper=keeper, first=hub.start_block, known=tasks
+        )
+        locks = await session_of(self.settings).read(hub.id, search)
+        for task in locks.amounts:
+            await self.send(secret, "unlock", task)
+        if (left := locked - sum(locks.amounts.values())) > 0:
+            raise LocalError(
+                f"{_tokens(left)} of the bond is locked for an award whose task was not found",
+                where=", ".join(f"transaction 0x{one.hex()}" for one in locks.transactions[:5]),
+                remedy="a block explorer shows `award.task` in the call of `Bonds.lock`;"
+                " give it with --unlock TASK",
+            )
 
     async def show(self, transaction: str, as_json: bool) -> None:
         """Print the current state of the bond."""
@@ -338,14 +372,22 @@ async def withdraw(
     to: Annotated[str, typer.Option(help="Address to pay.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
+    unlock: Annotated[
+        list[str] | None,
+        typer.Option(metavar="TASK", help="Also release this lock, if the command cannot find it."),
+    ] = None,
 ) -> None:
     """Withdraw the bond after the unbonding period."""
+    try:
+        tasks = [read_bytes(task, 32) for task in unlock or ()]
+    except ValueError as error:
+        raise ConfigError(str(error), where="--unlock") from error
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
     until, status = await bonds.existing()
     if status.can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper network bond leave")
     try:
-        sent = await bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
+        sent = await bonds.withdraw(read_secret(admin_key), receiver, tasks)
     except WouldRevert as error:
         if "bonds: still unbonding" not in error.reason:  # the contract's revert reason
             raise
