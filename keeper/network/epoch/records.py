@@ -10,6 +10,7 @@ Every keeper does this, with or without a seat. A record counts only if all memb
 that it names have signed it, so the peer that supplies it need not be trusted.
 """
 
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache
@@ -43,13 +44,6 @@ MAX_ASKED = 40
 
 Flood: anyone can be a follower. Members and bonded keepers are asked first.
 """
-
-
-def recover_command(epoch: int) -> str:
-    """Return the command that takes a record from a file."""
-    return f"keeper network committee recover recovery-{epoch}.bin"
-
-
 FIND_RECORD = (
     "Get that record from another operator, or from the folder `keys` of a later backup, which"
     " `keeper backup restore` unpacks. Then run:"
@@ -80,6 +74,11 @@ class CeremonyRecords:
         self.lacking: list[PendingKey] = []
         """The pending keys whose record is not here, although the peers were asked."""
         parts.p2p.serve(StreamProtocol.RECOVERY, self._serve)
+
+    def recover_command(self, epoch: int) -> str:
+        """Return the command that takes a record from a file. Its `--home` has no default."""
+        home = shlex.quote(str(self._folder.parent.absolute()))
+        return f"keeper network committee recover recovery-{epoch}.bin --home {home}"
 
     def held(self, epoch: int, group_key: int) -> Recovery | None:
         """Return a record of this key from the folder. That of this keeper's share comes first."""

@@ -18,7 +18,7 @@ from keeper.common.formatting import count, sentence, utc_time
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.lost_decisions import LostDecisions, describe, find_lost_decisions
 from keeper.network.epoch.pending_keys import PendingKey
-from keeper.network.epoch.records import FIND_RECORD, CeremonyRecords, recover_command
+from keeper.network.epoch.records import FIND_RECORD, CeremonyRecords
 from keeper.network.epoch.registry import CommitteeRegistry
 from keeper.network.epoch.resume_request import (
     OPTION,
@@ -150,7 +150,7 @@ class Resumer:
                 "No linked keeper has the record of that key. Once it is activated on any chain,"
                 " the vaults' funds can be locked for good."
             )
-            yield f"{FIND_RECORD} {recover_command(key.epoch)}"
+            yield f"{FIND_RECORD} {self._records.recover_command(key.epoch)}"
             yield key.replacement(rotation_of(snapshot.state))
 
     def _committees(self) -> list[Committee]:

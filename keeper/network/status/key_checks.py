@@ -9,7 +9,7 @@ from keeper.common.schedule import Schedule
 from keeper.network.epoch.committee_files import epochs_without_backup
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.pending_keys import PendingKey
-from keeper.network.epoch.records import FIND_RECORD, recover_command
+from keeper.network.epoch.records import FIND_RECORD
 
 FILES_S = 5.0
 """The interval for reading which records a backup holds."""
@@ -48,7 +48,7 @@ class KeyConditions:
         if epochs.committee is None:
             return unknown("key_share")
         epoch = epochs.committee.epoch
-        step = Remedy(FIND_RECORD, recover_command(epoch))
+        step = Remedy(FIND_RECORD, epochs.records.recover_command(epoch))
         if epochs.lacks_share:
             cause = f"this member has no key share for epoch {epoch}, and no peer has its record"
             return bad("key_share", "", cause, step)
@@ -70,7 +70,7 @@ class KeyConditions:
             f"{key.text(counts_seconds=counts_seconds)}, but no linked keeper has the record"
             " of its key, so nobody could sign with it"
         )
-        find = Remedy(FIND_RECORD, recover_command(key.epoch))
+        find = Remedy(FIND_RECORD, self._epochs.records.recover_command(key.epoch))
         otherwise = Remedy(key.replacement(self._epochs.rotation()))
         return bad("key_record", "", cause, find, otherwise, tolerated=key.installed_on is None)
 

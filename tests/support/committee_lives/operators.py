@@ -68,7 +68,10 @@ class Operators:
 
     async def run(self, keeper: KeeperProcess, line: str) -> str:
         """Run a command on a keeper's home. It must succeed."""
-        status, text = await self.attempt(keeper, f"{line} --home {keeper.home}")
+        return await self._must_run(keeper, f"{line} --home {keeper.home}")
+
+    async def _must_run(self, keeper: KeeperProcess, line: str) -> str:
+        status, text = await self.attempt(keeper, line)
         if status:
             raise RuntimeError(f"keeper {line}: status {status}\n{text}")
         return text
@@ -187,7 +190,7 @@ class Operators:
         elif command.startswith("keeper network committee resume"):
             await self._resume(keeper)
         elif command.startswith("keeper network committee recover"):
-            return await self._recover(keeper, command.split()[-1])
+            return await self._recover(keeper, command)
         elif text.startswith("Send "):
             await self._send_gas(text, command)
         else:
@@ -197,8 +200,8 @@ class Operators:
     async def _resume(self, keeper: KeeperProcess) -> None:
         line = f"network committee resume --yes --home {keeper.home}"
         status, text = await self.attempt(keeper, line)
-        if record := re.search(r"committee recover (recovery-\d+\.bin)", text):
-            await self._recover(keeper, record[1])
+        if advised := re.search(r"keeper network committee recover .*", text):
+            await self._recover(keeper, advised[0])
         if status and "no agreed state" in text:
             await self._net.stop(keeper)
             await self.restore(keeper, self.backups[keeper.index][-1])
@@ -207,13 +210,14 @@ class Operators:
             status, text = await self.attempt(keeper, f"{line} {ACCEPT_LOSS}")
         self._note(f"resume on keeper {keeper.index}: status {status}: {' '.join(text.split())}")
 
-    async def _recover(self, keeper: KeeperProcess, name: str) -> bool:
-        """Take a ceremony's record from this operator's newest backup, if that has it."""
+    async def _recover(self, keeper: KeeperProcess, command: str) -> bool:
+        """Run the command as advised, if this operator's newest backup has its record."""
+        (name,) = re.findall(r"recovery-\d+\.bin", command)
         folder = Path(f"unpacked-{next(self._numbers)}")
         await self.attempt(keeper, f"backup restore {self.backups[keeper.index][-1]} {folder}")
         if not (record := folder / "keys" / name).exists():
             return False
-        await self.run(keeper, f"network committee recover {record}")
+        await self._must_run(keeper, command.removeprefix("keeper ").replace(name, str(record)))
         return True
 
     async def _send_gas(self, text: str, address: str) -> None:

@@ -77,11 +77,13 @@ def keeper(tmp_path):
     return Keeper(tmp_path)
 
 
-async def test_a_pending_key_raises_an_alert_until_a_peer_supplies_it(keeper, autojump_clock):
+async def test_a_pending_key_raises_an_alert_until_a_peer_supplies_it(
+    keeper, tmp_path, autojump_clock
+):
     keeper.net.link(1, keeper.net.ceremony())
     (alert,) = (await keeper.alerts_after(10)).values()
     assert "anyone can activate it from 2027-01-15" in alert.cause
-    assert alert.remedies[0].command.endswith("committee recover recovery-2.bin")
+    assert alert.remedies[0].command.endswith(f"recover recovery-2.bin --home {tmp_path.parent}")
     keeper.net.link(2, keeper.pending)
     assert not await keeper.alerts_after(70)
     assert keeper.net.handler(b"peer", (2).to_bytes(4)) == keeper.pending[0][1].encode()
