@@ -153,7 +153,10 @@ def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
     client.order("ETH-USD", "0.4", chain=VENUE)
     assert len(keeper.credits) == 1
     client.order("ETH-USD", 4, chain=VENUE, close=True)
+    # A credit's margin grows with the age of the final block, and these chains mine on demand.
+    finalize(client, HUB, VENUE, OTHER_VENUE)
     client.order("ETH-USD", 5, chain=OTHER_VENUE)
+    finalize(client, VENUE, OTHER_VENUE)
     state = client.show()
     assert state.free_collateral_uusd >= 0
     assert state.venues[0].credit_uusd < 100 * USD
