@@ -17,6 +17,9 @@ from tests.support.campaign_equal_lenders import (
     TOLERANCE,
     VENUE_FEED,
     WETH,
+    Fault,
+    Story,
+    gains_in,
     lent,
 )
 from tests.support.contracts import ETH_USD, ETHER, USD
@@ -130,6 +133,21 @@ def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():
     assert not net.position(LARGE, "trader")
     net.wait(4)
     assert (shares(net, "leaver"), bool(shares(net, "newcomer"))) == (0, True)
+
+
+@pytest.mark.parametrize(
+    "course",
+    [
+        {"move": 0.03, "returns": 3},
+        {"move": -0.01, "returns": 3},
+        {"move": 0.08, "off_after_s": 70 * HOUR},
+    ],
+    ids=["the price returns from above", "the price returns from below", "it is switched off"],
+)
+def test_a_stopped_feed_moves_no_money_between_lenders(course):
+    gains = gains_in(Story(Fault.STOPPED_VENUE, notional=LARGE_USD, **course), NEWEST_RULE_SET)
+    assert not gains.unserved
+    assert max(abs(gains.leaver), abs(gains.newcomer)) < TOLERANCE * LENT
 
 
 def test_lenders_wait_for_a_wind_down_just_before_the_feed_resumes():

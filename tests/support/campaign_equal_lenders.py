@@ -52,6 +52,8 @@ class LendingEconomy(FeedEconomy):
         self.token_price = 2_000.0
         self.stopped_at: dict[tuple[int, bytes], int] = {}
         """(chain, market) → the time of the last round of a feed that has stopped."""
+        self.is_switched_off = False
+        """The venue's feed gives no answer at all."""
         super().__init__(rule_set, 3)
         self.does_upkeep = True
 
@@ -78,6 +80,7 @@ class LendingEconomy(FeedEconomy):
             replace(seen, published_at=self.stopped_at.get((at, seen.market), seen.published_at))
             for seen in super()._readings(at)
             if at == HUB or seen.market != WETH
+            if not (self.is_switched_off and (at, seen.market) == VENUE_FEED)
         ]
 
     def stop(self, feed: tuple[int, bytes]) -> None:
@@ -87,9 +90,25 @@ class LendingEconomy(FeedEconomy):
         if feed == VENUE_FEED:
             self.stale.add((LARGE, "ETH feed"))
 
+    def switch_off(self) -> None:
+        """Let the venue's stopped feed give no answer, which begins its three days again."""
+        self.must(LARGE, "ETH feed", "set_answer", 0, sender="deployer")
+        self.is_switched_off = True
+
     def resume(self) -> None:
         """Let all feeds publish, and all leaders tell the truth."""
+        self.is_switched_off = False
         self.stopped_at, self.feed_prices, self.stale, self.omitted = {}, {}, set(), set()
+
+    def touch_last_price(self) -> None:
+        """Move the price to the stopped venue's last one for seven minutes, and then back."""
+        away, last = self.price, self.feed_prices[VENUE_FEED]
+        for minute in range(1, 18):
+            self.price = away + (last - away) * min(minute, 10) / 10
+            self.let_pass(60)
+        self.move_to(away, most=0.04)
+        for _ in range(20):
+            self.let_pass(60)
 
     def let_retire(self) -> None:
         """Advance to the last second in which the venue refuses `wind_down`."""
@@ -152,6 +171,8 @@ class Story:
         token_share: the pool's WETH, as a share of its dollars.
         notional: the dollars of each of the three positions.
         resumes_after_s: when the fault ends; 0 for never.
+        returns: how often the price returns to a stopped venue's last one while the lenders wait.
+        off_after_s: when a stopped venue's feed is switched off for good; 0 for never.
     """
 
     fault: Fault
@@ -159,6 +180,8 @@ class Story:
     token_share: float = 0
     notional: int = 100_000
     resumes_after_s: int = 0
+    returns: int = 0
+    off_after_s: int = 0
 
 
 @dataclass(frozen=True)
@@ -189,8 +212,16 @@ def gains_in(story: Story, rule_set: int) -> Gains:
     net.leave(LARGE, "leaver")
     net.lend(LARGE, "newcomer", LENT)
     net.wait(4)
+    for _ in range(story.returns):
+        net.touch_last_price()
     is_retired = not 0 < story.resumes_after_s <= FEED_RETIRED_S
-    if story.fault is Fault.STOPPED_VENUE and is_retired:
+    if story.off_after_s:
+        net.let_pass(began + story.off_after_s - net.now)
+        net.switch_off()
+        for _ in range(FEED_RETIRED_S // (2 * HOUR) + 3):
+            net.let_pass(2 * HOUR - 10)
+            net.let_pass(10)
+    elif story.fault is Fault.STOPPED_VENUE and is_retired:
         net.let_retire()
         net.wind_down_first("short" if story.move > 0 else "long")
         net.let_pass(4)
@@ -266,7 +297,9 @@ class EqualLendersRun:
         move = draw.choice([-0.08, -0.006, 0.006, 0.08])
         if fault is Fault.STOPPED_VENUE:
             ends_s = draw.choice([0, 6 * HOUR, FEED_RETIRED_S + 60, FEED_RETIRED_S + 24 * HOUR])
-            self.story = Story(fault, move, draw.choice([0, 0.15]), 2_000_000, ends_s)
+            share, returns = draw.choice([0, 0.15]), draw.choice([0, 3])
+            off_s = 0 if ends_s else draw.choice([0, 12, 48, 70]) * HOUR
+            self.story = Story(fault, move, share, 2_000_000, ends_s, returns, off_s)
         else:
             share, ends_s = draw.choice([0.005, 0.15]), draw.choice([0, 3 * HOUR // 2, 4 * HOUR])
             self.story = Story(fault, move, share, resumes_after_s=ends_s)

@@ -2,7 +2,7 @@
 
 Keepers value a position at the agreed price. Three days after its venue's feed has stopped, anyone
 can close it at that feed's last price instead. A market's *swing* is the most by which this can
-change the pool's value.
+change the pool's value, at the newest price or at any that may value its shares (share_price.py).
 
     a small swing   lenders are served: a newcomer pays it, and a leaver leaves it in the pool
     a large swing   lenders wait until the positions are closed, or the feed has resumed
@@ -18,15 +18,16 @@ from keeper.contracts.records.pool import PoolShares, StoppedFeed
 from keeper.settings.network import ChainSpec, Feed
 from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE, holdings_at
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.feed_prices import Round, median_round
+from keeper.snapshot.feed_prices import median_round
 from keeper.snapshot.prices import is_recent
 
 SWING_DIVISOR = 5_000
 """A swing up to this fraction of the pool is small, so a small position makes nobody wait. It costs
 a lender at most 0.04 %, because the value can move by as much in the other direction."""
-MAX_WAIT_S = FEED_RETIRED_S + 86_400
-"""A position that is still open then cannot be wound down, for example because its venue accepts
-answers that members cannot read. Lenders are served at the agreed price again."""
+MAX_WAIT_S = 2 * FEED_RETIRED_S + 86_400
+"""The venue's three days begin again if a stopped feed is switched off. A position that is open a
+day after both cannot be wound down, for example because its venue accepts answers that members
+cannot read. Lenders are then served at the agreed price again."""
 NEARLY_RETIRED_S = FEED_RETIRED_S - 3_600
 """From this age on, a feed counts as retired, because it may become so between two nettings."""
 
@@ -43,11 +44,14 @@ def with_stopped_feeds(
         if feed.market not in held_back:
             continue
         notional = held_back[feed.market] // STALE_HOLDBACK_MULTIPLE
-        last = median_round(context.network, context.observed, (spec.id, feed.market))
-        swing = _swing(context, spec.id, feed, last, notional)
+        key = spec.id, feed.market
+        last_e8, published_at = median_round(context.network, context.observed, key)
         before = shares.stopped_feeds.get(feed.market)
+        swing = 0
+        if _has_stopped(context, spec.id, feed, published_at, before):
+            swing = _swing(context, shares, feed.market, last_e8, notional)
         if swing * SWING_DIVISOR > max(0, value):
-            entry, (_, published_at) = before or StoppedFeed(since=now), last
+            entry = before or StoppedFeed(since=now)
             is_retired = now - published_at > NEARLY_RETIRED_S
             stopped[feed.market] = replace(entry, retired_at=now) if is_retired else entry
             continue
@@ -63,16 +67,26 @@ def awaits_wind_down(context: Context, shares: PoolShares) -> bool:
     return any(now < feed.since + MAX_WAIT_S for feed in shares.stopped_feeds.values())
 
 
-def _swing(context: Context, chain: ChainId, feed: Feed, last: Round, notional: int) -> int:
-    """Return a market's swing. Longs and shorts add up, because one side can be closed alone.
+def _has_stopped(
+    context: Context, chain: ChainId, feed: Feed, published_at: int, before: StoppedFeed | None
+) -> bool:
+    """Return whether a feed is stale, or has published nothing since the others left it behind.
 
-    A feed has stopped if it is stale, or has published nothing since the others left it behind.
+    Their return to its price ends their gap, but not the wait that the gap began.
     """
-    price, (last_e8, published_at) = context.prices[feed.market], last
     max_age_ms = 1000 * (context.parameters.breakers.oracle_age_s + feed.heartbeat_s)
-    is_left_behind = any(gap.chain == chain and published_at <= gap.since for gap in price.gaps)
-    if is_recent(published_at, max_age_ms, context.now_ms) and not is_left_behind:
-        return 0
+    left_at = [gap.since for gap in context.prices[feed.market].gaps if gap.chain == chain]
+    if before:
+        left_at.append(before.since)
+    is_left_behind = any(published_at <= since for since in left_at)
+    return is_left_behind or not is_recent(published_at, max_age_ms, context.now_ms)
+
+
+def _swing(context: Context, shares: PoolShares, market: bytes, last_e8: int, notional: int) -> int:
+    """Return a market's swing. Longs and shorts add up, because one side can be closed alone."""
+    price = context.prices[market]
     if price.stale or not last_e8:  # one of the two prices is unknown
         return notional
-    return ceil_div(notional * abs(price.price_e8 - last_e8), price.price_e8)
+    sampled_e8 = (sample_e8 for _, sample_e8 in shares.prices.get(market, ()))
+    distance_e8 = max(abs(price_e8 - last_e8) for price_e8 in (price.price_e8, *sampled_e8))
+    return ceil_div(notional * distance_e8, price.price_e8)
