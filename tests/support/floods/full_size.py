@@ -41,6 +41,8 @@ from tests.support.memory_log import MemoryLog
 from tests.support.virtual_devnet.keepers import running_home
 
 ORDER_USD, SPLIT, DUST = 2_000_000, 1_000, 10_000
+QUEUES, QUEUED_USD, QUEUES_LEAD_S = 1_500, 11, 8
+"""Accounts that each pay for two small openings, shortly before a large one."""
 TIMEOUT_S = 240
 JUNK_BLOCKS, JUNK_PER_BLOCK = 100, 10_000
 """The second is also the most logs that the endpoint returns for one query."""
@@ -87,6 +89,16 @@ class Orders:
         await self.cluster.wait("a sealed view", all_sealed, 120)
         return dust
 
+    async def _queue_small_openings(self) -> None:
+        accounts, size = self.accounts, QUEUED_USD * 10**8 // 3_000
+        crowd = await self._crowd(QUEUES, 4 * QUEUED_USD)
+        await accounts.send_as_crowd(
+            accounts.at_venue("order", it.index, MARKET, size, False, 0)
+            for it in crowd
+            for _ in range(2)
+        )
+        await trio.sleep(QUEUES_LEAD_S)
+
     async def _last_fill_s(self, owners: int, sign: int, dust: Sequence[Trader]) -> float:
         """Return the seconds from the block of some openings to that of their last fill."""
         accounts, crowd = self.accounts, await self._crowd(owners, ORDER_USD // owners)
@@ -111,7 +123,7 @@ class Orders:
         return seconds
 
     async def measure(self) -> dict[str, Any]:
-        """Return the waits of one opening alone and beside dust, and of a split one."""
+        """Return the waits of one opening alone and beside small orders, and of a split one."""
         cluster, actions = self.cluster, TraderActions(self.cluster, [])
         await actions.fund()
         await cluster.skip_finality()
@@ -123,11 +135,13 @@ class Orders:
         await until("the pool's credit", has_credit, 120)
         alone_s = await self._last_fill_s(1, 1, ())
         dust = await self._open_dust()
-        return {
+        waits = {
             "alone_s": alone_s,
             "beside_s": await self._last_fill_s(1, -1, dust),
             "split_s": await self._last_fill_s(SPLIT, 1, dust),
         }
+        await self._queue_small_openings()
+        return waits | {"behind_queues_s": await self._last_fill_s(1, -1, ())}
 
 
 async def orders(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:

@@ -190,6 +190,11 @@ class DueCall:
         return encode_call(KINDS[self.function].contract, self.function, *self.arguments)
 
     @property
+    def needs_own_transaction(self) -> bool:
+        """Whether it concerns a trigger, or fills several orders of one account."""
+        return bool(self.value_uusd) or self.times > 1
+
+    @property
     def subject(self) -> bytes:
         """The account, flow or payment that the call concerns, if there is one."""
         return next((one for one in self.arguments[:1] if isinstance(one, bytes) and any(one)), b"")

@@ -173,16 +173,16 @@ class CallSchedule:
         due.sort(key=lambda call: -max(call.value_uusd, call.stake_uusd))
         self._turns.set_ready(due, now)
         started = []
-        # A trigger's call has a transaction of its own, and the executor sends those in order. Many
-        # small ones would thus delay a large one that becomes due a moment later.
-        places = 2 * MAX_IN_FLIGHT - sum(bool(call.value_uusd) for call in self._sending)
+        # The executor sends transactions in order, so many small calls that need their own would
+        # delay a large one that becomes due a moment later.
+        places = 2 * MAX_IN_FLIGHT - sum(call.needs_own_transaction for call in self._sending)
         for call in due:
             turn = self._turn(call)
             due_at = self._turns.due_at(call, turn) + call.delay_s + turn * call.turn_s
             has_room = not is_paused and len(self._sending) < self._kind.concurrent
-            has_place = places > 0 or not call.value_uusd
+            has_place = places > 0 or not call.needs_own_transaction
             if now >= due_at and has_room and has_place and call not in self._sending:
-                places -= bool(call.value_uusd)
+                places -= call.needs_own_transaction
                 self._turns.record_attempt(call, now, self._kind.every_s)
                 self._sending.add(call)
                 started.append(call)
