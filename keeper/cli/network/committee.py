@@ -14,11 +14,12 @@ output of `status` counts from 1: it is the member's identifier in FROST, the th
 scheme.
 
 There is no trusted dealer, secrets are encrypted in transit, and key files are never overwritten. A
-failed ceremony names the missing or faulty members; restart it with or without them.
+failed ceremony names the missing or faulty members; only a new key can be made without them.
 """
 
 import os
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -190,6 +191,7 @@ def reshare(
     """
     settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
+    _require_same_committee(plan, files, network.load(settings.network_file))
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
     old = share.group if share is not None else _read_group_key(group_file)
@@ -203,6 +205,31 @@ def reshare(
         console(err=True).print(f"retired: {path}")
     typer.echo(RESHARE_LIMIT, err=True)
     _print_key("The key was reshared", plan, files, outcome.share, as_json)
+
+
+def _require_same_committee(
+    plan: CeremonyPlan, files: committee_files.KeyFiles, spec: network.NetworkSpec
+) -> None:
+    """Refuse a resharing whose shares no keeper of the key's committee could use."""
+    try:
+        terms = Recovery.decode(files.record.read_bytes()).terms
+    except (OSError, ValueError):
+        return  # the dealers have the record, and they refuse
+    if terms.config == plan.config:
+        return
+    cards = {card.peer_id: card for card in plan.cards}
+    ordered = replace(plan, cards=tuple(cards[host] for host in terms.hosts if host in cards))
+    rule_sets = (
+        f" --rules {number}"
+        for number in RULE_SETS
+        if replace(ordered, parameters=spec.with_rule_set(number).digest()).config == terms.config
+    )
+    peers = ", ".join(map(peer_id_text, terms.hosts))
+    raise ConfigError(
+        f"the committee file is not that of the key of epoch {plan.epoch}",
+        remedy=f"run `keeper network committee create --epoch {plan.epoch}{next(rule_sets, '')}`"
+        f" with the cards of all these peers, in this order: {peers}",
+    )
 
 
 def _read_group_key(path: Path | None) -> GroupKey:
@@ -276,10 +303,13 @@ def _run(
         _run_over_p2p, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen
     )
     if isinstance(outcome, Failed):
+        remedy = "no key was generated: repeat when these members are back, or without them"
+        if terms is not None:
+            remedy = "the shares are unchanged: repeat when these members are back"
         raise LocalError(
             "; ".join(f"{plan.name_of(member)} {fault}" for member, fault in outcome.faults),
             where=f"ceremony of epoch {plan.epoch}",
-            remedy="no key was generated: repeat when these members are back, or without them",
+            remedy=remedy,
         )
     return outcome
 

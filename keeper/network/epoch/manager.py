@@ -344,7 +344,7 @@ class EpochManager:
             await trio.sleep(RECORD_RETRY_S)
             share = await self._find_share(committee, epoch, attempts=1)
         self.lacks_share = False
-        record = self.records.held(epoch.number, epoch.group_key)
+        record = self.records.held(epoch.number, epoch.group_key, epoch.config)
         opened = open_record(record, committee, self._keys) if record else None
         if opened is None or opened[0].group == share.group:
             return share, opened[1] if opened else None

@@ -80,25 +80,32 @@ class CeremonyRecords:
         home = shlex.quote(str(self._folder.parent.absolute()))
         return f"keeper network committee recover recovery-{epoch}.bin --home {home}"
 
-    def held(self, epoch: int, group_key: int) -> Recovery | None:
-        """Return a record of this key from the folder. That of this keeper's share comes first."""
+    def held(self, epoch: int, group_key: int, config: bytes = b"") -> Recovery | None:
+        """Return a record of this key from the folder. That of this keeper's share comes first.
+
+        With a `config`, the record must be that committee's. Releases up to 0.6.0 could reshare a
+        key among other members.
+        """
         for path in KeyFiles(self._folder, epoch).records():
             with suppress(OSError, ValueError):  # another file may have it
                 record, key = _verified(path.read_bytes())
-                if key == group_key:
+                if key == group_key and config in (b"", record.terms.config):
                     return record
         return None
 
+    def _held(self, key: NamedKey) -> Recovery | None:
+        return self.held(key.epoch, key.group_key, key.config)
+
     async def find(self, key: NamedKey) -> Recovery | None:
         """Return a key's record from the folder, or else store and return a peer's."""
-        if record := self.held(key.epoch, key.group_key):
+        if record := self._held(key):
             return record
         bonded = self._registry.bonded_peers()
         peers = [row.peer for row in self._parts.p2p.peers() if row.connected]
         for peer in sorted(peers, key=lambda peer: peer not in bonded)[:MAX_ASKED]:
             record = await ask_record(peer, key.epoch, self._parts.p2p)
             if record is not None and self._is_record_of(record, key):
-                if not self.held(key.epoch, key.group_key):  # its ceremony may have ended meanwhile
+                if not self._held(key):  # its ceremony may have ended meanwhile
                     KeyFiles(self._folder, key.epoch).add_copy(record)
                 return record
         return None
@@ -121,7 +128,7 @@ class CeremonyRecords:
             wanted = [key for key in (*self._settled_keys(), *waiting) if key not in self._found]
             self._searches = {key: self._searches.get(key) or Schedule(RETRY) for key in wanted}
             for key, searches in self._searches.items():
-                if self.held(key.epoch, key.group_key):
+                if self._held(key):
                     self._found.add(key)
                 elif searches.is_due():
                     await self._search(key, searches)

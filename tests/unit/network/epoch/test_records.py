@@ -10,11 +10,12 @@ from eth_abi.abi import encode
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.store import Store
-from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, Epoch
+from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, Epoch, committee_of
 from keeper.network.duties.installed_keys import conflict_with_installed_key
 from keeper.network.epoch.ceremony import key_of, load_share, save_share
-from keeper.network.epoch.committee_files import epochs_without_backup
+from keeper.network.epoch.committee_files import KeyFiles, epochs_without_backup
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
+from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.status.key_checks import KeyConditions
 from keeper.node.backed_up import mark_backed_up, records_in
@@ -87,6 +88,18 @@ async def test_a_pending_key_raises_an_alert_until_a_peer_supplies_it(
     keeper.net.link(2, keeper.pending)
     assert not await keeper.alerts_after(70)
     assert keeper.net.handler(b"peer", (2).to_bytes(4)) == keeper.pending[0][1].encode()
+
+
+async def test_a_record_of_the_key_for_another_committee_does_not_end_the_search(
+    keeper, tmp_path, autojump_clock
+):
+    other = KeyedCommittee(epoch=2)
+    other.committee = committee_of(NETWORK, 2, other.committee.members, NETWORK.rule_set + 1)
+    KeyFiles(tmp_path, 2).add_copy(other.ceremony(keeper.pending)[0][1])
+    assert "key_record" in await keeper.alerts_after(10)
+    keeper.net.link(2, keeper.pending)
+    named = NamedKey(2, keeper.key, keeper.net.committee.config)
+    assert await keeper.records.find(named) == keeper.pending[0][1]
 
 
 @pytest.mark.parametrize(
