@@ -148,27 +148,31 @@ def _venues(
     return [(chain.id, timings[chain.id]) for chain in plan.chains if chain.markets]
 
 
-def _locked_usd(awards_per_hour: int, in_flight_s: int, parameters: Parameters) -> int:
-    """Return the bonds that a rate of examples locks if each winner bids the highest bonus."""
-    price = EXAMPLE_UUSD * parameters.liquidation.bonus_max_ppm // PPM
-    lock = bond_lock(EXAMPLE_UUSD, price, parameters) // parameters.competition.bond_per_unit
+def _locked_usd(
+    awards_per_hour: int, in_flight_s: int, parameters: Parameters, size_uusd: int = EXAMPLE_UUSD
+) -> int:
+    """Return the bonds that a rate of awards locks if each winner bids the highest bonus."""
+    price = size_uusd * parameters.liquidation.bonus_max_ppm // PPM
+    lock = bond_lock(size_uusd, price, parameters) // parameters.competition.bond_per_unit
     return ceil_div(lock * awards_per_hour * in_flight_s, HOUR_S * PPM)
 
 
 def _rate_rows(
     plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], parameters: Parameters
 ) -> dict[str, str]:
-    """Return the bonds that the plan's rate needs, and the sizes up to which it holds."""
+    """Return the bonds that the plan's rate needs, and the sizes and times up to which it holds."""
     if not (rate := plan.liquidations_per_s):
         return {}
     in_flight_s = max(_in_flight_s(timing, parameters) for _, timing in _venues(plan, timings))
-    dollars = _locked_usd(rate * HOUR_S, in_flight_s, parameters)
-    wei = dollars * PPM * parameters.competition.bond_per_unit
     liquidation = parameters.liquidation
     mean_usd = liquidation.window_value // (liquidation.window_blocks * rate * PPM)
-    return {
+    markets = sum(len(chain.markets) for chain in plan.chains)
+    size_uusd = min(EXAMPLE_UUSD, mean_usd * markets * PPM)
+    dollars = _locked_usd(rate * HOUR_S, in_flight_s, parameters, size_uusd)
+    wei = dollars * PPM * parameters.competition.bond_per_unit
+    rows = {
         "bonds for the planned rate": (
-            f"{rate} liquidations a second of ${EXAMPLE_UUSD // PPM:,} each lock up to"
+            f"{rate} liquidations a second of ${size_uusd // PPM:,} each lock up to"
             f" ${dollars:,}, so each of {plan.committee_size} members needs a bond of"
             f" {ceil_div(wei, plan.committee_size * 10**18):,} in the hub's native token"
         ),
@@ -178,6 +182,16 @@ def _rate_rows(
             " breaker slows them"
         ),
     }
+    transfers_per_hour = sum(
+        queue_size(parameters, "Transfer", chain) * HOUR_S // _in_flight_s(timing, parameters)
+        for chain, timing in _venues(plan, timings)
+    )
+    if transfers_per_hour < rate * HOUR_S:
+        rows["transfers at the planned rate"] = (
+            f"the venues' chains sustain {transfers_per_hour / HOUR_S:.1f} transfers a second, so"
+            " after a long burst, losses in collateral there and the gains that they pay wait"
+        )
+    return rows
 
 
 def _example(awards_per_hour: int, timing: BlockTiming, parameters: Parameters) -> str:

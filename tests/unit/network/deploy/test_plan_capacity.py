@@ -140,9 +140,17 @@ def test_a_rate_needs_a_venue(planned):
 
 def test_the_bonds_cover_the_highest_bids_until_finality(planned):
     rows = plan_capacity.describe(*planned("liquidations_per_s = 30", native_e8=2_500 * 10**8))
-    locked_usd = 30 * (960 + 2 + 2) * 125  # finality, the turn's start and a block; 2.5 % of $5,000
+    # Finality, the turn's start and a block; 2.5 % of the mean that two markets' limits allow.
+    locked_usd = 30 * (960 + 2 + 2) * 2_222 // 40
     assert rows["bonds for the planned rate"] == (
-        f"30 liquidations a second of $5,000 each lock up to ${locked_usd:,}, so each of 4 members"
-        " needs a bond of 362 in the hub's native token"
+        f"30 liquidations a second of $2,222 each lock up to ${locked_usd:,}, so each of 4 members"
+        " needs a bond of 161 in the hub's native token"
     )
     assert "up to a mean of $1,111, or $277 while" in rows["sizes at the planned rate"]
+
+
+def test_a_rate_above_that_of_the_transfers_is_named(planned):
+    rows = plan_capacity.describe(*planned("liquidations_per_s = 30"))
+    assert "sustain 28.3 transfers a second" in rows["transfers at the planned rate"]
+    rows = plan_capacity.describe(*planned("liquidations_per_s = 25"))
+    assert "transfers at the planned rate" not in rows
