@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from scripts.benches._forked_lives import run_lives
+from scripts.benches._forked_lives import KILLED, run_lives
 
 
 class Outcome(Protocol):
@@ -54,7 +54,7 @@ def outcomes_of(
     due = [seed for seed in seeds if seed not in done or (options.retry and done[seed].violations)]
     for outcome in run_lives(due, options.workers, partial(_play, kind, live), kind):
         done[outcome.seed] = outcome
-        if options.results:
+        if options.results and outcome.violations != [KILLED]:  # that life is still due
             row: Any = outcome
             with options.results.open("a") as file:
                 file.write(json.dumps(asdict(row)) + "\n")

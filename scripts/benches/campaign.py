@@ -6,6 +6,7 @@ Without arguments it first checks the general (_properties.py) and economic prop
 (_economy.py, _one_feed.py).
 """
 
+import argparse
 import sys
 import time
 from collections import Counter
@@ -20,7 +21,17 @@ from tests.support.campaign_key_thief import KINDS
 MOVES, MOVES_PER_SEED = 200_000, 500
 
 
-def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
+def parse() -> argparse.Namespace:
+    """Return the options."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("moves", type=int, nargs="?")
+    parser.add_argument("first_seed", type=int, nargs="?")
+    parser.add_argument("commit", nargs="?", default="")
+    parser.add_argument("--seed", type=int, default=0, help="the first seed of a whole run")
+    return parser.parse_args()
+
+
+def main(moves: int, seed: int, commit: str) -> None:
     """Play seed after seed, each on new chains, and name the seeds that violate an invariant."""
     total, violated, started = Counter[str](), Counter[str](), time.process_time()
     while total["moves"] < moves:
@@ -57,8 +68,9 @@ def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
 
 
 if __name__ == "__main__":
-    if not sys.argv[1:]:
+    options = parse()
+    if options.moves is None:
         _properties.main()
         _economy.main()
         _one_feed.main()
-    main(*(int(word) for word in sys.argv[1:3]), *sys.argv[3:])  # type: ignore[arg-type]
+    main(options.moves or MOVES, options.first_seed or options.seed, options.commit)
