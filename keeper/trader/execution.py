@@ -81,6 +81,7 @@ class IntentExecution:
     """The openings of the commands that began before this one."""
     _unsent: ExitStack = field(default_factory=ExitStack, init=False)
     """Lists this intent's opening until it is sent. A plan has at most one."""
+    _note_sending: Callable[[int], None] | None = field(default=None, init=False)
 
     @cached_property
     def _steps(self) -> list[Step]:
@@ -110,9 +111,14 @@ class IntentExecution:
             for step in self._steps:
                 is_planned = step.record.state == "planned"
                 if isinstance(step, TradeStep) and is_planned and not step.terms.close:
-                    opening = ChainId(step.record.chain), step.terms.market, int(step.terms.size)
-                    self._unsent.enter_context(announced(self.connection, *opening))
+                    self._announce(step)
             self._run_steps(wait=wait)
+
+    def _announce(self, step: TradeStep) -> None:
+        opening = ChainId(step.record.chain), step.terms.market, int(step.terms.size)
+        self._note_sending = self._unsent.enter_context(announced(self.connection, *opening))
+        if step.progress.from_block is not None:  # an interrupted attempt may have sent it
+            self._note_sending(step.progress.from_block - 1)
 
     def _run_steps(self, *, wait: bool) -> None:
         for step in self._steps:
@@ -298,6 +304,7 @@ class IntentExecution:
                 triggers=triggers,
                 keeps_triggers=bool(terms.keeps_triggers),
                 limit_at=None if terms.slippage_ppm is None else partial(self._new_limit, step),
+                note_sending=self._note_sending,
             )
         if not terms.close:
             self._unsent.close()

@@ -17,7 +17,8 @@ from keeper.cli.main import app
 from keeper.contracts.records.escrow import PREPARED_TOPIC
 from keeper.snapshot.objects import LockedLeg
 from keeper.trader import Client, RefusedError, StillPendingError
-from keeper.trader.account.state import pending_orders
+from keeper.trader.account.state import pending_orders, read_venue
+from keeper.trader.account.unsent import announced
 from keeper.trader.connection import session
 from keeper.trader.page.forms import AnyForm
 from keeper.trader.venue.opening_turn import opening_turn
@@ -201,6 +202,53 @@ def test_a_full_close_fails_if_an_opening_has_begun_since_its_preview(net, folde
         patch.setattr(keeper, "_new", lambda *at: [] if "CreditRequested" in at else new(*at))
         intent = client.execute(intent)
     assert (intent.state, "about to open it again" in intent.detail) == ("failed", True)
+
+
+@pytest.mark.parametrize("is_intent", [False, True])
+@pytest.mark.parametrize("is_filled", [False, True])
+def test_an_opening_counts_once_between_its_block_and_its_receipt(
+    net, monkeypatch, is_intent, is_filled
+):
+    client, keeper = net
+    client.credit(2_000, chain=VENUE)
+    order(client, 1)
+    send, seen = session.Connection.send, []
+
+    def send_slowly(connection, chain, calls, description):
+        is_opening = description.startswith("open")
+        if is_opening:
+            seen.append(plan(client, "close", "50%")[1].size)
+        receipt = send(connection, chain, calls, description)
+        if is_opening:
+            if is_filled:
+                keeper.work()
+            seen.append(plan(client, "close", "50%")[1].size)
+            assert len(client.show().pending) == (0 if is_filled else 1)
+        return receipt
+
+    monkeypatch.setattr(session.Connection, "send", send_slowly)
+    client.execute(plan(client, "long", "1")[0]) if is_intent else order(client, 1)
+    assert seen == [-E8, -E8]
+
+
+def test_a_close_keeps_the_credit_for_an_unsent_opening(net):
+    client, _ = net
+    order(client, 1)
+    with announced(client.connection, VENUE, "ETH-USD", -E8):
+        order(client, 1, close=True)
+    link = client.connection
+    ((limit, _, _, _),) = read_venue(link, link.chain(VENUE), "credit", link.account)
+    assert limit
+
+
+@pytest.mark.parametrize("side", ["close", "reverse"])
+def test_a_close_during_the_first_half_of_a_reversal_is_refused(net, side):
+    client, _ = net
+    order(client, 1)
+    order(client, 1, close=True, wait=False)
+    reversal = announced(client.connection, VENUE, "ETH-USD", -E8)
+    with reversal, pytest.raises(RefusedError, match="opens the other side"):
+        plan(client, side, "100%")
 
 
 def test_five_orders_in_a_row_need_three_credits_and_a_fifth_credit_names_its_wait(

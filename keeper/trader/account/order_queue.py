@@ -15,7 +15,7 @@ from keeper.settings.waits import QUIET_FILL_S
 from keeper.trader.account.state import pending_orders, read_venue
 from keeper.trader.account.triggers import MAX_READ_ORDERS
 from keeper.trader.connection.call_data import call_data
-from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.errors import OutcomeUnknownError, RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.connection.waits import fill_s
 
@@ -93,6 +93,12 @@ def fill_oldest(
     return connection.send(chain.id, [call], description).transaction
 
 
+def _fill_unless_busy(connection: Connection, chain: ChainSpec, *description: str) -> None:
+    """Fill the oldest order during a wait, which another command's equal call must not end."""
+    with suppress(OutcomeUnknownError):
+        fill_oldest(connection, chain, *description)
+
+
 def _skipped_fee(connection: Connection, chain: ChainSpec) -> int | None:
     """Return the oldest order's fill fee if its price is known and keepers would skip it."""
     try:
@@ -106,7 +112,7 @@ def fill_if_unpaid(connection: Connection, chain: ChainSpec) -> None:
     """Fill the oldest order if keepers would skip it, such as that of a trigger that has ended."""
     with suppress(RefusedError):
         if _skipped_fee(connection, chain) is not None:
-            fill_oldest(connection, chain)
+            _fill_unless_busy(connection, chain)
 
 
 class OwnFills:
@@ -132,7 +138,7 @@ class OwnFills:
             return False
         self._has_tried_skipped = True
         try:
-            fill_oldest(connection, chain, "fill the order" if fee else _CANCELLING)
+            _fill_unless_busy(connection, chain, "fill the order" if fee else _CANCELLING)
         except RefusedError as error:
             connection.progress(f"the client could not fill the order: {error.what}")
         return True
@@ -144,7 +150,7 @@ class OwnFills:
         self._due_at = time.monotonic() + SELF_FILL_S
         try:
             if pending_orders(self._connection, self._chain):
-                fill_oldest(self._connection, self._chain)
+                _fill_unless_busy(self._connection, self._chain)
         except RefusedError as error:
             self.stall = read_queue(self._connection, self._chain).cause
             self._connection.progress(self.stall or f"the order cannot be filled yet: {error.what}")

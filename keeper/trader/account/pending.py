@@ -6,6 +6,7 @@ events are not indexed by their payer, so keepers name the locks up to the cut, 
 confirms each one.
 """
 
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
@@ -22,7 +23,7 @@ from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.markets import Market, market_terms
 from keeper.trader.account.sealed import SealedState
 from keeper.trader.account.state import Newest, PendingTrade, pending_orders, read_venue
-from keeper.trader.account.unsent import UnsentOpening, unsent_openings
+from keeper.trader.account.unsent import UnsentOpening, sent_after, unsent_openings
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection, hex_of
 
@@ -53,20 +54,25 @@ class VenuePosition:
         openings = tuple(order for order in self.orders if not order.closes)
         return replace(self, orders=openings).expected
 
+    @property
+    def is_reversing(self) -> bool:
+        """Whether the orders turn the position to the other side."""
+        return self.expected * self.filled < 0
+
 
 def read_position(connection: Connection, market: Market) -> VenuePosition:
     """Read a position from its own chain alone. Orders whose events fail are left out."""
     chain, name = market.chain, symbol(market.name)
-    unsent = _unsent_trades(connection, chain, unsent_openings(connection))
+    unsent = unsent_openings(connection)
     head = connection.head(chain.id).number
     count = pending_orders(connection, chain)
     ((filled, _, _),) = read_venue(connection, chain, "position", connection.account, name)
     try:
-        orders = _orders(AccountLogs(connection), chain, count, head, {name: filled})
+        orders = _own_trades(AccountLogs(connection), chain, count, head, {name: filled}, unsent)
     except FlowkeeperError as error:
         connection.progress(f"warning: the pending orders are unknown: {error}")
-        orders = []
-    return VenuePosition(market.name, filled, (*orders, *unsent))
+        orders = [_unsent_trade(connection, one) for one in unsent if one.chain == chain.id]
+    return VenuePosition(market.name, filled, tuple(orders))
 
 
 def add_pending(
@@ -83,8 +89,7 @@ def add_pending(
         held = {leg.market: leg.size for leg in legs}
         try:
             head = newest.heads[chain.id].number
-            trades += _orders(logs, chain, venue.pending_orders, head, held)
-            trades += _unsent_trades(connection, chain, unsent)
+            trades += _own_trades(logs, chain, venue.pending_orders, head, held, unsent)
             if (held or venue.credit_expiry or venue.pending_orders) and chain.contract("Escrow"):
                 trades += _locked_trades(logs, chain, sources)
         except FlowkeeperError as error:
@@ -94,6 +99,29 @@ def add_pending(
         openings = [one for one in trades if one.chain == place[0] and not one.closes]
         if more := sum(one.margin_uusd + one.fees_uusd for one in openings):
             newest.needed_credits[place] = min(limit, newest.needed_credits.get(place, 0) + more)
+
+
+def _own_trades(
+    logs: AccountLogs,
+    chain: ChainSpec,
+    count: int,
+    head: int,
+    held: dict[bytes, int],
+    unsent: Sequence[UnsentOpening],
+) -> list[PendingTrade]:
+    """Return the result of `_orders`, and the openings listed before `head` that it lacks."""
+    waiting = [one for one in unsent if one.chain == chain.id]
+    listed = sent_after(logs.connection) if waiting else {}
+    end = sys.maxsize if count else head + 1  # a later order is not in a queue that was empty
+    for one in list(waiting):
+        block = listed.get(one)
+        if block is not None and _is_ordered(logs, chain, one, range(block + 1, end)):
+            waiting.remove(one)
+    orders = _orders(logs, chain, count, head, held)
+    queued = {(order.market, order.size) for order in orders if not order.closes}
+    # A command that has ended since the first reading may have sent its order meanwhile.
+    waiting = [one for one in waiting if one in listed or (one.market, one.size) not in queued]
+    return [*orders, *(_unsent_trade(logs.connection, one) for one in waiting)]
 
 
 def _orders(
@@ -123,12 +151,19 @@ def _orders(
     raise UnreachableError("the endpoint's events lack a pending order", where=f"chain {chain.id}")
 
 
-def _unsent_trades(
-    connection: Connection, chain: ChainSpec, unsent: Sequence[UnsentOpening]
-) -> list[PendingTrade]:
-    own = (one for one in unsent if one.chain == chain.id)
-    trades = (_trade(connection, chain, symbol(one.market), one.size, closes=False) for one in own)
-    return [replace(trade, is_unsent=True) for trade in trades]
+def _is_ordered(logs: AccountLogs, chain: ChainSpec, opening: UnsentOpening, blocks: range) -> bool:
+    """Return whether one of some blocks has an order with an opening's terms."""
+    terms = symbol(opening.market), opening.size, 0
+    return any(
+        (log.data[32:64], signed(log.data, 2), unsigned(log.data, 3)) == terms
+        for log in logs.read(chain, blocks.start).since(blocks.start)
+        if log.topics[0] == ORDERED_TOPIC and log.block.number in blocks
+    )
+
+
+def _unsent_trade(connection: Connection, opening: UnsentOpening) -> PendingTrade:
+    chain, name = connection.chain(opening.chain), symbol(opening.market)
+    return replace(_trade(connection, chain, name, opening.size, closes=False), is_unsent=True)
 
 
 def _has_ended(end: Log | None, events: Sequence[Log], held: dict[bytes, int]) -> bool:

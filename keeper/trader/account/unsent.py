@@ -1,12 +1,13 @@
 """Let this computer's commands see each other's openings before a venue has them.
 
 An opening can wait for minutes, for earlier orders and for its credit. Its command keeps a file
-locked meanwhile, so the opening of a command that was killed does not count.
+locked meanwhile, so the opening of a command that was killed does not count. The venue has the
+order before that command has the receipt, so the file's last line names the block before the send.
 """
 
 import fcntl
 import secrets
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 import msgspec
@@ -25,9 +26,20 @@ class UnsentOpening(msgspec.Struct, frozen=True, order=True):
 
 
 @contextmanager
-def announced(connection: Connection, chain: ChainId, market: str, size: int) -> Iterator[None]:
-    """List an opening inside the context. Without a writable state folder, nothing is listed."""
-    opening = UnsentOpening(chain, market, size, secrets.token_hex(6))
+def announced(
+    connection: Connection, chain: ChainId, market: str, size: int
+) -> Iterator[Callable[[int], None]]:
+    """List an opening inside the context. Without a writable state folder, nothing is listed.
+
+    The command calls the yielded function with the chain's head before it sends the order.
+    """
+    opening, file = UnsentOpening(chain, market, size, secrets.token_hex(6)), None
+
+    def note_sending(head: int) -> None:
+        if file and not file.closed:
+            with suppress(OSError):
+                file.write(b"\n%d" % head)
+
     with ExitStack() as stack:
         if folder := connection.state_dir:
             path = folder / f"unsent-{connection.index}-{opening.id}.json"
@@ -38,21 +50,28 @@ def announced(connection: Connection, chain: ChainId, market: str, size: int) ->
                 file.write(msgspec.json.encode(opening))
                 path.with_suffix(".new").rename(path)
                 stack.callback(path.unlink, missing_ok=True)
-        yield
+        yield note_sending
 
 
 def unsent_openings(connection: Connection) -> list[UnsentOpening]:
     """Return the account's listed openings. Read them before a queue, so that none is missed."""
-    openings, folder = [], connection.state_dir
+    return sorted(sent_after(connection))
+
+
+def sent_after(connection: Connection) -> dict[UnsentOpening, int | None]:
+    """Return each listed opening with the block after which it may be mined; None if not sent."""
+    openings, folder = {}, connection.state_dir
     for path in folder.glob(f"unsent-{connection.index}-*.json") if folder else ():
-        with suppress(OSError, msgspec.DecodeError), path.open("rb") as file:
+        with suppress(OSError, ValueError), path.open("rb") as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
-                openings.append(msgspec.json.decode(file.read(), type=UnsentOpening))
+                terms, *heads = file.read().splitlines()
+                opening = msgspec.json.decode(terms, type=UnsentOpening)
+                openings[opening] = int(heads[-1]) if heads else None
             else:
                 path.unlink()
-    return sorted(openings)
+    return openings
 
 
 def wait_until_sent(

@@ -134,6 +134,11 @@ class _OrderForm(_Form, tag="trade"):
         held = read_position(connection, market)
         if not held.largest and self.side in ("close", "reverse"):
             raise RefusedError(f"the account has no position in {market.name} at this venue")
+        if held.is_reversing and self.side in ("close", "reverse"):
+            raise RefusedError(
+                "the position is being closed, and a running command then opens the other side",
+                remedy="end that command, or repeat this once the close is filled",
+            )
         plan = {"close": self._close, "reverse": self._reverse}.get(self.side, self._open)
         return plan(client, market, held)
 

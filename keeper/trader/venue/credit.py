@@ -27,10 +27,12 @@ from keeper.trader.account.request_delays import RequestDelay
 from keeper.trader.account.sealed import Missing
 from keeper.trader.account.state import needed_credit, pending_orders, read_venue
 from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.account.unsent import unsent_openings
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.connection.waits import final_in_s, waits_on
+from keeper.trader.venue.opening_turn import opening_turn
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,10 +243,13 @@ def release_after_close(connection: Connection, chain: ChainSpec) -> None:
         )
         if held or not limit or not waits_on(connection, chain.id).counts_reports:
             return
-        (requested,) = read_venue(connection, chain, "request_nonce", connection.account)
-        is_wanted = requested > nonce or pending_orders(connection, chain)
-        if not is_wanted and connection.clock(chain.id) <= expiry:
-            lower_credit(connection, chain, 0)
+        if any(opening.chain == chain.id for opening in unsent_openings(connection)):
+            return
+        with opening_turn(connection, chain.id):  # a later opening must see the lowered credit
+            (requested,) = read_venue(connection, chain, "request_nonce", connection.account)
+            is_wanted = requested > nonce or pending_orders(connection, chain)
+            if not is_wanted and connection.clock(chain.id) <= expiry:
+                lower_credit(connection, chain, 0)
     except FlowkeeperError as error:
         connection.progress(f"the unused credit on chain {chain.id} stays: {error}")
 

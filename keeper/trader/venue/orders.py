@@ -67,8 +67,8 @@ class DirectOrder:
             keeps_triggers=keeps,
         )  # fmt: skip
         opening = self.market.chain.id, self.market.name, self.size
-        with nullcontext() if self.close else announced(connection, *opening):
-            trade = place()
+        with nullcontext() if self.close else announced(connection, *opening) as note_sending:
+            trade = place(note_sending=note_sending)
         if wait:
             trade, warning = follow_order(
                 connection, trade, place, self.triggers, keeps_triggers=keeps

@@ -203,6 +203,7 @@ def place_order(
     triggers: TriggerPrices = NO_TRIGGERS,
     keeps_triggers: bool = False,
     limit_at: Callable[[Market], int] | None = None,
+    note_sending: Callable[[int], None] | None = None,
 ) -> Trade:
     """Place an order, after requesting credit if the order needs it.
 
@@ -217,6 +218,7 @@ def place_order(
         triggers: those that an opening sets for the whole position.
         keeps_triggers: the opening is sent only while the position's present triggers cover it.
         limit_at: returns the limit that replaces `worst_e8`, from the price after all waits.
+        note_sending: that of an opening which is `announced`.
     """
     chain, is_unlimited = market.chain, close and check and not worst_e8
     if is_unlimited and (warning := close_warning(connection, chain, market.name, market.price_e8)):
@@ -248,6 +250,8 @@ def place_order(
                 cause = refusal("perps: beyond the price limit", chain.id)
                 cause.what = f"the order was not sent: after its wait, {cause.what}"
                 raise cause
+            if note_sending:
+                note_sending(connection.head(chain.id).number)
         return trade_of(market, connection.send(chain.id, [call], description))
 
 

@@ -65,9 +65,11 @@ class Untidy:
         orders = [(venue, at, sides[at], one) for at, one in zip(markets, sizes, strict=False)]
         await self.in_a_row(orders, at_once=self.random.random() < 0.3)
         market = self.random.choice(markets)
-        last = self.random.choice(("addition", "addition", "close", "reverse"))
+        last = self.random.choice(("addition", "addition", "close", "reverse", "half"))
         if last == "reverse":
             await self._reverse(venue, market)
+        elif last == "half" and checker.position(venue, market):
+            await self._halve_behind((venue, market, sides[market], size))
         elif checker.position(venue, market):
             first = (sides[market], size) if last == "addition" else ("close", "50%")
             await self._close_behind((venue, market, *first))
@@ -144,6 +146,18 @@ class Untidy:
             close = await self._press((venue, market, "close", "100%"))
         checker.check_effect(close, not checker.position(venue, market))
 
+    async def _halve_behind(self, order: Order) -> None:
+        """Close half of a position in the moment in which the venue gets an addition to it."""
+        checker, (venue, market, _, _), attempts = self._checker, order, list[Attempt]()
+        held = abs(checker.position(venue, market))
+        async with self._life.trading(), trio.open_nursery() as nursery:
+            await self._start(nursery, order, attempts)
+            close = await self._press((venue, market, "close", "50%"))
+        (addition,) = attempts
+        if addition.preview and addition.state == "completed":
+            half = (held + abs(addition.preview["size"])) / 2
+            checker.check_effect(close, abs(abs(checker.position(venue, market)) - half) <= 1)
+
     async def _reverse(self, venue: ChainId, market: str) -> None:
         """Reverse a position while the price of ether falls or rises by 1.7 % a minute."""
         checker = self._checker
@@ -160,7 +174,7 @@ class Untidy:
             nursery.start_soon(move)
             attempt = await self._press((venue, market, "reverse", "100%"))
         size = checker.position(venue, market)
-        checker.check_effect(attempt, size * held < 0)
+        checker.check_effect(attempt, size == -held)
         is_told = size or "no position" in attempt.reason
         checker.require(is_told, "Truth", f"the owner holds nothing, but reads: {attempt}")
 
