@@ -35,6 +35,7 @@ class Hints:
         gas: the gas limit of a task with `after`; 0 to estimate it once that task is mined.
         assumed_nonce: its nonce was not read just now. If the chain refuses it as used, the
             submitter learns that at once, and not when the other transaction is final.
+        stake_uusd: that of its request.
     """
 
     schedule: FeeSchedule
@@ -42,6 +43,7 @@ class Hints:
     after: bytes = b""
     gas: int = 0
     assumed_nonce: bool = False
+    stake_uusd: int | None = None
 
 
 class TaskBroadcaster:

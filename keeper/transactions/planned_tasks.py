@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import count
+from itertools import count, zip_longest
 
 import trio
 
@@ -63,7 +63,7 @@ class PlannedTasks:
         """Simulate and start waiting tasks; return whether every simulation was read."""
         if self._is_still_priced_out(tasks, head):
             return False
-        unsigned = _unsigned(tasks)
+        unsigned = self._in_signing_order(tasks)
         if all([await self._awaits_predecessor(task, head) for task in unsigned]):
             return True
         planned = [task for task in unsigned if await self._can_simulate(task)]
@@ -81,6 +81,28 @@ class PlannedTasks:
             self._progress.fault(faults[0])
         return not faults
 
+    def _in_signing_order(self, tasks: Sequence[LedgerTask]) -> list[LedgerTask]:
+        """Return the tasks without a nonce: urgent ones, then the largest stakes and the others.
+
+        Flood: outsiders cause the tasks with a stake. The smallest wait, and they alternate with
+        the other tasks, so that neither kind can take every nonce.
+        """
+        first, staked, others = list[LedgerTask](), list[LedgerTask](), list[LedgerTask]()
+        for task in (task for task in tasks if not task.attempts):
+            if self._goes_first(task):
+                first.append(task)
+            else:
+                (others if self._stake(task) is None else staked).append(task)
+        staked.sort(key=lambda task: -(self._stake(task) or 0))
+        return first + [task for turn in zip_longest(staked, others) for task in turn if task]
+
+    def _stake(self, task: LedgerTask) -> int | None:
+        hints = self._broadcaster.hints.get(task.request.key)
+        return hints.stake_uusd if hints else None
+
+    def _goes_first(self, task: LedgerTask) -> bool:
+        return task.request.urgent and self._stake(task) is None
+
     def _simulation_rank(self, task: LedgerTask, base_fee: int) -> tuple[bool, bool, bool, int]:
         """Return a sort key that puts tasks above their cap last, and otherwise urgent ones first.
 
@@ -88,7 +110,8 @@ class PlannedTasks:
         """
         request, gas = task.request, self._priced_out_gas.get(task.request.key, 0)
         is_over_cap = (gas or request.min_gas) * base_fee > request.fee_cap
-        return is_over_cap, not request.urgent, gas > 0, -(request.fee_cap // gas) if gas else 0
+        cap_per_gas = request.fee_cap // gas if gas else 0
+        return is_over_cap, not self._goes_first(task), gas > 0, -cap_per_gas
 
     def _is_still_priced_out(self, tasks: Sequence[LedgerTask], head: Header) -> bool:
         """Return whether the head alone shows that another preflight is not worth its calls yet."""
@@ -146,7 +169,7 @@ class PlannedTasks:
         spendable = state.balance
         if spendable is not None:
             spendable -= admission.committed(tasks, state.nonce, market)
-        unsigned = _unsigned(tasks)
+        unsigned = self._in_signing_order(tasks)
         for key in self._priced_out_gas.keys() - {task.request.key for task in unsigned}:
             del self._priced_out_gas[key]
         for task in unsigned:
@@ -235,17 +258,11 @@ def queued_cap(tasks: Sequence[LedgerTask], base_fee: int) -> int:
 
     Such a task is not simulated, so it counts only if it states its `min_gas`.
     """
-    queued = [] if _capacity(tasks) else [task.request for task in _unsigned(tasks)]
+    queued = [] if _capacity(tasks) else [task.request for task in tasks if not task.attempts]
     return max(
         (one.fee_cap for one in queued if one.urgent and 0 < one.min_gas * base_fee <= one.fee_cap),
         default=0,
     )
-
-
-def _unsigned(tasks: Sequence[LedgerTask]) -> list[LedgerTask]:
-    """Return the tasks without a nonce, the urgent ones first."""
-    unsigned = (task for task in tasks if not task.attempts)
-    return sorted(unsigned, key=lambda task: not task.request.urgent)
 
 
 def _capacity(tasks: Sequence[LedgerTask]) -> int:

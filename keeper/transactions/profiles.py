@@ -50,6 +50,7 @@ class TransactionProfile:
         cap_wei: replaces `cap_usd` unless it is None.
         urgent: it is signed first, and gives way to a more valuable one if its cap blocks that.
             It takes part in no race.
+        stake_uusd: that of its requests, which then are not signed first.
     """
 
     role: SenderRole
@@ -59,6 +60,7 @@ class TransactionProfile:
     policy: str = ""
     cap_wei: int | None = None
     urgent: bool = False
+    stake_uusd: int | None = None
 
     def for_calls(self, count: int) -> Self:
         """Return the profile of one transaction with so many calls."""
@@ -108,6 +110,7 @@ class TransactionProfile:
             urgent=self.urgent,
             exclusive=self.urgent,
             policy=self.policy,
+            stake_uusd=self.stake_uusd,
         )
 
 

@@ -7,7 +7,7 @@ those. Once stored in the ledger, a database, it is a task, and its `key` is the
 Submitting the same request again joins the first task, so nothing is executed twice.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from keeper.chain.gas_estimates import CallKind
@@ -89,6 +89,8 @@ class TransactionRequest:
         exclusive: no other keeper may send it now, so its position within a block is irrelevant.
         min_gas: the least gas limit, for a call that can need more than its estimate when mined.
         policy: the kind of policy that the income ledger charges with its gas.
+        stake_uusd: the value of a call that outsiders can cause in any number. Such tasks are
+            signed by value, in turn with the others, and never first. It is not stored.
     """
 
     key: bytes
@@ -110,6 +112,7 @@ class TransactionRequest:
     exclusive: bool = False
     min_gas: int = 0
     policy: str = ""
+    stake_uusd: int | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.key) <= 64:

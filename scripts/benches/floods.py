@@ -43,7 +43,8 @@ def orders(options: _Options) -> None:
         "an opening beside 10,000 dust orders", seen["beside_s"] - seen["alone_s"], "s later", 10
     )
     at_most("its value split over 1,000 accounts", seen["split_s"] - seen["alone_s"], "s later", 30)
-    at_most("behind 3,000 paid orders", seen["behind_queues_s"] - seen["alone_s"], "s later", 10)
+    later_s = seen["behind_paid_s"] - seen["alone_s"]
+    at_most("an opening behind 2,000 small stops and 1,000 small orders", later_s, "s later", 10)
 
 
 def logs(options: _Options) -> None:

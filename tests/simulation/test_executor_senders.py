@@ -195,6 +195,24 @@ async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> N
         nursery.cancel_scope.cancel()
 
 
+async def test_small_urgent_stakes_delay_neither_a_large_one_nor_a_task_without_one() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        small = [make_request(n, urgent=True, stake_uusd=1) for n in range(3 * MAX_IN_FLIGHT)]
+        later = [make_request(1_000), make_request(1_001, stake_uusd=2)]
+        for requests in (small, later):
+            for request in requests:
+                nursery.start_soon(at.executor.submit, request)
+            while not all(map(at.state, requests)):
+                await at.settle()
+        while sum(at.state(task) is TaskState.SENT for task in small) < MAX_IN_FLIGHT:
+            await at.settle()
+        await at.block()
+        while sum(at.state(task) is TaskState.SENT for task in small + later) < MAX_IN_FLIGHT:
+            await at.settle()
+        assert [at.state(task) for task in later] == [TaskState.SENT] * 2
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_reverted_receipt_is_reported_as_a_failure() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         request = make_request(2, to=FUSED)

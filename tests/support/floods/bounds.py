@@ -52,6 +52,7 @@ FLOODED = (
     Lowered(f"{_DUTIES}.due_calls.schedule:BATCH_SIZE", 5, "mixed orders"),
     Lowered(f"{_DUTIES}.due_calls.venue:MAX_UNPAID", 2, "unpaid orders"),
     Lowered("keeper.transactions.lifecycle:MAX_IN_FLIGHT", 2, "small stops"),
+    Lowered("keeper.transactions.lifecycle:MAX_IN_FLIGHT", 2, "reached stops"),
     Lowered(f"{_DUTIES}.batches:MAX_CALLS", 2, "withdrawals"),
     Lowered(f"{_REPORTS}.events:MAX_LOGS", 40, "junk logs"),
     Lowered(f"{_REPORTS}.member:MAX_REPORT_BYTES", 700, "requests for credit"),

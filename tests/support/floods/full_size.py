@@ -17,14 +17,17 @@ from keeper.chain.evm.codec import to_hex
 from keeper.chain.index.audit import PERPS_HOLDINGS
 from keeper.chain.storage import vyper_slot
 from keeper.common.abi import word
+from keeper.contracts import triggers
 from keeper.contracts.records.committee import committee_of
 from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.contracts.triggers import Side, Trigger
 from keeper.devnet import launch
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds
 from keeper.devnet.scenarios.liquidation import all_sealed, until
-from keeper.devnet.traders import USD, Trader, TraderActions
+from keeper.devnet.traders import GAS, USD, Trader, TraderActions
+from keeper.transactions.calls import BatchCall
 from p2p.consensus.effects import Finalized
 from p2p.port import Limits
 from p2p.sync import Follower
@@ -33,7 +36,7 @@ from p2p.types import Member
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import AnvilClient
 from tests.support.floods import peers
-from tests.support.floods.accounts import MARKET, Accounts
+from tests.support.floods.accounts import MARKET, PRICE_E8, Accounts
 from tests.support.floods.outsider import FIRST_EMPTY, FIRST_FUNDED
 from tests.support.floods.users import FALL_S, Users
 from tests.support.floods.world import BLOCK_S, Terms
@@ -41,8 +44,8 @@ from tests.support.memory_log import MemoryLog
 from tests.support.virtual_devnet.keepers import running_home
 
 ORDER_USD, SPLIT, DUST = 2_000_000, 1_000, 10_000
-QUEUES, QUEUED_USD, QUEUES_LEAD_S = 1_500, 11, 8
-"""Accounts that each pay for two small openings, shortly before a large one."""
+STOPS, STOP_USD, QUEUES, QUEUED_USD, PAID_LEAD_S = 2_000, 360, 500, 11, 6
+"""Accounts with a reached stop, and with two small openings, shortly before a large opening."""
 TIMEOUT_S = 240
 JUNK_BLOCKS, JUNK_PER_BLOCK = 100, 10_000
 """The second is also the most logs that the endpoint returns for one query."""
@@ -73,11 +76,11 @@ class Orders:
     async def _head(self) -> int:
         return int(await self.rpc.call("eth_blockNumber"), 16)
 
-    async def _open_dust(self) -> list[Trader]:
-        """Let the outsider open and fill positions of $3. Members would only watch."""
+    async def _open_positions(self, count: int, dollars: int) -> list[Trader]:
+        """Let the outsider open and fill small positions. Members would only watch."""
         accounts, pool = self.accounts, self.cluster.spec.account(self.accounts.perps)
         await launch.stop_keepers(self.cluster)
-        dust = await self._crowd(DUST, 3)
+        dust = await self._crowd(count, dollars)
         await accounts.send_as_crowd(
             accounts.at_venue("order", it.index, MARKET, it.size, False, 0) for it in dust
         )
@@ -89,15 +92,21 @@ class Orders:
         await self.cluster.wait("a sealed view", all_sealed, 120)
         return dust
 
-    async def _queue_small_openings(self) -> None:
+    async def _send_paid_flood(self) -> None:
+        """Cause small calls that each need a transaction: firings, and fills of several orders."""
         accounts, size = self.accounts, QUEUED_USD * 10**8 // 3_000
+        stop = Trigger(0, Side.BELOW, 2 * PRICE_E8)
+        await accounts.send_as_crowd(
+            BatchCall(accounts.perps, triggers.set_call(it.index, stop), gas=GAS)
+            for it in await self._open_positions(STOPS, STOP_USD)
+        )
         crowd = await self._crowd(QUEUES, 4 * QUEUED_USD)
         await accounts.send_as_crowd(
             accounts.at_venue("order", it.index, MARKET, size, False, 0)
             for it in crowd
             for _ in range(2)
         )
-        await trio.sleep(QUEUES_LEAD_S)
+        await trio.sleep(PAID_LEAD_S)
 
     async def _last_fill_s(self, owners: int, sign: int, dust: Sequence[Trader]) -> float:
         """Return the seconds from the block of some openings to that of their last fill."""
@@ -134,14 +143,14 @@ class Orders:
 
         await until("the pool's credit", has_credit, 120)
         alone_s = await self._last_fill_s(1, 1, ())
-        dust = await self._open_dust()
+        dust = await self._open_positions(DUST, 3)
         waits = {
             "alone_s": alone_s,
             "beside_s": await self._last_fill_s(1, -1, dust),
             "split_s": await self._last_fill_s(SPLIT, 1, dust),
         }
-        await self._queue_small_openings()
-        return waits | {"behind_queues_s": await self._last_fill_s(1, -1, ())}
+        await self._send_paid_flood()
+        return waits | {"behind_paid_s": await self._last_fill_s(1, -1, ())}
 
 
 async def orders(cluster: Cluster, feeds: Feeds) -> dict[str, Any]:

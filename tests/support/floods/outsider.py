@@ -21,6 +21,8 @@ FIRST_FUNDED, FIRST_EMPTY = 1_000, 100_000
 """The indices of the outsider's accounts."""
 EVERY_S, TURNS = 6, 6
 """The time between two waves, and the waves in which each account orders once."""
+REACHED_WAVE = 7
+"""The first opening gets its price soon after this wave."""
 
 Calls = Callable[[Accounts, Sequence[Trader], int], Iterator[BatchCall]]
 """Yields the calls of one contract, given the funded accounts and the number of the wave."""
@@ -111,6 +113,13 @@ def _stops(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[B
         yield BatchCall(accounts.perps, triggers.set_call(it.index, stop), gas=GAS)
 
 
+def _reached_stops(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
+    """Set stops that fire at once, beside the users' first orders and decisions."""
+    stop = Trigger(0, Side.BELOW, 2 * PRICE_E8)
+    for it in crowd if wave == REACHED_WAVE else ():
+        yield BatchCall(accounts.perps, triggers.set_call(it.index, stop), gas=GAS)
+
+
 def _mixed_orders(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
     """Fire triggers that close dust, beside closes that the venue refuses."""
     dust = Trigger(0, Side.BELOW, 2 * PRICE_E8, share_ppm=5_000)
@@ -140,5 +149,6 @@ CHAIN_FLOODS = {
     "mixed orders": ChainFlood([_mixed_orders], SAFE_PPM),
     "settlements": ChainFlood([_settlements], RISKY_PPM, every_s=0),
     "small stops": ChainFlood([_stops], SAFE_PPM),
+    "reached stops": ChainFlood([_reached_stops], SAFE_PPM),
     "small margin calls": ChainFlood([_answers], RISKY_PPM, every_s=0),
 }

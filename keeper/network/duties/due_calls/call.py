@@ -190,9 +190,9 @@ class DueCall:
         return encode_call(KINDS[self.function].contract, self.function, *self.arguments)
 
     @property
-    def needs_own_transaction(self) -> bool:
-        """Whether it concerns a trigger, or fills several orders of one account."""
-        return bool(self.value_uusd) or self.times > 1
+    def worth_uusd(self) -> int:
+        """The value of the triggers or orders for which it is sent; 0 for other calls."""
+        return max(self.value_uusd, self.stake_uusd)
 
     @property
     def subject(self) -> bytes:

@@ -170,19 +170,14 @@ class CallSchedule:
             entry.held_by = hold(entry.call) if entry.is_due else ""
             if entry.is_due and not entry.held_by:
                 due.append(entry.call)
-        due.sort(key=lambda call: -max(call.value_uusd, call.stake_uusd))
+        due.sort(key=lambda call: -call.worth_uusd)
         self._turns.set_ready(due, now)
         started = []
-        # The executor sends transactions in order, so many small calls that need their own would
-        # delay a large one that becomes due a moment later.
-        places = 2 * MAX_IN_FLIGHT - sum(call.needs_own_transaction for call in self._sending)
         for call in due:
             turn = self._turn(call)
             due_at = self._turns.due_at(call, turn) + call.delay_s + turn * call.turn_s
             has_room = not is_paused and len(self._sending) < self._kind.concurrent
-            has_place = places > 0 or not call.needs_own_transaction
-            if now >= due_at and has_room and has_place and call not in self._sending:
-                places -= call.needs_own_transaction
+            if now >= due_at and has_room and call not in self._sending:
                 self._turns.record_attempt(call, now, self._kind.every_s)
                 self._sending.add(call)
                 started.append(call)

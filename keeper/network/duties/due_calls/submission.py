@@ -67,7 +67,7 @@ class Submitter:
         self, watcher: Watcher, call: DueCall, cap: GasCap | None, output: bytes
     ) -> Outcomes:
         """Return each transaction's outcome, with the simulated results of its fills."""
-        profile, plain = KINDS[call.function].profile, ContractCall(call.chain, call.to, call.data)
+        profile, plain = _profile_of([call]), ContractCall(call.chain, call.to, call.data)
         times = call.times
         if cap is not None:
             times = cap.times
@@ -89,7 +89,7 @@ class Submitter:
         """Send several calls of one function in one transaction. Without an outcome, none was."""
         if len(calls) > 1:
             with suppress(RemoteFault):  # each call's own transaction reports a lasting one
-                return await self._batch(watcher, calls, KINDS[calls[0].function].profile)
+                return await self._batch(watcher, calls, _profile_of(calls))
         return []
 
     async def _batch(
@@ -104,6 +104,14 @@ class Submitter:
             return []
         filled = sum(event.topics[:1] == (FILLED_TOPIC,) for event in sent.logs)
         return [(sent.outcome, sent.outputs[:filled])]
+
+
+def _profile_of(calls: Sequence[DueCall]) -> TransactionProfile:
+    """Return the profile of one function's calls. The executor signs a venue's by their value."""
+    profile = KINDS[calls[0].function].profile
+    if calls[0].function in ("trigger", "fill"):
+        return replace(profile, stake_uusd=sum(call.worth_uusd for call in calls))
+    return profile
 
 
 def by_transaction(caps: Mapping[DueCall, GasCap | None]) -> list[list[DueCall]]:

@@ -39,23 +39,3 @@ def test_two_members_simulate_the_fill_of_a_trigger_again_from_the_end_of_its_de
         schedule.update([call], 0)
         schedule.simulated(call, "head", age_s - 2, succeeds=False, passes=True)
     assert sum(len(schedule.to_simulate("head", age_s)) for schedule in schedules) == members
-
-
-@pytest.mark.parametrize(
-    ("function", "worth", "times"),
-    [("trigger", "value_uusd", 1), ("fill", "value_uusd", 1), ("fill", "stake_uusd", 2)],
-)
-def test_a_large_call_is_not_sent_behind_more_than_two_blocks_of_small_ones(function, worth, times):
-    schedule = CallSchedule(KINDS[function], 0, 1)
-    *small, large = calls = [
-        DueCall(1, bytes(20), function, (at,), times=times, **{worth: uusd})
-        for at, uusd in enumerate([10**8] * 200 + [10**11])
-    ]
-    schedule.update(calls, 0)
-    for call in small:
-        schedule.simulated(call, 1, 0, succeeds=True, passes=True)
-    sent = schedule.start(0)
-    assert len(sent) == 32
-    schedule.simulated(large, 2, 1, succeeds=True, passes=True)
-    schedule.finish(sent[0])
-    assert schedule.start(1) == [large]
