@@ -29,6 +29,8 @@ class HedgeCheck:
     text: str = ""
     announced: tuple[BlockRef, ...] = ()
     problem: str = ""
+    closed: str = ""
+    """What this check has closed."""
 
 
 class HedgeWatch:
@@ -59,7 +61,7 @@ class HedgeWatch:
             return HedgeCheck(problem=text) if closes and is_settled else HedgeCheck(text)
         self._is_intact = is_settled and not sides
         self._blocks = {chain: head.number for chain, head in inputs.heads.items()}
-        texts, announced, problems = [], [], []
+        texts, announced, problems, closed = [], [], [], []
         for side in sides:
             open_s = now - self._first_seen.setdefault(
                 side.closed_in, earlier.get(side.closed_in, now)
@@ -69,11 +71,14 @@ class HedgeWatch:
             problem = ""
             if closes and not is_closing and open_s >= CONFIRM_S:
                 if not (problem := self._close(side, inputs, now)):
+                    closed.append(f"{_cause_text(side)}, and this command has closed the other")
                     continue
                 problems.append(f"the other side of the hedge is not closed: {problem}")
             texts.append(side.text(closes=bool(closes) and not problem))
             announced += [] if is_closing else [side.closed_in]
-        return HedgeCheck("; ".join(texts), tuple(announced), "; ".join(problems))
+        return HedgeCheck(
+            "; ".join(texts), tuple(announced), "; ".join(problems), "; ".join(closed)
+        )
 
     def _close(self, side: UnhedgedSide, inputs: Statement, now: float) -> str:
         """Close the unhedged size if a new reading agrees, and return why that was not done."""
@@ -107,11 +112,13 @@ class HedgeWatch:
                 left -= size
         if (risk := close_risk(inputs, orders)).is_confirmed:
             return risk.text
-        self._act(
-            f"{side.cause} has closed one side of the hedge in {market}; closing the other side"
-        )
+        self._act(f"{_cause_text(side)}; closing the other side")
         errors = close_all(connection, orders)
         self._step.progress.reductions += len(orders) - len(errors)
         if not errors:
             del self._first_seen[side.closed_in]
         return "; ".join(errors)
+
+
+def _cause_text(side: UnhedgedSide) -> str:
+    return f"{side.cause} has closed one side of the hedge in {side.positions[0].market}"

@@ -148,6 +148,7 @@ def monitor(
         summary = _summary(progress, error, doubts)
         detail = summary if doubts else f"the health is above the level; {summary}"
         detail = f"{closing}; {summary}" if closing else detail
+        detail = f"{hedge.closed}; {detail}" if hedge.closed else detail
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
         detail += f"; {hedge.text}" if error and hedge.text else ""
         detail += f"; {progress.exit}" if error and progress.exit else ""
