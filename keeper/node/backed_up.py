@@ -2,6 +2,7 @@
 
 If all keepers return to backups from before a ceremony, its key is lost, and anyone can still
 activate it. A keeper therefore asks for a backup after each ceremony that gives it a share.
+A backup counts only if it has an agreed state, without which no restored network can continue.
 """
 
 import hashlib

@@ -28,7 +28,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.common.text import printable
 from keeper.node.backed_up import mark_backed_up, records_in
-from keeper.node.backup_state import BackupState, add_newest_state
+from keeper.node.backup_state import BackupState, add_newest_state, has_state
 from keeper.node.earlier_home import RESTORED_FILE, mark_restored
 from keeper.settings import config
 from keeper.settings.home_files import Backup, backup_of
@@ -74,6 +74,7 @@ def save(home: Path, target: Path) -> int:
             "the file already exists", where=str(target), remedy="choose another name"
         )
     records = records_in(home / "keys")  # a ceremony may end while the files are copied
+    is_restorable = False
     target.touch(mode=0o600)
     try:
         with (
@@ -86,11 +87,13 @@ def save(home: Path, target: Path) -> int:
                         archive.add(home / file, file, recursive=False)
                 elif backup_of(name) is Backup.DATABASE:
                     _copy_database(home / name, Path(scratch, name))
+                    is_restorable |= _has_state(Path(scratch, name))
                     archive.add(Path(scratch, name), name)
     except BaseException:
         target.unlink()  # a partial backup would be mistaken for a complete one
         raise
-    mark_backed_up(home / "keys", records)
+    if is_restorable:
+        mark_backed_up(home / "keys", records)
     return target.stat().st_size
 
 
@@ -141,6 +144,13 @@ def _copy_database(source: Path, target: Path) -> None:
         copy.execute("COMMIT")
 
 
+def _has_state(database: Path) -> bool:
+    uri = f"{database.resolve().as_uri()}?mode=ro"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as copy:
+        return has_state(copy)
+    return False
+
+
 def restore(source: Path, home: Path) -> None:
     """Create a home from a backup. If that fails, everything that was written is removed.
 
@@ -155,7 +165,8 @@ def restore(source: Path, home: Path) -> None:
         # The markers come first and the settings last, so that a killed restore cannot vote.
         mark_restored(home / "keys")
         _unpack(source, home)
-        mark_backed_up(home / "keys", records_in(home / "keys"))
+        if _has_state(home / "keeper.db"):
+            mark_backed_up(home / "keys", records_in(home / "keys"))
         (home / _UNPACKED_SETTINGS_FILE).rename(home / SETTINGS_FILE)
     except BaseException as error:
         for path in _contents(home) if home.is_dir() else ():

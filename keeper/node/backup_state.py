@@ -49,6 +49,12 @@ def add_newest_state(copy: sqlite3.Connection) -> None:
         copy.execute("INSERT INTO main.backup_state VALUES (?, ?, ?, ?, ?)", row)
 
 
+def has_state(database: sqlite3.Connection) -> bool:
+    """Return whether the copy of a database holds an agreed state."""
+    table = database.execute("SELECT 1 FROM main.sqlite_master WHERE name = ?", (SCHEMA,))
+    return bool(table.fetchone() and database.execute("SELECT 1 FROM main.backup_state").fetchone())
+
+
 class BackupState:
     """Reads the state that came with the backup from which a database was restored."""
 

@@ -137,6 +137,11 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
         with pytest.raises(ConfigError, match=f"{advised}.*{peers}"):
             keeper("reshare", str(other), *options)
 
+    (later := homes[0] / "keys" / "share-2.key").touch()
+    with pytest.raises(ConfigError, match="create --epoch 2"):
+        keeper("reshare", str(plan_file), *options, "--config", config)
+    later.unlink()
+
     # the third loses everything; the other two deal the same key anew
     for path in (homes[2] / "keys").glob("*-1.*"):
         path.unlink()

@@ -175,6 +175,9 @@ def reshare(
             "--group", help="Another member's `group-<epoch>.bin`, if this one lost its share."
         ),
     ] = None,
+    earlier_key: Annotated[
+        bool, typer.Option(help="Reshare although this home has the key of a later epoch.")
+    ] = False,
     config_hash: ConfigHash = "",
     wait: Wait = 600.0,
     linger: Linger = 15.0,
@@ -191,6 +194,13 @@ def reshare(
     """
     settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
+    newest = max((one.epoch for one in committee_files.KeyFiles.all(settings.keys)), default=0)
+    if plan.epoch < newest and not earlier_key:
+        raise ConfigError(
+            f"the file is of epoch {plan.epoch}, but this home has a key of epoch {newest}",
+            remedy=f"run `keeper network committee create --epoch {newest}`; if that key is not in"
+            " use yet, run `keeper network committee reshare --earlier-key`",
+        )
     _require_same_committee(plan, files, network.load(settings.network_file))
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
@@ -211,11 +221,8 @@ def _require_same_committee(
     plan: CeremonyPlan, files: committee_files.KeyFiles, spec: network.NetworkSpec
 ) -> None:
     """Refuse a resharing whose shares no keeper of the key's committee could use."""
-    try:
-        terms = Recovery.decode(files.record.read_bytes()).terms
-    except (OSError, ValueError):
-        return  # the dealers have the record, and they refuse
-    if terms.config == plan.config:
+    record = files.read_record()  # without one, the dealers refuse
+    if record is None or (terms := record.terms).config == plan.config:
         return
     cards = {card.peer_id: card for card in plan.cards}
     ordered = replace(plan, cards=tuple(cards[host] for host in terms.hosts if host in cards))
@@ -431,7 +438,8 @@ def recover(
         raise ConfigError(
             f"cannot recover a share from it: {error}",
             where=str(record),
-            remedy="give recovery-<epoch>.bin of a ceremony that this home took part in",
+            remedy="run this in the home of a member that took part in that ceremony; the other"
+            " keepers then fetch the record from it",
         ) from error
     files = committee_files.KeyFiles(settings.keys, recovery.terms.epoch)
     if not any(committee_files.KeyFiles.all(settings.keys)):

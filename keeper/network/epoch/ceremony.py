@@ -234,10 +234,9 @@ def load_share(folder: Path, committee: Committee, password: str) -> KeyShare | 
 
 
 def _belongs_to(files: KeyFiles, committee: Committee) -> bool:
-    """Return whether a stored share belongs to this committee. One without a record is accepted."""
-    if not files.record.exists():
-        return True
-    return Recovery.decode(files.record.read_bytes()).terms.config == committee.config
+    """Return whether a stored share belongs to this committee. So does one without a record."""
+    record = files.read_record()
+    return record is None or record.terms.config == committee.config
 
 
 def key_of(share: KeyShare) -> int:

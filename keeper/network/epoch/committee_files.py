@@ -25,7 +25,6 @@ from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.files import read_json, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
-from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.node.backed_up import is_backed_up
 from keeper.settings.keys import Keys
 from p2p import identity
@@ -280,6 +279,12 @@ class KeyFiles:
         """The share, the record and the group key."""
         return self.share, self.record, self.group
 
+    def read_record(self) -> Recovery | None:
+        """Return the share's record, or None if it is missing or damaged."""
+        with suppress(OSError, ValueError):
+            return Recovery.decode(self.record.read_bytes())
+        return None
+
     def records(self) -> list[Path]:
         """Return the epoch's records: that of the share, then the copies and the retired ones."""
         others = sorted(self.folder.glob(f"recovery-{self.epoch}.*.bin"))
@@ -313,13 +318,15 @@ class KeyFiles:
         keyfile.write_new(self.group, share.group.encode())
 
     def restore(self, share: KeyShare, recovery: Recovery, password: bytes) -> None:
-        """Write a share that was lost, and the public files that are missing beside it.
+        """Write a share that was lost, and the public files that are missing or damaged.
 
         Raises:
             KeyFileError: another share is there, or a file cannot be written.
         """
         if not self._has(share, password):
             keyfile.save_key_share(self.share, share, password, os.urandom)
+        if self.read_record() is None:
+            self._retire([self.record])
         for path, raw in ((self.record, recovery.encode()), (self.group, share.group.encode())):
             if not path.exists():
                 keyfile.write_new(path, raw)
@@ -368,19 +375,12 @@ def card_addresses(folder: Path) -> tuple[str, ...]:
 
 
 def epochs_without_backup(folder: Path, current: int) -> list[int]:
-    """Return the epochs, from the current one on, whose share no backup can restore.
-
-    The network's first ceremony is left out. The founder gets its record, and an earlier backup has
-    no agreed state to continue from.
-    """
+    """Return the epochs, from the current one on, whose share no backup can restore."""
     epochs = []
     for files in KeyFiles.all(folder):
-        with suppress(OSError, ValueError):  # `committee status` reports an unusable record
-            if files.epoch >= current and not is_backed_up(
-                folder, raw := files.record.read_bytes()
-            ):
-                is_first = files.epoch == FIRST_EPOCH and Recovery.decode(raw).terms.old is None
-                epochs += [] if is_first else [files.epoch]
+        with suppress(OSError):  # `committee status` reports a missing record
+            if files.epoch >= current and not is_backed_up(folder, files.record.read_bytes()):
+                epochs.append(files.epoch)
     return epochs
 
 

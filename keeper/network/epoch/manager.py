@@ -17,7 +17,7 @@ from functools import partial
 import structlog
 import trio
 
-from keeper.common.encrypted_file import KdfCost
+from keeper.common.encrypted_file import TEST_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError
 from keeper.common.json_object import Json
 from keeper.contracts.records.bonds import BondStatus
@@ -128,6 +128,11 @@ class EpochManager:
     def snapshots(self) -> SnapshotRoutes | None:
         """The snapshots that this keeper can serve, or None while no epoch is active."""
         return None if self.work is None else self.work.snapshots
+
+    @property
+    def has_quick_keys(self) -> bool:
+        """Whether shares get the weak encryption that is for devnets only."""
+        return self._kdf_cost == TEST_KDF_COST
 
     def rotation(self) -> Rotation | None:
         """Return the agreed state of the committee change, or None without a final view."""

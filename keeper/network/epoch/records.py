@@ -46,7 +46,8 @@ Flood: anyone can be a follower. Members and bonded keepers are asked first.
 """
 FIND_RECORD = (
     "Get that record from another operator, or from the folder `keys` of a later backup, which"
-    " `keeper backup restore` unpacks. Then run:"
+    " `keeper backup restore` unpacks. Its name can end in `.copy-1.bin`. Then, as a member of its"
+    " committee, run:"
 )
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.schedule import Schedule
+from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.network.epoch.committee_files import epochs_without_backup
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.pending_keys import PendingKey
@@ -37,11 +38,16 @@ class KeyConditions:
             yield from map(unknown, ("key_backup", "key_record", "keys_differ"))
             return
         if self._reads.start_if_due(FILES_S):
-            self._unsaved = epochs_without_backup(self._folder, newest.number)
+            self._unsaved = epochs_without_backup(self._folder, self._first_to_save(newest.number))
         causes = (f"no backup has the key of epoch {epoch}" for epoch in self._unsaved)
         yield check("key_backup", "", "; ".join(causes), BACK_UP)
         yield self._record()
         yield self._split()
+
+    def _first_to_save(self, current: int) -> int:
+        """Leave the first key out on a devnet, and until a backup would have an agreed state."""
+        is_exempt = self._epochs.has_quick_keys or self._epochs.rotation() is None
+        return max(current, FIRST_EPOCH + is_exempt)
 
     def _share(self) -> Condition:
         epochs = self._epochs

@@ -1,5 +1,6 @@
 """A backup contains a keeper's keys and records, and none of its votes."""
 
+import sqlite3
 import stat
 import tarfile
 from contextlib import closing
@@ -17,6 +18,7 @@ from keeper.network.epoch.session import ConsensusSession
 from keeper.node import backup
 from keeper.node.backed_up import is_backed_up
 from keeper.node.backup import not_backed_up, restore, save
+from keeper.node.backup_state import BackupState
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency
 from keeper.policy_runtime.versions import VersionStore
@@ -268,11 +270,17 @@ def test_a_backup_has_the_peers_addresses(home: Path, tmp_path: Path) -> None:
         assert StoredAddresses(store).load() == records
 
 
-def test_both_homes_know_the_records_that_a_backup_holds(home: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_state", [True, False])
+def test_both_homes_know_the_records_of_a_backup_with_an_agreed_state(home, tmp_path, has_state):
     (home / "keys" / "recovery-2.bin").write_bytes(b"record")
+    with closing(Store(home / "keeper.db")) as store:
+        BackupState(store)
+    with closing(sqlite3.connect(home / "keeper.db")) as database, database:
+        rows = [(2, 9, b"block", b"certificate", b"state")] * has_state
+        database.executemany("INSERT INTO backup_state VALUES (?, ?, ?, ?, ?)", rows)
     assert not is_backed_up(home / "keys", b"record")
     save(home, tmp_path / "keeper.tar.gz")
     restore(tmp_path / "keeper.tar.gz", tmp_path / "new")
     for keys in (home / "keys", tmp_path / "new" / "keys"):
-        assert is_backed_up(keys, b"record")
+        assert is_backed_up(keys, b"record") is has_state
         assert not is_backed_up(keys, b"a later record")

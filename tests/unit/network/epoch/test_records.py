@@ -50,8 +50,10 @@ class Keeper:
             bonded_peers=frozenset,
         )
         self.records = CeremonyRecords(self.parts, folder, self.registry, lambda: None)
-        epochs = Mock(**vars(self), committee=None, rotation=lambda: self.state)
-        self.conditions = KeyConditions(epochs, folder)
+        self.epochs = Mock(
+            **vars(self), committee=None, has_quick_keys=False, rotation=lambda: self.state
+        )
+        self.conditions = KeyConditions(self.epochs, folder)
 
     def _log(self, chain, topic, types, values):
         log = IndexedLog(
@@ -228,10 +230,25 @@ async def test_a_new_key_raises_an_alert_until_a_backup_has_it(keeper, tmp_path,
     assert not await keeper.alerts_after(10)
 
 
-def test_the_first_key_needs_a_backup_only_after_a_resharing(tmp_path):
-    net = KeyedCommittee()
-    first = net.ceremony()
-    for generated, epochs in ((first, []), (net.ceremony(first), [1])):
-        save_share(tmp_path, 1, generated[0], "word", TEST_KDF_COST)
-        assert epochs_without_backup(tmp_path, 1) == epochs
-    assert not epochs_without_backup(tmp_path, 2)
+@pytest.mark.parametrize(
+    ("is_devnet", "has_view", "is_raised"),
+    [(False, True, True), (False, False, False), (True, True, False)],
+)
+async def test_the_first_key_needs_a_backup_once_a_view_is_final(
+    keeper, tmp_path, autojump_clock, is_devnet, has_view, is_raised
+):
+    save_share(tmp_path, 1, KeyedCommittee().ceremony()[0], "word", TEST_KDF_COST)
+    keeper.epochs.has_quick_keys = is_devnet
+    keeper.state = keeper.state if has_view else None
+    assert ("key_backup" in await keeper.alerts_after(10)) is is_raised
+    assert (epochs_without_backup(tmp_path, 1), epochs_without_backup(tmp_path, 2)) == ([1], [])
+
+
+def test_a_damaged_record_keeps_the_share_usable_and_is_replaced_by_a_recovery(tmp_path):
+    net, files = KeyedCommittee(), KeyFiles(tmp_path, 1)
+    share, record = net.ceremony()[0]
+    save_share(tmp_path, 1, (share, record), "word", TEST_KDF_COST)
+    files.record.write_bytes(record.encode()[:1_000])
+    assert load_share(tmp_path, net.committee, "word").signing_share == share.signing_share
+    files.restore(share, record, b"word")
+    assert files.read_record() == record
