@@ -9,4 +9,4 @@ from keeper.common import reasons
 
 sys.modules[f"{__name__}.reasons"] = reasons  # where it was in the first release
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
