@@ -195,6 +195,33 @@ def test_a_wrong_feed_that_still_publishes_makes_nobody_wait():
     assert not shares(net, "leaver")
 
 
+@pytest.mark.parametrize("event", ["unread", "wick"])
+def test_a_passing_doubt_about_a_quiet_feed_ends_before_its_next_round(event):
+    net = lent(NEWEST_RULE_SET, LARGE_USD)
+    net.stop(VENUE_FEED)
+    quiet = net.price * 1.001
+    net.is_switched_off = event == "unread"
+    net.price = quiet * (1.015 if event == "wick" else 1)
+    net.let_pass(5)
+    net.let_pass(5)
+    assert net.pool_shares.stopped_feeds
+    net.is_switched_off, net.price = False, quiet
+    for _ in range(12):  # a feed without a reading may be retired, so its return must be final
+        net.let_pass(100)
+    assert not net.pool_shares.stopped_feeds
+
+
+def test_a_feed_that_was_left_behind_stays_stopped_when_the_price_comes_near_it():
+    net = lent(NEWEST_RULE_SET, LARGE_USD)
+    net.stop(VENUE_FEED)
+    last = net.price
+    for price in (*[last * 1.015] * 5, *[last * 1.001] * 2):
+        net.price = price
+        net.let_pass(20)
+    assert not net.snapshot.state.prices[ETH_USD].gaps
+    assert net.pool_shares.stopped_feeds
+
+
 def test_the_wait_ends_if_nobody_can_wind_the_positions_down():
     net = with_stopped_venue(100_000)
     net.does_upkeep = False

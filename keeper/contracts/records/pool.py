@@ -98,15 +98,17 @@ class Lender:
 
 @dataclass(frozen=True, slots=True)
 class StoppedFeed:
-    """A feed for which lenders wait. Both are unix times.
+    """A feed for which lenders wait. All are unix times.
 
     Args:
         since: when the wait began.
         retired_at: when keepers last saw that `Perps.wind_down` may be allowed; 0 for never.
+        left_at: when a confirmed gap began, if the feed has published nothing since; otherwise 0.
     """
 
     since: int
     retired_at: int = 0
+    left_at: OmitDefault[int] = 0
 
 
 @dataclass(frozen=True, slots=True)

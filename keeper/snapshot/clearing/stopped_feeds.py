@@ -18,7 +18,7 @@ from keeper.contracts.records.pool import PoolShares, StoppedFeed
 from keeper.settings.network import ChainSpec, Feed
 from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE, holdings_at
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.feed_prices import median_round
+from keeper.snapshot.feed_prices import FeedKey, median_round
 from keeper.snapshot.prices import is_recent
 
 SWING_DIVISOR = 5_000
@@ -47,11 +47,11 @@ def with_stopped_feeds(
         key = spec.id, feed.market
         last_e8, published_at = median_round(context.network, context.observed, key)
         before = shares.stopped_feeds.get(feed.market)
-        swing = 0
-        if _has_stopped(context, spec.id, feed, published_at, before):
+        left_at, swing = _left_at(context, key, published_at, before), 0
+        if left_at or _has_stopped(context, spec.id, feed, published_at):
             swing = _swing(context, shares, feed.market, last_e8, notional)
         if swing * SWING_DIVISOR > max(0, value):
-            entry = before or StoppedFeed(since=now)
+            entry = replace(before or StoppedFeed(since=now), left_at=left_at)
             is_retired = now - published_at > NEARLY_RETIRED_S
             stopped[feed.market] = replace(entry, retired_at=now) if is_retired else entry
             continue
@@ -67,19 +67,20 @@ def awaits_wind_down(context: Context, shares: PoolShares) -> bool:
     return any(now < feed.since + MAX_WAIT_S for feed in shares.stopped_feeds.values())
 
 
-def _has_stopped(
-    context: Context, chain: ChainId, feed: Feed, published_at: int, before: StoppedFeed | None
-) -> bool:
-    """Return whether a feed is stale, or has published nothing since the others left it behind.
-
-    Their return to its price ends their gap, but not the wait that the gap began.
-    """
+def _has_stopped(context: Context, chain: ChainId, feed: Feed, published_at: int) -> bool:
+    """Return whether a feed is stale, or has published nothing since its present gap began."""
     max_age_ms = 1000 * (context.parameters.breakers.oracle_age_s + feed.heartbeat_s)
-    left_at = [gap.since for gap in context.prices[feed.market].gaps if gap.chain == chain]
-    if before:
-        left_at.append(before.since)
-    is_left_behind = any(published_at <= since for since in left_at)
+    gaps = context.prices[feed.market].gaps
+    is_left_behind = any(gap.chain == chain and published_at <= gap.since for gap in gaps)
     return is_left_behind or not is_recent(published_at, max_age_ms, context.now_ms)
+
+
+def _left_at(context: Context, key: FeedKey, published_at: int, before: StoppedFeed | None) -> int:
+    """Return `StoppedFeed.left_at`, which stays when the other feeds return to this one's price."""
+    chain, market = key
+    gaps = (gap for gap in context.prices[market].gaps if gap.chain == chain and gap.is_confirmed)
+    since = max([before.left_at if before else 0, *(gap.since for gap in gaps)])
+    return since if published_at <= since else 0
 
 
 def _swing(context: Context, shares: PoolShares, market: bytes, last_e8: int, notional: int) -> int:
