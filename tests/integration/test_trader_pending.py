@@ -241,11 +241,14 @@ def test_a_close_keeps_the_credit_for_an_unsent_opening(net):
     assert limit
 
 
-@pytest.mark.parametrize("side", ["close", "reverse"])
-def test_a_close_during_the_first_half_of_a_reversal_is_refused(net, side):
+@pytest.mark.parametrize(
+    ("side", "is_sent"), [("close", True), ("close", False), ("reverse", True)]
+)
+def test_a_close_during_the_first_half_of_a_reversal_is_refused(net, side, is_sent):
     client, _ = net
     order(client, 1)
-    order(client, 1, close=True, wait=False)
+    if is_sent:
+        order(client, 1, close=True, wait=False)
     reversal = announced(client.connection, VENUE, "ETH-USD", -E8)
     with reversal, pytest.raises(RefusedError, match="opens the other side"):
         plan(client, side, "100%")

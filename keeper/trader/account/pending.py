@@ -56,8 +56,9 @@ class VenuePosition:
 
     @property
     def is_reversing(self) -> bool:
-        """Whether the orders turn the position to the other side."""
-        return self.expected * self.filled < 0
+        """Whether an opening on the other side follows a close, which may not be sent yet."""
+        openings = (one for one in self.orders if one.market == self.market and not one.closes)
+        return any(one.size * self.filled < 0 for one in openings)
 
 
 def read_position(connection: Connection, market: Market) -> VenuePosition:

@@ -136,8 +136,8 @@ class _OrderForm(_Form, tag="trade"):
             raise RefusedError(f"the account has no position in {market.name} at this venue")
         if held.is_reversing and self.side in ("close", "reverse"):
             raise RefusedError(
-                "the position is being closed, and a running command then opens the other side",
-                remedy="end that command, or repeat this once the close is filled",
+                "a running command closes this position, and then opens the other side",
+                remedy="end that command, or repeat this once its close is filled",
             )
         plan = {"close": self._close, "reverse": self._reverse}.get(self.side, self._open)
         return plan(client, market, held)
