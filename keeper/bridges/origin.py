@@ -16,8 +16,6 @@ from keeper.chain.port import BlockRef, Call, Log
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId
 
-MAX_WAITING = 256
-"""The most undelivered messages kept per origin; a delivery normally takes seconds."""
 MAX_EARLY_FRAMES = 64
 """Frames kept per signer for messages that are not final here yet; the oldest are dropped."""
 
@@ -99,9 +97,9 @@ class Origin(Protocol):
         ...
 
     def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames for undelivered messages, for peers that missed them."""
+        """Return this keeper's frames for undelivered messages, in the order of `undelivered`."""
         ...
 
     def mark_arrived(self, message_id: bytes) -> None:
-        """Forget a transfer that has arrived."""
+        """Forget a transfer. The relayer also bounds the undelivered ones in this way."""
         ...

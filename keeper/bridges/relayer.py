@@ -13,15 +13,18 @@ An origin's `watch` holds its log filter, its frame format and its `checks`: con
 verify that no log is missing.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import zip_longest
 
 import structlog
 import trio
 
 from keeper.bridges.origin import Origin, ReadyDelivery, SignedMessage
 from keeper.bridges.origins import FRAME_SIZES
-from keeper.bridges.port import BridgeCall, Crossing, Stage
+from keeper.bridges.port import Bridge, BridgeCall, Crossing, Stage, Transfer
 from keeper.chain.port import BlockRef, Chain, Header, Level
+from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.reasons import Reason
@@ -40,12 +43,21 @@ DELIVERY_TIMEOUT_S = 60.0
 """The limit on one poll's deliveries to one chain, so that a halted chain does not delay the rest.
 Nothing is mined or expires on a halted chain, so the transaction stays pending after the timeout.
 """
+MAX_SERVED, MAX_WAITING = 256, 4_096
+"""An origin's undelivered messages whose frames are exchanged at one time, and those that are kept.
+
+Flood: anyone can send a transfer for its gas. The largest of each asset are served first. Beyond
+the second bound, the smallest are dropped until a restart, which `pending` reports.
+"""
 EXPECTED_S = 900.0
 """The expected time of a final message. A keeper may learn of its arrival only at the next final
 block, which can take 6.4 minutes."""
 CHECK_DEPTH = 16
 """An origin's checks run at most this far below the head, where every node has the state. At the
 head itself, a reorg or a lagging log index would often make the relayer read all logs again."""
+_READ_AGAIN = Remedy("Restart the keepers one at a time, once the larger transfers have arrived.")
+
+_Waiting = tuple[Bridge, Transfer]
 
 
 class OriginRelayer:
@@ -71,6 +83,7 @@ class OriginRelayer:
         self.problems: dict[ChainId, str] = {}
         self._failures: dict[bytes, str] = {}
         """Undelivered message → why its last delivery failed."""
+        self._dropped = 0
         self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
         self._send_transaction, self._broadcasts = send_transaction, Schedule()
         self._turns = RoundRobin[bytes](origin.watch.keepers, turn_s, MAX_DOUBLINGS)
@@ -81,16 +94,27 @@ class OriginRelayer:
             if problem:
                 yield pending_read("read of a bridge", chain, problem)
         ready = {delivery.id for delivery in self.origin.ready()}
-        for _, transfer in self.origin.undelivered():
+        for rank, (_, transfer) in enumerate(self._by_amount()):
             cause = self._failures.get(transfer.id, "")
+            cause = cause if transfer.id in ready else "it has too few signatures"
             yield PendingWork(
                 name="bridge message",
                 chain=transfer.crossing.destination,
                 id=transfer.id,
                 expected_s=EXPECTED_S,
-                cause=cause if transfer.id in ready else "it has too few signatures",
+                cause=cause if rank < MAX_SERVED else f"{rank:,} larger transfers come first",
                 about=transfer.id,
             )
+        if self._dropped:
+            cause = f"{self._dropped:,} small ones were dropped, because {MAX_WAITING:,} waited"
+            yield PendingWork("bridge message", self.chain, None, 0, cause, remedy=_READ_AGAIN)
+
+    def _by_amount(self) -> list[_Waiting]:
+        """Return the undelivered transfers, the largest first. The assets take turns."""
+        by_asset = defaultdict[bytes, list[_Waiting]](list)
+        for waiting in sorted(self.origin.undelivered(), key=lambda one: -one[1].amount):
+            by_asset[waiting[1].crossing.asset].append(waiting)
+        return [waiting for turn in zip_longest(*by_asset.values()) for waiting in turn if waiting]
 
     async def follow(self) -> None:
         """Sign newly final messages, and broadcast the frames of undelivered ones."""
@@ -117,8 +141,14 @@ class OriginRelayer:
             self.next_block = watch.start
             raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
         self.next_block = BlockNumber(final.number + 1)
-        undelivered = await self.undelivered()
-        pending = [message for message in signed if message.id in undelivered]
+        # Those that have arrived are removed first, so that a history displaces no other.
+        undelivered = await self.undelivered({message.id for message in signed})
+        ranked = [transfer.id for _, transfer in self._by_amount()]
+        for message_id in ranked[MAX_WAITING:]:
+            self.origin.mark_arrived(message_id)
+            self._dropped += 1
+        served = undelivered.intersection(ranked[:MAX_SERVED])
+        pending = [message for message in signed if message.id in served]
         for message in pending:
             self._broadcast(message.frame)
         await self._record_send_times(pending)
@@ -143,10 +173,14 @@ class OriginRelayer:
     async def deliver(self) -> None:
         """Deliver the ready messages whose turn has come and that have not arrived."""
         now = trio.current_time()
+        served = [transfer.id for _, transfer in self._by_amount()[:MAX_SERVED]]
         if self._broadcasts.start_if_due(REBROADCAST_S):
-            for frame in self.origin.frames():
-                self._broadcast(frame)
-        ready = self.origin.ready()
+            ids = (transfer.id for _, transfer in self.origin.undelivered())
+            frames = dict(zip(ids, self.origin.frames(), strict=True))
+            for message_id in served:
+                self._broadcast(frames[message_id])
+        signed = {delivery.id: delivery for delivery in self.origin.ready()}
+        ready = [signed[message_id] for message_id in served if message_id in signed]
         self._turns.set_ready((delivery.id for delivery in ready), now)
         due = {
             delivery.id
@@ -183,43 +217,55 @@ class OriginRelayer:
         finally:  # also after a timeout
             self._turns.record_attempt(ready.id, trio.current_time())
 
-    async def undelivered(self) -> set[bytes]:
+    async def undelivered(self, also: Collection[bytes] = ()) -> set[bytes]:
         """Remove the transfers that have arrived according to the destination's newest block.
 
-        Returns the IDs of those that have not. Transfers that cannot be checked are left out.
+        This checks the served transfers and those in `also`, and returns the IDs of those that have
+        not arrived. Transfers that cannot be checked are left out.
         """
-        undelivered, waiting = set[bytes](), self.origin.undelivered()
-        message_ids = {transfer.id for _, transfer in waiting}
+        ranked = self._by_amount()
+        message_ids = {transfer.id for _, transfer in ranked}
         self.sent_at = {
             message_id: at for message_id, at in self.sent_at.items() if message_id in message_ids
         }
         self._failures = {key: text for key, text in self._failures.items() if key in message_ids}
-        destinations = {transfer.crossing.destination for _, transfer in waiting}
-        for chain in self.problems.keys() - destinations - {self.chain}:
+        checked = defaultdict[ChainId, list[_Waiting]](list)
+        for rank, (bridge, transfer) in enumerate(ranked):
+            if rank < MAX_SERVED or transfer.id in also:
+                checked[transfer.crossing.destination].append((bridge, transfer))
+        for chain in self.problems.keys() - checked.keys() - {self.chain}:
             del self.problems[chain]  # nothing is read there any more
-        heads = await self._heads(transfer.crossing.destination for _, transfer in waiting)
-        for bridge, transfer in waiting:
-            (read,) = bridge.arrival_reads(transfer)
-            head = heads.get(read.chain)
-            if head is None:
-                continue
+        undelivered = set[bytes]()
+        for chain, head in (await self._heads(checked)).items():
             try:
-                call = read.call
-                answer = await self._chains[read.chain].call(call.to, call.data, head.ref)
+                for at in range(0, len(checked[chain]), MAX_SERVED):
+                    batch = checked[chain][at : at + MAX_SERVED]
+                    undelivered |= await self._unarrived(chain, batch, head)
             except RemoteFault as fault:
-                log.warning("bridge", chain=read.chain, fault=str(fault))
-                self.problems[read.chain] = str(fault)
+                log.warning("bridge", chain=chain, fault=str(fault))
+                self.problems[chain] = str(fault)
+        return undelivered
+
+    async def _unarrived(
+        self, chain: ChainId, waiting: Sequence[_Waiting], head: Header
+    ) -> set[bytes]:
+        """Check transfers to one chain at its head, with one read."""
+        unarrived = set[bytes]()
+        reads = [read.call for bridge, one in waiting for read in bridge.arrival_reads(one)]
+        answers = await self._chains[chain].calls(reads, head.ref)
+        self.problems[chain] = next((answer.cause for answer in answers if not answer.ok), "")
+        for (bridge, transfer), answer in zip(waiting, answers, strict=True):
+            if not answer.ok:
                 continue
-            self.problems[read.chain] = ""
-            if bridge.stage(transfer, [answer]) is not Stage.ARRIVED:
-                undelivered.add(transfer.id)
+            if bridge.stage(transfer, [answer.output]) is not Stage.ARRIVED:
+                unarrived.add(transfer.id)
                 continue
             self.origin.mark_arrived(transfer.id)
             sent = self.sent_at.pop(transfer.id, None)
             if sent is not None:
                 took_s = max(head.timestamp - sent, 0)
                 self._on_delivery(bridge.name, transfer.crossing, took_s * 1000)
-        return undelivered
+        return unarrived
 
     async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
         """Return the newest block of each chain that answers, with one request per chain."""

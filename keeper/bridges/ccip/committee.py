@@ -20,7 +20,6 @@ from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.message import decode_ccip
 from keeper.bridges.origin import (
     MAX_EARLY_FRAMES,
-    MAX_WAITING,
     OriginWatch,
     ReadyDelivery,
     SignedMessage,
@@ -49,8 +48,8 @@ class _PendingAttestation:
 class MessageSigner:
     """One keeper's signing state for the messages of one on-ramp.
 
-    Invariants: at most `MAX_WAITING` transfers, `MAX_EARLY_FRAMES` early frames per signer and
-    `MAX_ARRIVED` ids are kept; a signature counts once, for a signer of the committee.
+    Invariants: at most `MAX_EARLY_FRAMES` early frames per signer and `MAX_ARRIVED` ids are kept;
+    a signature counts once, for a signer of the committee.
 
     Args:
         tokens: one adapter per bridged token; they share a committee and this chain's on-ramp.
@@ -94,9 +93,6 @@ class MessageSigner:
         )
 
     def _sign(self, token: Ccip, transfer: Transfer) -> bytes:
-        if transfer.id not in self._waiting and len(self._waiting) >= MAX_WAITING:
-            # drop the oldest, so that an undeliverable message cannot block later ones
-            del self._waiting[next(iter(self._waiting))]
         number = decode_ccip(transfer.payload).number
         waiting = self._waiting.setdefault(
             transfer.id, _PendingAttestation(token, transfer, number)

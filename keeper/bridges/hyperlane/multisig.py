@@ -18,7 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from keeper.bridges.message import checkpoint_digest, decode_hyperlane
-from keeper.bridges.origin import MAX_EARLY_FRAMES, MAX_WAITING
+from keeper.bridges.origin import MAX_EARLY_FRAMES
 from keeper.common.ecdsa import sign, signer_of
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -27,6 +27,8 @@ from keeper.settings.keys import address_of
 TREE_DEPTH = 32
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
 """Bytes of a frame: domain, index, message ID, root and signature."""
+MAX_UNINSERTED = 256
+"""The messages that wait for their leaf. A served route inserts it in the same transaction."""
 _EMPTY_SUBTREE_ROOTS = [bytes(32)]
 for _ in range(TREE_DEPTH):
     _EMPTY_SUBTREE_ROOTS.append(keccak(_EMPTY_SUBTREE_ROOTS[-1] * 2))
@@ -75,16 +77,16 @@ class ProvenMessage:
 @dataclass(slots=True)
 class _PendingCheckpoint:
     message: bytes
-    index: int = -1
-    root: bytes = b""
+    index: int
+    root: bytes
     signatures: dict[bytes, bytes] = field(default_factory=dict)
 
 
 class Validator:
     """One keeper's validator state for the messages of one origin.
 
-    Invariants: at most `MAX_WAITING` messages and `MAX_EARLY_FRAMES` early frames per validator are
-    kept; a message is signed once, and only when its dispatch and its leaf are both final.
+    Invariants: at most `MAX_EARLY_FRAMES` early frames per validator are kept; a message is signed
+    once, and only when its dispatch and its leaf are both final.
 
     Args:
         domain, hook: of the origin.
@@ -109,6 +111,7 @@ class Validator:
         self._own_address = address_of(key)
         if self._own_address not in validators or not 0 < threshold <= len(validators):
             raise ValueError("this keeper is not a validator, or the threshold is out of range")
+        self._dispatched: dict[bytes, bytes] = {}
         self._waiting: dict[bytes, _PendingCheckpoint] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {
             validator: [] for validator in validators
@@ -122,10 +125,10 @@ class Validator:
             return
         if message.origin != self._domain or not self._is_served(raw):
             return
-        if len(self._waiting) >= MAX_WAITING:
-            # drop the oldest, so that an undeliverable message cannot block later ones
-            del self._waiting[next(iter(self._waiting))]
-        self._waiting.setdefault(message.id, _PendingCheckpoint(raw))
+        if len(self._dispatched) >= MAX_UNINSERTED:
+            del self._dispatched[next(iter(self._dispatched))]
+        if message.id not in self._waiting:
+            self._dispatched[message.id] = raw
 
     def on_insert(self, message_id: bytes, index: int) -> bytes | None:
         """Insert a leaf from a final block; return the frame to send to all other keepers.
@@ -136,10 +139,10 @@ class Validator:
         if index != self.tree.count:
             raise ValueError(f"received leaf {index}, but expected leaf {self.tree.count}")
         root = self.tree.insert(message_id)
-        waiting = self._waiting.get(message_id)
-        if waiting is None or waiting.root:  # any account may insert the newest message once more
+        raw = self._dispatched.pop(message_id, None)
+        if raw is None:  # any account may insert the newest message once more
             return None
-        waiting.index, waiting.root = index, root
+        waiting = self._waiting[message_id] = _PendingCheckpoint(raw, index, root)
         digest = self._digest(message_id, waiting)
         waiting.signatures[self._own_address] = sign(self._key, digest)
         for validator, frames in self._early.items():
@@ -164,7 +167,7 @@ class Validator:
         if validator is None or validator not in self._early:
             return Reason.BAD_SIGNATURE
         waiting = self._waiting.get(message_id)
-        if waiting is not None and waiting.root:
+        if waiting is not None:
             if (waiting.index, waiting.root) != (index, root):
                 return Reason.OTHER_ROOT
             if validator in waiting.signatures:
@@ -189,14 +192,12 @@ class Validator:
 
     def messages(self) -> tuple[bytes, ...]:
         """Return the signed messages not known to have arrived."""
-        return tuple(waiting.message for waiting in self._waiting.values() if waiting.root)
+        return tuple(waiting.message for waiting in self._waiting.values())
 
     def frames(self) -> tuple[bytes, ...]:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(
-            self._frame(message_id, waiting)
-            for message_id, waiting in self._waiting.items()
-            if waiting.root
+            self._frame(message_id, waiting) for message_id, waiting in self._waiting.items()
         )
 
     def mark_delivered(self, message_id: bytes) -> None:

@@ -16,6 +16,7 @@ from p2p.port import Limits
 
 ROOT = Path(__file__).parents[3]
 SOURCES = (
+    "keeper/bridges",
     "keeper/chain/index",
     *(f"keeper/network/{name}" for name in ("duties", "epoch", "runners", "status", "sync")),
     "keeper/snapshot",
@@ -110,7 +111,9 @@ NOT_FLOODED = {
         "p2p.transport.gossip_router MAX_ORIGINS",
     ),
     "It bounds the same list as a flooded bound.": _names(
-        f"{_REPORTS}.facts EARLIER_MAX_ANSWERS", f"{LIMITS} connections"
+        f"{_DUTIES}.due_calls.call MAX_SENT_FIRINGS MAX_SENT_FILLS",
+        f"{_REPORTS}.facts EARLIER_MAX_ANSWERS",
+        f"{LIMITS} connections",
     ),
     "It needs a stopped feed or an insolvent pool, and the largest positions come first.": _names(
         f"{_DUTIES}.due_calls.wind_down MAX_LISTED",
@@ -125,6 +128,12 @@ NOT_FLOODED = {
             f"{_RUNNERS}.standby.orders MAX_WATCHED",
         )
     ),
+    "The floods' network has no bridge. A test of the relayer lowers it, and the smallest wait.": (
+        _names("keeper.bridges.relayer MAX_SERVED MAX_WAITING")
+    ),
+    "Only an alert about the smallest requests is left out, and their owners see the reason.": (
+        _names("keeper.network.status.pending_work MAX_JUDGED")
+    ),
     "What is left out is served in turn, or fetched again.": _names(
         f"{_CLEARING}.borrowing MAX_CHARGED",
         f"{_RUNNERS}.standby.payouts MAX_RETRIES",
@@ -133,7 +142,6 @@ NOT_FLOODED = {
     ),
     "What is left out is a detail of a display, or a peer's history.": _names(
         f"{_RUNNERS}.filling.undelivered MAX_ORDERS",
-        "keeper.network.status.pending_work MAX_JUDGED",
         "keeper.network.status.snapshots MAX_SEARCHED",
         "keeper.snapshot.outcomes MAX_REMEMBERED",
         "keeper.web.server MAX_STREAMS",
@@ -145,6 +153,10 @@ NOT_FLOODED = {
 
 NOT_FILLABLE = {
     "It limits one message, record or number, whose sender alone is refused.": _names(
+        "keeper.bridges.ccip.config_checks MAX_RESPONSE_BYTES",
+        "keeper.bridges.limits MAX_TASK_BYTES",
+        "keeper.bridges.sections MAX_DECIMALS",
+        "keeper.bridges.shipments MAX_PAYLOAD",
         "keeper.chain.index.observation MAX_HEADS MAX_PRICES MAX_FEEDS MAX_ABSENT",
         "keeper.network.epoch.state_transfer MAX_PARTS",
         "keeper.network.sync.owners MAX_PAGES",
@@ -168,6 +180,7 @@ NOT_FILLABLE = {
         f"{LIMITS} frame_bytes gossip_bytes request_bytes response_bytes",
     ),
     "Each peer or account has its own, and can fill no other.": _names(
+        "keeper.bridges.origin MAX_EARLY_FRAMES",
         f"{_DUTIES}.due_calls.orders MAX_FILLS",
         "keeper.network.status.snapshots MAX_ACCOUNTS_PER_OWNER",
         "keeper.snapshot.account_basis MAX_FLOW_LEGS",
@@ -237,6 +250,7 @@ NOT_FILLABLE = {
         "keeper.snapshot.rotation MAX_EXCLUDED",
     ),
     "It counts this keeper's own attempts or acts.": _names(
+        "keeper.bridges.relayer MAX_DOUBLINGS",
         f"{_DUTIES}.used_leaves MAX_QUERIES",
         "keeper.network.epoch.catch_up MAX_ROUNDS",
         "keeper.network.epoch.final_state MAX_POLLS MAX_BACKOFF_FACTOR MAX_FETCHES",
@@ -257,6 +271,8 @@ NOT_FILLABLE = {
         f"{LIMITS} publish_queue",
     ),
     "It drops no work: it shortens a list that is shown, or changes how work is done.": _names(
+        "keeper.bridges.ccip.committee MAX_ARRIVED",
+        "keeper.bridges.hyperlane.multisig MAX_UNINSERTED",
         f"{_DUTIES}.relayer MAX_LOGGED_CAUSES",
         "keeper.network.epoch.lost_decisions MAX_LISTED",
         f"{_RUNNERS}.hedging.runner MAX_RECENT_TRADES",

@@ -10,12 +10,13 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from keeper.bridges import relayer
 from keeper.bridges.ccip.committee import CCIP_FRAME
 from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, BridgeRead, Crossing, Stage, Transfer
 from keeper.bridges.relayer import DELIVERY_TIMEOUT_S, REBROADCAST_S, BridgeRelayer
-from keeper.chain.port import BlockRef, Call, Header, Level, Log
+from keeper.chain.port import BlockRef, Call, Header, Level, Log, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -35,6 +36,7 @@ class Port:
     answer: bytes = b""
     down: bool = False
     asked: list[object] = field(default_factory=list)
+    arrived: set[bytes] = field(default_factory=set)
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
         self.asked.append(level)
@@ -58,6 +60,13 @@ class Port:
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         self.asked.append((to, data, at.number))
         return self.answer
+
+    async def calls(self, calls: Sequence[Call], at: BlockRef) -> list[Simulation]:
+        answers = [await self.call(call.to, call.data, at) for call in calls]
+        answers = [
+            b"arrived" if c.data in self.arrived else a for c, a in zip(calls, answers, strict=True)
+        ]
+        return [Simulation(ok=True, output=answer) for answer in answers]
 
 
 class Far:
@@ -84,6 +93,7 @@ class Messages:
         self.held: dict[bytes, Transfer] = {}
         self.said: Reason | None = None
         self.lies = False
+        self.amounts: dict[bytes, int] = {}
 
     def process_logs(
         self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
@@ -93,7 +103,7 @@ class Messages:
             raise ValueError("no such root")
         for log in logs:
             crossing = Crossing(HOME, FAR if log.data[0] % 2 else AWAY, symbol("USDC"))
-            self.held[log.data] = Transfer(log.data, crossing, BOX, 1)
+            self.held[log.data] = Transfer(log.data, crossing, BOX, self.amounts.get(log.data, 1))
         return tuple(SignedMessage(log.data, b"say" + log.data, log.block) for log in logs)
 
     def receive(self, frame: bytes) -> Reason | None:
@@ -259,3 +269,28 @@ def test_frames_are_routed_to_their_origins() -> None:
             alone.receive_frame(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)
         } == {None}
         assert alone.receive_frame(b"") is Reason.MALFORMED
+
+
+@pytest.mark.parametrize(("kept", "dropped"), [(200, 0), (40, 60)])
+async def test_dust_and_a_delivered_history_displace_no_larger_transfer(
+    autojump_clock, monkeypatch, kept, dropped
+):
+    monkeypatch.setattr(relayer, "MAX_SERVED", 4)
+    monkeypatch.setattr(relayer, "MAX_WAITING", kept)
+    origin, brought = Messages(), []
+    history, large = {bytes([at]) for at in range(1, 101)}, bytes([150])
+    origin.amounts = dict.fromkeys(history, 10**12) | {large: 10**6}
+    chains = {chain: Port(chain, number=200, arrived=set(history)) for chain in (HOME, AWAY, FAR)}
+
+    async def bring(send):
+        brought.append(send.data)
+        chains[send.chain].arrived.add(send.data)
+        return True
+
+    service = BridgeRelayer([origin], chains, lambda _: None, bring)
+    with trio.move_on_after(900):
+        await service.run()
+    assert large in brought[:4]
+    assert len(set(brought)) == 100 - dropped
+    causes = [work.cause for work in service.pending()]
+    assert causes == ["60 small ones were dropped, because 40 waited"] * bool(dropped)

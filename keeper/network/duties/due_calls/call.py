@@ -45,6 +45,11 @@ class DueFunction:
         return bool(self.waits) and not any(wait in revert for wait in self.waits)
 
 
+MAX_SENT_FIRINGS, MAX_SENT_FILLS = 64, 256
+"""A member's calls that wait for the executor or for a block, on one chain.
+
+Flood: each account with $100 can cause them. The most valuable call takes the next free place.
+"""
 NO_PRICE_YET = "perps: price not yet available"
 _FILL_WAITS = (
     "perps: no pending order",
@@ -75,12 +80,17 @@ KINDS: Mapping[str, DueFunction] = {
         "Perps",
         "fire a trigger of",
         TRADE_PROFILE,
-        concurrent=64,
+        concurrent=MAX_SENT_FIRINGS,
         doublings=0,
         waits=_TRIGGER_WAITS,
     ),
     "fill": DueFunction(
-        "Perps", "fill the orders of", TRADE_PROFILE, concurrent=256, doublings=0, waits=_FILL_WAITS
+        "Perps",
+        "fill the orders of",
+        TRADE_PROFILE,
+        concurrent=MAX_SENT_FILLS,
+        doublings=0,
+        waits=_FILL_WAITS,
     ),
     "pay": DueFunction("Escrow", "pay a leg of the flow", doublings=2, waits=_PAYOUT_WAITS),
     "compensate": DueFunction("Escrow", "share a forfeited deposit", waits=_PAYOUT_WAITS),

@@ -11,11 +11,11 @@ from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.committee import CCIP_FRAME, MAX_ARRIVED, MessageSigner
 from keeper.bridges.ccip.config_checks import VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.origin import MAX_EARLY_FRAMES, MAX_WAITING
+from keeper.bridges.origin import MAX_EARLY_FRAMES
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import BridgeCall, Crossing
 from keeper.bridges.relayer import BridgeRelayer
-from keeper.chain.port import BlockRef, Header, Level, Log
+from keeper.chain.port import BlockRef, Header, Level, Log, Simulation
 from keeper.common.abi import decode_output
 from keeper.common.ecdsa import CURVE_ORDER, sign
 from keeper.common.errors import RemoteFault
@@ -136,16 +136,16 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
         signer(keccak(b"outsider"))
 
 
-def test_early_frames_and_stored_messages_are_bounded() -> None:
+def test_early_frames_and_arrived_ids_are_bounded_and_no_message_is_dropped() -> None:
     member = signer(KEYS[0])
     for number in range(MAX_EARLY_FRAMES + 5):
         assert member.receive(frame_of(KEYS[1], keccak(message(number)))) is None
     oldest_kept, dropped = (frame_of(KEYS[1], keccak(message(number))) for number in (5, 4))
     assert (member.receive(oldest_kept), member.receive(dropped)) == (Reason.DUPLICATE, None)
-    for number in range(MAX_WAITING + 3):
+    for number in range(300):
         member.process_logs([sent_log(message(number))], [])
     pending_ids = [transfer.id for _, transfer in member.undelivered()]
-    assert pending_ids == [keccak(message(number)) for number in range(3, MAX_WAITING + 3)]
+    assert pending_ids == [keccak(message(number)) for number in range(300)]
     names = [number.to_bytes(32, "big") for number in range(MAX_ARRIVED + 9)]
     for name in names:
         member.mark_arrived(name)
@@ -187,6 +187,9 @@ class Env:
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         return told("uint8", 2 if self.arrived else 3)
+
+    async def calls(self, calls, at):
+        return [Simulation(ok=True, output=await self.call(it.to, it.data, at)) for it in calls]
 
 
 async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn() -> None:

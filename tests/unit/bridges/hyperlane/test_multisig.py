@@ -17,7 +17,7 @@ from keeper.bridges.hyperlane.lane import (
 )
 from keeper.bridges.hyperlane.multisig import MessageTree, Validator
 from keeper.bridges.message import HyperlaneMessage
-from keeper.bridges.origin import MAX_EARLY_FRAMES, MAX_WAITING
+from keeper.bridges.origin import MAX_EARLY_FRAMES
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import (
     BridgeCall,
@@ -29,7 +29,7 @@ from keeper.bridges.port import (
     step_calls,
 )
 from keeper.bridges.relayer import BridgeRelayer
-from keeper.chain.port import RECENT_STATES, BlockRef, Header, Level, Log
+from keeper.chain.port import RECENT_STATES, BlockRef, Header, Level, Log, Simulation
 from keeper.common.abi import word
 from keeper.common.ecdsa import CURVE_ORDER, sign, signer_of
 from keeper.common.errors import RemoteFault
@@ -174,10 +174,9 @@ def test_only_served_messages_are_signed_each_once_and_every_leaf_counts() -> No
     assert member.tree.root == tree.root
 
 
-def test_early_frames_and_waiting_messages_are_bounded() -> None:
-    member, _ = validator_after(0, MAX_WAITING + 20)
-    assert len(member.messages()) == MAX_WAITING
-    assert message(0).encode() not in member.messages()
+def test_early_frames_are_bounded_and_no_signed_message_is_dropped() -> None:
+    member, _ = validator_after(0, 300)
+    assert len(member.messages()) == 300
     hoarder = validator(1)
     _, frames = validator_after(2, MAX_EARLY_FRAMES + 20)
     assert {hoarder.receive(frame) for frame in frames} == {None}
@@ -257,6 +256,9 @@ class DishonestChain:
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         return self.root if to == HOOK else self.done
+
+    async def calls(self, calls, at):
+        return [Simulation(ok=True, output=await self.call(it.to, it.data, at)) for it in calls]
 
 
 def logs_of(count: int) -> list[Log]:
