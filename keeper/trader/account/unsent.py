@@ -9,6 +9,7 @@ import fcntl
 import secrets
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from typing import IO
 
 import msgspec
 
@@ -33,7 +34,8 @@ def announced(
 
     The command calls the yielded function with the chain's head before it sends the order.
     """
-    opening, file = UnsentOpening(chain, market, size, secrets.token_hex(6)), None
+    opening = UnsentOpening(chain, market, size, secrets.token_hex(6))
+    file: IO[bytes] | None = None
 
     def note_sending(head: int) -> None:
         if file and not file.closed:
