@@ -36,7 +36,7 @@ from tests.support.faults import cases, gate
 from tests.support.faults.catalog import Fault
 from tests.support.faults.checker import FALSE_GREEN_S, RECOVERY_S, Outcome
 from tests.support.faults.pinned import PINNED
-from tests.support.faults.runner import Case, Runner, built, import_shared_modules
+from tests.support.faults.runner import Case, Runner, built, import_shared_modules, out_of_time
 from tests.support.faults.stories import STORIES
 from tests.support.faults.story import Story
 
@@ -96,7 +96,7 @@ class Session:
                 known[batch[at]] = outcome
                 if outcome.violations:
                     self.show_failure(name, runner, batch[at], selected[batch[at]])
-                if self.options.results:
+                if self.options.results and outcome.violations != out_of_time().violations:
                     with self.options.results.open("a") as file:
                         file.write(json.dumps({"case": batch[at]} | asdict(outcome)) + "\n")
         return [known.get(key) for key in selected]

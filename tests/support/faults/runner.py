@@ -164,7 +164,7 @@ class Runner:
 
         for outcome, result, _ in list(self._forked(play)):
             return outcome, None if outcome.violations else result
-        return _out_of_time(), None
+        return out_of_time(), None
 
     async def run_process(self, faults: Sequence[Fault]) -> Outcome:
         """Run one case with `keeper run` as a process on real time. It uses up the world."""
@@ -213,7 +213,7 @@ class Runner:
         for outcome, trace, answers in list(self._forked(partial(self._play, at_least_s, report))):
             ANSWERS.learn(answers)
             return outcome, trace or _NO_TRACE
-        return _out_of_time(), _NO_TRACE
+        return out_of_time(), _NO_TRACE
 
     async def _branch_all(self, cases: dict[int, Case]) -> None:
         """Run without faults, and fork each case just before its first fault can begin."""
@@ -291,7 +291,8 @@ def _calls_by_second(requests: Sequence[Sent], length_s: int) -> list[int]:
     return list(accumulate(per_second))
 
 
-def _out_of_time() -> Outcome:
+def out_of_time() -> Outcome:
+    """Return the outcome of a case that was killed, or has not ended."""
     return Outcome({"cost": f"no result within {MAX_CPU_S} s of CPU time and {MAX_WAIT_S} s"})
 
 
