@@ -110,7 +110,7 @@ class Connection(trio.abc.Stream):
 
     def __init__(self, exchange: Exchange, latency_s: float = LATENCY_S) -> None:
         self._exchange, self._latency_s = exchange, latency_s
-        self._sent, self._unread = bytearray(), b""
+        self._sent, self._unread = bytearray(), memoryview(b"")
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -122,10 +122,10 @@ class Connection(trio.abc.Stream):
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         if not self._unread and (request := _take_request(self._sent)):
             latency_s = self._latency_s if clock.CLOCKS.virtual else 0  # a set-up need not wait
-            self._unread = await _respond(self._exchange(request), latency_s)
+            self._unread = memoryview(await _respond(self._exchange(request), latency_s))
         size = max_bytes or len(self._unread)
         data, self._unread = self._unread[:size], self._unread[size:]
-        return data
+        return bytes(data)
 
     async def aclose(self) -> None:
         self._sent.clear()

@@ -76,29 +76,29 @@ class Orders:
     async def _head(self) -> int:
         return int(await self.rpc.call("eth_blockNumber"), 16)
 
-    async def _open_positions(self, count: int, dollars: int) -> list[Trader]:
-        """Let the outsider open and fill small positions. Members would only watch."""
+    async def _open_positions(self) -> tuple[list[Trader], list[Trader]]:
+        """Let the outsider open and fill dust and small positions. Members would only watch."""
         accounts, pool = self.accounts, self.cluster.spec.account(self.accounts.perps)
         await launch.stop_keepers(self.cluster)
-        dust = await self._crowd(count, dollars)
+        dust, small = await self._crowd(DUST, 3), await self._crowd(STOPS, STOP_USD)
+        crowd = *small, *dust
         await accounts.send_as_crowd(
-            accounts.at_venue("order", it.index, MARKET, it.size, False, 0) for it in dust
+            accounts.at_venue("order", it.index, MARKET, it.size, False, 0) for it in crowd
         )
         await trio.sleep(launch.ORDER_DELAY_S + 8)
-        await accounts.send_as_crowd(accounts.at_venue("fill", it.account, pool) for it in dust)
+        await accounts.send_as_crowd(accounts.at_venue("fill", it.account, pool) for it in crowd)
         assert await accounts.size(dust[-1]), "the outsider has no positions"
         for member in self.cluster.keepers:
             await member.start()
         await self.cluster.wait("a sealed view", all_sealed, 120)
-        return dust
+        return dust, small
 
-    async def _send_paid_flood(self) -> None:
+    async def _send_paid_flood(self, small: Sequence[Trader]) -> None:
         """Cause small calls that each need a transaction: firings, and fills of several orders."""
         accounts, size = self.accounts, QUEUED_USD * 10**8 // 3_000
         stop = Trigger(0, Side.BELOW, 2 * PRICE_E8)
         await accounts.send_as_crowd(
-            BatchCall(accounts.perps, triggers.set_call(it.index, stop), gas=GAS)
-            for it in await self._open_positions(STOPS, STOP_USD)
+            BatchCall(accounts.perps, triggers.set_call(it.index, stop), gas=GAS) for it in small
         )
         crowd = await self._crowd(QUEUES, 4 * QUEUED_USD)
         await accounts.send_as_crowd(
@@ -143,13 +143,13 @@ class Orders:
 
         await until("the pool's credit", has_credit, 120)
         alone_s = await self._last_fill_s(1, 1, ())
-        dust = await self._open_positions(DUST, 3)
+        dust, small = await self._open_positions()
         waits = {
             "alone_s": alone_s,
             "beside_s": await self._last_fill_s(1, -1, dust),
             "split_s": await self._last_fill_s(SPLIT, 1, dust),
         }
-        await self._send_paid_flood()
+        await self._send_paid_flood(small)
         return waits | {"behind_paid_s": await self._last_fill_s(1, -1, ())}
 
 
