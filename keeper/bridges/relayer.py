@@ -14,7 +14,7 @@ verify that no log is missing.
 """
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 
 import structlog
@@ -46,8 +46,9 @@ Nothing is mined or expires on a halted chain, so the transaction stays pending 
 MAX_SERVED, MAX_WAITING = 256, 4_096
 """An origin's undelivered messages whose frames are exchanged at one time, and those that are kept.
 
-Flood: anyone can send a transfer for its gas. The largest of each asset are served first. Beyond
-the second bound, the smallest are dropped until a restart, which `pending` reports.
+Flood: anyone can send a transfer for its gas. The largest of each crossing are served first. Beyond
+the second bound, the smallest are dropped until a restart, which `pending` reports. A message
+counts only once its destination has said that it has not arrived.
 """
 EXPECTED_S = 900.0
 """The expected time of a final message. A keeper may learn of its arrival only at the next final
@@ -83,6 +84,8 @@ class OriginRelayer:
         self.problems: dict[ChainId, str] = {}
         self._failures: dict[bytes, str] = {}
         """Undelivered message → why its last delivery failed."""
+        self._unchecked: set[bytes] = set()
+        """The signed messages about which their destination has not answered yet."""
         self._dropped = 0
         self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
         self._send_transaction, self._broadcasts = send_transaction, Schedule()
@@ -94,7 +97,9 @@ class OriginRelayer:
             if problem:
                 yield pending_read("read of a bridge", chain, problem)
         ready = {delivery.id for delivery in self.origin.ready()}
-        for rank, (_, transfer) in enumerate(self._by_amount()):
+        ranks = {transfer.id: rank for rank, (_, transfer) in enumerate(self._by_amount())}
+        for _, transfer in self.origin.undelivered():
+            rank = ranks.get(transfer.id, 0)
             cause = self._failures.get(transfer.id, "")
             cause = cause if transfer.id in ready else "it has too few signatures"
             yield PendingWork(
@@ -102,7 +107,7 @@ class OriginRelayer:
                 chain=transfer.crossing.destination,
                 id=transfer.id,
                 expected_s=EXPECTED_S,
-                cause=cause if rank < MAX_SERVED else f"{rank:,} larger transfers come first",
+                cause=cause if rank < MAX_SERVED else f"{rank:,} other transfers come first",
                 about=transfer.id,
             )
         if self._dropped:
@@ -110,11 +115,16 @@ class OriginRelayer:
             yield PendingWork("bridge message", self.chain, None, 0, cause, remedy=_READ_AGAIN)
 
     def _by_amount(self) -> list[_Waiting]:
-        """Return the undelivered transfers, the largest first. The assets take turns."""
-        by_asset = defaultdict[bytes, list[_Waiting]](list)
-        for waiting in sorted(self.origin.undelivered(), key=lambda one: -one[1].amount):
-            by_asset[waiting[1].crossing.asset].append(waiting)
-        return [waiting for turn in zip_longest(*by_asset.values()) for waiting in turn if waiting]
+        """Return the checked transfers that wait, the largest first.
+
+        The crossings take turns, and so do the transfers whose delivery has failed. Undeliverable
+        ones therefore block no other.
+        """
+        groups = defaultdict[tuple[Crossing, bool], list[_Waiting]](list)
+        for bridge, transfer in sorted(self.origin.undelivered(), key=lambda one: -one[1].amount):
+            if transfer.id not in self._unchecked:
+                groups[transfer.crossing, transfer.id in self._failures].append((bridge, transfer))
+        return [waiting for turn in zip_longest(*groups.values()) for waiting in turn if waiting]
 
     async def follow(self) -> None:
         """Sign newly final messages, and broadcast the frames of undelivered ones."""
@@ -141,13 +151,8 @@ class OriginRelayer:
             self.next_block = watch.start
             raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
         self.next_block = BlockNumber(final.number + 1)
-        # Those that have arrived are removed first, so that a history displaces no other.
-        undelivered = await self.undelivered({message.id for message in signed})
-        ranked = [transfer.id for _, transfer in self._by_amount()]
-        for message_id in ranked[MAX_WAITING:]:
-            self.origin.mark_arrived(message_id)
-            self._dropped += 1
-        served = undelivered.intersection(ranked[:MAX_SERVED])
+        self._unchecked.update(message.id for message in signed)
+        served = await self.undelivered()
         pending = [message for message in signed if message.id in served]
         for message in pending:
             self._broadcast(message.frame)
@@ -173,11 +178,14 @@ class OriginRelayer:
     async def deliver(self) -> None:
         """Deliver the ready messages whose turn has come and that have not arrived."""
         now = trio.current_time()
+        is_periodic = self._broadcasts.start_if_due(REBROADCAST_S)
         served = [transfer.id for _, transfer in self._by_amount()[:MAX_SERVED]]
-        if self._broadcasts.start_if_due(REBROADCAST_S):
+        if is_periodic:
             ids = (transfer.id for _, transfer in self.origin.undelivered())
             frames = dict(zip(ids, self.origin.frames(), strict=True))
-            for message_id in served:
+            # Peers may reach a destination that this keeper cannot, and need its signatures.
+            newest = [one for one in frames if one in self._unchecked][-MAX_SERVED:]
+            for message_id in (*served, *newest):
                 self._broadcast(frames[message_id])
         signed = {delivery.id: delivery for delivery in self.origin.ready()}
         ready = [signed[message_id] for message_id in served if message_id in signed]
@@ -187,7 +195,8 @@ class OriginRelayer:
             for delivery in ready
             if now >= self._turns.due_at(delivery.id, delivery.turn)
         }
-        to_send = due & await self.undelivered() if due else due
+        must_check = due or (is_periodic and self._unchecked)
+        to_send = due & await self.undelivered() if must_check else due
         async with trio.open_nursery() as nursery:
             for chain in dict.fromkeys(delivery.send.chain for delivery in ready):
                 deliveries = [
@@ -217,22 +226,22 @@ class OriginRelayer:
         finally:  # also after a timeout
             self._turns.record_attempt(ready.id, trio.current_time())
 
-    async def undelivered(self, also: Collection[bytes] = ()) -> set[bytes]:
+    async def undelivered(self) -> set[bytes]:
         """Remove the transfers that have arrived according to the destination's newest block.
 
-        This checks the served transfers and those in `also`, and returns the IDs of those that have
-        not arrived. Transfers that cannot be checked are left out.
+        Returns the IDs of the served ones that have not. Those that cannot be checked are left out.
         """
-        ranked = self._by_amount()
-        message_ids = {transfer.id for _, transfer in ranked}
+        waiting = self.origin.undelivered()
+        message_ids = {transfer.id for _, transfer in waiting}
         self.sent_at = {
             message_id: at for message_id, at in self.sent_at.items() if message_id in message_ids
         }
         self._failures = {key: text for key, text in self._failures.items() if key in message_ids}
+        self._unchecked &= message_ids
+        new = (one for one in waiting if one[1].id in self._unchecked)
         checked = defaultdict[ChainId, list[_Waiting]](list)
-        for rank, (bridge, transfer) in enumerate(ranked):
-            if rank < MAX_SERVED or transfer.id in also:
-                checked[transfer.crossing.destination].append((bridge, transfer))
+        for bridge, transfer in (*self._by_amount()[:MAX_SERVED], *new):
+            checked[transfer.crossing.destination].append((bridge, transfer))
         for chain in self.problems.keys() - checked.keys() - {self.chain}:
             del self.problems[chain]  # nothing is read there any more
         undelivered = set[bytes]()
@@ -244,7 +253,12 @@ class OriginRelayer:
             except RemoteFault as fault:
                 log.warning("bridge", chain=chain, fault=str(fault))
                 self.problems[chain] = str(fault)
-        return undelivered
+        self._unchecked -= undelivered
+        ranked = [transfer.id for _, transfer in self._by_amount()]
+        for message_id in ranked[MAX_WAITING:]:
+            self.origin.mark_arrived(message_id)
+            self._dropped += 1
+        return undelivered.intersection(ranked[:MAX_SERVED])
 
     async def _unarrived(
         self, chain: ChainId, waiting: Sequence[_Waiting], head: Header

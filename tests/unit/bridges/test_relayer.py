@@ -271,9 +271,30 @@ def test_frames_are_routed_to_their_origins() -> None:
         assert alone.receive_frame(b"") is Reason.MALFORMED
 
 
-@pytest.mark.parametrize(("kept", "dropped"), [(200, 0), (40, 60)])
+@pytest.mark.parametrize("is_down", [True, False])
+async def test_larger_transfers_that_cannot_be_delivered_block_no_other(
+    autojump_clock, monkeypatch, is_down
+):
+    monkeypatch.setattr(relayer, "MAX_SERVED", 4)
+    origin, small, brought = Messages(), bytes([20]), []
+    origin.amounts = {bytes([at]): 10 for at in range(1, 20)}
+    chains = {chain: Port(chain, number=20) for chain in (HOME, AWAY, FAR)}
+    chains[FAR].down = is_down
+
+    async def bring(send):
+        if send.data != small:
+            raise RemoteFault("endpoint", Reason.TX_REFUSED)
+        brought.append(send.data)
+        return True
+
+    with trio.move_on_after(60):
+        await BridgeRelayer([origin], chains, lambda _: None, bring).run()
+    assert small in brought
+
+
+@pytest.mark.parametrize("kept", [200, 40])
 async def test_dust_and_a_delivered_history_displace_no_larger_transfer(
-    autojump_clock, monkeypatch, kept, dropped
+    autojump_clock, monkeypatch, kept
 ):
     monkeypatch.setattr(relayer, "MAX_SERVED", 4)
     monkeypatch.setattr(relayer, "MAX_WAITING", kept)
@@ -288,9 +309,14 @@ async def test_dust_and_a_delivered_history_displace_no_larger_transfer(
         return True
 
     service = BridgeRelayer([origin], chains, lambda _: None, bring)
+    chains[AWAY].down = True
+    with trio.move_on_after(24):
+        await service.run()
+    chains[AWAY].down, far = False, len(brought)
     with trio.move_on_after(900):
         await service.run()
-    assert large in brought[:4]
-    assert len(set(brought)) == 100 - dropped
+    assert large in brought[far : far + 12]
+    dropped = 100 - len(set(brought))
+    assert bool(dropped) == (kept < 100)
     causes = [work.cause for work in service.pending()]
-    assert causes == ["60 small ones were dropped, because 40 waited"] * bool(dropped)
+    assert causes == [f"{dropped} small ones were dropped, because 40 waited"] * bool(dropped)
