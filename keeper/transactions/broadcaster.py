@@ -36,6 +36,7 @@ class Hints:
         assumed_nonce: its nonce was not read just now. If the chain refuses it as used, the
             submitter learns that at once, and not when the other transaction is final.
         stake_uusd: that of its request.
+        simulated_gas: the gas of the submitter's simulation; 0 if there was none.
     """
 
     schedule: FeeSchedule
@@ -44,6 +45,7 @@ class Hints:
     gas: int = 0
     assumed_nonce: bool = False
     stake_uusd: int | None = None
+    simulated_gas: int = 0
 
 
 class TaskBroadcaster:

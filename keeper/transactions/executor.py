@@ -273,7 +273,9 @@ class Executor:
                 schedule = replace(schedule, tip_floor=Wei(floor))
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 # Hints are not stored. `after` is the task that must be mined first.
-                hints = Hints(schedule, stake_uusd=submitted.stake_uusd)
+                hints = Hints(
+                    schedule, stake_uusd=submitted.stake_uusd, simulated_gas=simulated_gas
+                )
                 worker.hints[submitted.key] = (
                     replace(hints, after=requests[index - 1].key, gas=gas)
                     if index

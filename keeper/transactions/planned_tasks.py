@@ -42,8 +42,8 @@ class PlannedTasks:
         self._priced_out: tuple[dict[bytes, TaskState], int, float] | None = None
         """The open tasks if all unsigned ones were too expensive, the base fee then, and the time
         of their next preflight."""
-        self._priced_out_gas: dict[bytes, int] = {}
-        """Unsigned task → its gas limit when it was last too expensive."""
+        self._priced_out_gas: dict[bytes, tuple[int, int]] = {}
+        """Unsigned task → its gas limit and the base fee when it was last too expensive."""
 
     def take_prepared(self, tasks: Sequence[LedgerTask]) -> dict[bytes, PreparedTransaction]:
         """Return the submitters' simulations that are still fresh, and use them up."""
@@ -81,37 +81,56 @@ class PlannedTasks:
             self._progress.fault(faults[0])
         return not faults
 
+    def queued_cap(self, tasks: Sequence[LedgerTask], base_fee: int) -> int:
+        """Return the largest cap of the tasks that wait for a place and can pay the base fee.
+
+        Such a task is not simulated again. It counts if it is urgent and states its `min_gas`, or
+        if it has a stake.
+        """
+        caps = [0]
+        for task in () if _capacity(tasks) else (task for task in tasks if not task.attempts):
+            request, hints = task.request, self._broadcaster.hints_of(task)
+            gas = request.min_gas * request.urgent
+            if hints.stake_uusd is not None:
+                gas = request.min_gas or hints.simulated_gas
+            if 0 < gas * base_fee <= request.fee_cap:
+                caps.append(request.fee_cap)
+        return max(caps)
+
     def _in_signing_order(self, tasks: Sequence[LedgerTask]) -> list[LedgerTask]:
         """Return the tasks without a nonce: urgent ones, then the largest stakes and the others.
 
         Flood: outsiders cause the tasks with a stake. The smallest wait, and they alternate with
-        the other tasks, so that neither kind can take every nonce.
+        the other tasks, so that neither kind can take every nonce. A restart loses the stakes, so
+        tasks from before it come last until they are submitted again.
         """
-        first, staked, others = list[LedgerTask](), list[LedgerTask](), list[LedgerTask]()
+        hints = self._broadcaster.hints
+        first, staked, others, earlier = (list[LedgerTask]() for _ in range(4))
         for task in (task for task in tasks if not task.attempts):
-            if self._goes_first(task):
-                first.append(task)
+            if task.request.key not in hints:
+                earlier.append(task)
+            elif hints[task.request.key].stake_uusd is not None:
+                staked.append(task)
             else:
-                (others if self._stake(task) is None else staked).append(task)
-        staked.sort(key=lambda task: -(self._stake(task) or 0))
-        return first + [task for turn in zip_longest(staked, others) for task in turn if task]
-
-    def _stake(self, task: LedgerTask) -> int | None:
-        hints = self._broadcaster.hints.get(task.request.key)
-        return hints.stake_uusd if hints else None
-
-    def _goes_first(self, task: LedgerTask) -> bool:
-        return task.request.urgent and self._stake(task) is None
+                (first if task.request.urgent else others).append(task)
+        staked.sort(key=lambda task: -(hints[task.request.key].stake_uusd or 0))
+        earlier.sort(key=lambda task: not task.request.urgent)
+        in_turn = [task for turn in zip_longest(staked, others) for task in turn if task]
+        return first + in_turn + earlier
 
     def _simulation_rank(self, task: LedgerTask, base_fee: int) -> tuple[bool, bool, bool, int]:
         """Return a sort key that puts tasks above their cap last, and otherwise urgent ones first.
 
-        Of the tasks that were too expensive before, the one that may pay most per gas is first.
+        Tasks that were too expensive at no higher base fee follow the others, and the one that may
+        pay most per gas is the first of them.
         """
-        request, gas = task.request, self._priced_out_gas.get(task.request.key, 0)
+        request, hints = task.request, self._broadcaster.hints.get(task.request.key)
+        gas, priced_out_at = self._priced_out_gas.get(request.key, (0, 0))
         is_over_cap = (gas or request.min_gas) * base_fee > request.fee_cap
-        cap_per_gas = request.fee_cap // gas if gas else 0
-        return is_over_cap, not self._goes_first(task), gas > 0, -cap_per_gas
+        goes_first = request.urgent and hints is not None and hints.stake_uusd is None
+        is_doubtful = gas > 0 and (is_over_cap or base_fee >= priced_out_at)
+        cap_per_gas = request.fee_cap // gas if is_doubtful else 0
+        return is_over_cap, not goes_first, is_doubtful, -cap_per_gas
 
     def _is_still_priced_out(self, tasks: Sequence[LedgerTask], head: Header) -> bool:
         """Return whether the head alone shows that another preflight is not worth its calls yet."""
@@ -191,7 +210,8 @@ class PlannedTasks:
                 await self._broadcaster.write_changes(refusal)
             elif isinstance(offer, Reason):
                 self._progress.too_expensive(task, offer, market)
-                is_priced_out, self._priced_out_gas[request.key] = True, gas
+                is_priced_out = True
+                self._priced_out_gas[request.key] = gas, head.base_fee
             elif offer is not None and len(signed) < capacity:
                 signed[request.key] = await self._broadcaster.sign(
                     request, nonce, offer, gas, head.ref.number
@@ -251,18 +271,6 @@ class PlannedTasks:
             return Simulation(ok=True, output=b"")
         simulation = prepared and prepared.simulation
         return simulation if isinstance(simulation, Simulation) else None
-
-
-def queued_cap(tasks: Sequence[LedgerTask], base_fee: int) -> int:
-    """Return the largest cap of the urgent tasks that wait for a place and can pay the base fee.
-
-    Such a task is not simulated, so it counts only if it states its `min_gas`.
-    """
-    queued = [] if _capacity(tasks) else [task.request for task in tasks if not task.attempts]
-    return max(
-        (one.fee_cap for one in queued if one.urgent and 0 < one.min_gas * base_fee <= one.fee_cap),
-        default=0,
-    )
 
 
 def _capacity(tasks: Sequence[LedgerTask]) -> int:

@@ -25,7 +25,7 @@ from keeper.transactions.fees import FeeSchedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.observer import SenderObserver
-from keeper.transactions.planned_tasks import PlannedTasks, queued_cap
+from keeper.transactions.planned_tasks import PlannedTasks
 from keeper.transactions.preparation import Preparer
 from keeper.transactions.progress import ROUND_BACKOFF, SenderMetrics, SenderProgress
 from keeper.transactions.request import SenderRole, TaskState
@@ -150,7 +150,7 @@ class SenderWorker:
         self._interrupted = self._reading.cancelled_caught
         if self._interrupted:
             return
-        if cap := queued_cap(tasks, head.base_fee):
+        if cap := self._planned.queued_cap(tasks, head.base_fee):
             observations = [
                 (task, replace(one, blocked_cap=max(one.blocked_cap, cap)))
                 for task, one in observations

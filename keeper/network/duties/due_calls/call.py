@@ -48,7 +48,8 @@ class DueFunction:
 MAX_SENT_FIRINGS, MAX_SENT_FILLS = 64, 256
 """A member's calls that wait for the executor or for a block, on one chain.
 
-Flood: each account with $100 can cause them. The most valuable call takes the next free place.
+Flood: each account with $100 can cause them. The most valuable call takes the next free place, and
+one of four times their value needs none.
 """
 NO_PRICE_YET = "perps: price not yet available"
 _FILL_WAITS = (

@@ -8,6 +8,7 @@ A due call can be *held*, for example by a fee above its cap. Its turns begin on
 Each function and chain has its own schedule, so that no flood or halted chain delays the others.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import nsmallest
@@ -28,6 +29,8 @@ largest queues, and the least recently simulated calls, with dust last.
 """
 BATCHES_PER_POLL = 4
 """A poll simulates further batches, up to this many, while many calls of one have become due."""
+SMALLER_DIVISOR = 4
+"""A call is sent beside any number that are worth less than this fraction of it."""
 MAX_PAUSE_S = 900
 """A call that is not urgent waits half of its age for its next simulation, up to this long."""
 QUIET_FILL_AGES_S = range(28, 46)
@@ -172,14 +175,17 @@ class CallSchedule:
                 due.append(entry.call)
         due.sort(key=lambda call: -call.worth_uusd)
         self._turns.set_ready(due, now)
-        started = []
+        started, sending = [], sorted(call.worth_uusd for call in self._sending)
         for call in due:
             turn = self._turn(call)
             due_at = self._turns.due_at(call, turn) + call.delay_s + turn * call.turn_s
-            has_room = not is_paused and len(self._sending) < self._kind.concurrent
+            # Much smaller calls take no room, because a gas spike holds them for their lifetime.
+            rivals = len(sending) - bisect_left(sending, call.worth_uusd // SMALLER_DIVISOR)
+            has_room = not is_paused and rivals < self._kind.concurrent
             if now >= due_at and has_room and call not in self._sending:
                 self._turns.record_attempt(call, now, self._kind.every_s)
                 self._sending.add(call)
+                insort(sending, call.worth_uusd)
                 started.append(call)
         return started
 

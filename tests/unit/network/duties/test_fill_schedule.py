@@ -39,3 +39,18 @@ def test_two_members_simulate_the_fill_of_a_trigger_again_from_the_end_of_its_de
         schedule.update([call], 0)
         schedule.simulated(call, "head", age_s - 2, succeeds=False, passes=True)
     assert sum(len(schedule.to_simulate("head", age_s)) for schedule in schedules) == members
+
+
+@pytest.mark.parametrize("function", ["trigger", "fill"])
+def test_small_calls_that_are_not_mined_leave_room_for_a_much_larger_one(function):
+    kind = KINDS[function]
+    schedule, values = CallSchedule(kind, 0, 1), [300] * kind.concurrent + [600, 415_000]
+    *small, alike, large = calls = [
+        DueCall(1, bytes(20), function, (at,), value_uusd=usd * 10**6)
+        for at, usd in enumerate(values)
+    ]
+    schedule.update(calls, 0)
+    for due, sent in ((small, small), ([alike, large], [large])):
+        for call in due:
+            schedule.simulated(call, 1, 0, succeeds=True, passes=True)
+        assert schedule.start(0) == sent
