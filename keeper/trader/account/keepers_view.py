@@ -12,6 +12,7 @@ from keeper.common.units import ChainId
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation_price import liquidation_price
 from keeper.margin.marks import Unpriced
+from keeper.snapshot.reports.agreement import ENDANGERED_PPM
 from keeper.snapshot.reports.answers import VenueChange, answered_legs, judged_legs
 
 
@@ -25,13 +26,18 @@ class KeepersView:
     trades: Sequence[VenueChange] = ()
 
     def margin(self) -> AccountMargin:
-        """Return the margin that decides a liquidation, or raise `Unpriced`."""
-        rows = self.engine.rows(self.final)
-        if self.deposits or self.trades:
-            rows = self.engine.rows(
-                judged_legs(self.engine.marks, self.final, self.deposits, self.trades)
-            )
-        return self.engine.margin(rows)
+        """Return the margin that decides a liquidation, or raise `Unpriced`.
+
+        Answers that add margin can still lower the health, such as a deposit with a hedge's close.
+        Members report none of an account that is far from liquidation.
+        """
+        final = self.engine.margin(self.engine.rows(self.final))
+        if not (self.deposits or self.trades):
+            return final
+        legs = judged_legs(self.engine.marks, self.final, self.deposits, self.trades)
+        judged = self.engine.margin(self.engine.rows(legs))
+        is_unreported = final.requirement and final.health_ppm >= ENDANGERED_PPM
+        return final if is_unreported and judged.health_ppm < final.health_ppm else judged
 
     def is_healthy(self, engine: Engine) -> bool:
         """Return whether keepers would leave the account alone at another engine's prices."""

@@ -1,8 +1,11 @@
 """The real rules open a liquidation task within 0.1 % of the price that a trader is shown."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.margin.engine import Engine
+from keeper.snapshot.reports.answers import VenueChange
 from keeper.trader.account.keepers_view import KeepersView, first_liquidation_price
 from tests.support.clearing_model import ETH, UNIT, USD, USDC, WETH, A, B, trader
 from tests.support.slow_finality import SlowNetwork
@@ -51,3 +54,13 @@ def test_keepers_liquidate_just_beyond_the_shown_price(asset, amount, sizes, dir
 
 def test_a_long_without_leverage_has_no_liquidation_price():
     assert shown(holding(USDC, 10_000 * USD, {B: 4})) is None
+
+
+def test_unreported_answers_do_not_lower_the_keepers_health():
+    network = holding(USDC, 10_000 * USD, {A: 10, B: -10})
+    engine, legs = Engine(network.snapshot.book.marks), network.snapshot.legs[OWNER]
+    (short,) = (leg for leg in legs if leg.size < 0)
+    (dollars,) = (leg for leg in legs if leg.market == USDC)
+    half = replace(short, size=short.size // 2, quote=short.quote // 2)
+    answered = KeepersView(engine, legs, [dollars], [VenueChange([half], 0)])
+    assert answered.margin() == KeepersView(engine, legs).margin()
