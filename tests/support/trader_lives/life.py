@@ -458,12 +458,15 @@ class Life:
         """Confirm an order, for which the feeds publish a price unless it `is_quiet`."""
         before, is_alone = self.checker.position(venue), not self.watcher.open_requests
         self.world.round_s = QUIET_ROUND_S if is_quiet else BUSY_ROUND_S
-        liquidations = self.checker.liquidations()
+        liquidations, stopped = self.checker.liquidations(), self.triggers.fills_at(venue)
         triggers, ether = self.triggers.distant(side), self._ether()
         async with self._skipping_waits():
             fields = {"market": MARKET, "chain": venue, "side": side, "size": size}
             attempt = await self.owner.press("trade", **fields, **triggers)
         self.world.round_s = QUIET_ROUND_S
+        if side != "close" and self.triggers.fills_at(venue) > stopped and attempt.preview:
+            self.checker.note("a trigger has closed the earlier position meanwhile")
+            before, is_alone = 0, False
         change = self.checker.position(venue) - before
         preview = attempt.preview
         if self.checker.liquidations() > liquidations:  # no preview can foresee that

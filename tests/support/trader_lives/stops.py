@@ -226,6 +226,10 @@ class Stops:
         is_spared = len(list(self._fills())) == before
         self._checker.require(is_spared, "Safety", "an earlier trigger closed a later position")
 
+    def fills_at(self, venue: ChainId) -> int:
+        """Return how often a trigger has closed a position at a venue."""
+        return sum(fill.venue == venue for fill in self._fills())
+
     async def check_fills(self) -> None:
         """Require that each trigger has closed only its own position, once, and that it is told."""
         fills = list(self._fills())

@@ -307,11 +307,21 @@ class Untidy:
 
     # ------------------------------------------------------------------ second thoughts
 
+    async def _await_collection(self) -> None:
+        """Let keepers collect the owner's losses. One that ether pays raises the health."""
+        for _ in range(3):
+            sealed = await self._checker.sealed()
+            results = (leg for leg in sealed["legs"] if leg["kind"] == "perp" and not leg["size"])
+            if -sum(min(0, leg["quote_uusd"]) for leg in results) < sealed["equity_uusd"] / 1_000:
+                return
+            await self._world.skip()
+
     async def _withdraw_as_shown(self) -> None:
         """Require the health that `show` has promised while a withdrawal was open."""
         checker, owner, watcher = self._checker, self._owner, self._life.watcher
         if not await self._life.settle():
             return
+        await self._await_collection()
         row = max((await owner.show())["balances"], key=lambda one: one["withdrawable"])
         chain, token = row["chain"], row["token"]
         amount = format_units(row["withdrawable"] // 5, row["decimals"])
