@@ -200,16 +200,55 @@ async def test_small_urgent_stakes_delay_neither_a_large_one_nor_a_task_without_
         small = [make_request(n, urgent=True, stake_uusd=1) for n in range(3 * MAX_IN_FLIGHT)]
         later = [make_request(1_000), make_request(1_001, stake_uusd=2)]
         for requests in (small, later):
-            for request in requests:
-                nursery.start_soon(at.executor.submit, request)
-            while not all(map(at.state, requests)):
-                await at.settle()
+            await stored(at, nursery, requests)
         while sum(at.state(task) is TaskState.SENT for task in small) < MAX_IN_FLIGHT:
             await at.settle()
         await at.block()
         while sum(at.state(task) is TaskState.SENT for task in small + later) < MAX_IN_FLIGHT:
             await at.settle()
         assert [at.state(task) for task in later] == [TaskState.SENT] * 2
+        nursery.cancel_scope.cancel()
+
+
+async def stored(at, nursery, requests) -> None:
+    for request in requests:
+        nursery.start_soon(at.executor.submit, request)
+    while not all(map(at.state, requests)):
+        await at.settle()
+    await at.settle()
+
+
+async def test_small_stakes_that_a_gas_spike_holds_give_way_to_a_large_one() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        terms = {"urgent": True, "stake_uusd": 1, "fee_cap": Wei(10**14)}
+        small = [make_request(n, **terms) for n in range(MAX_IN_FLIGHT)]
+        await stored(at, nursery, small)
+        while not all(at.state(task) is TaskState.SENT for task in small):
+            await at.settle()
+        at.chain.base_fee = Wei(50 * 10**9)
+        large = make_request(1_000, stake_uusd=1_000)
+        await stored(at, nursery, [large])
+        await at.block(8)
+        assert at.ledger.task(large.key).outcome.succeeded
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_large_stake_keeps_its_rank_after_it_was_too_expensive() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        usual = at.chain.base_fee
+        at.chain.base_fee = Wei(usual * 10**4)
+        await at.block()
+        terms = {"stake_uusd": 1, "fee_cap": Wei(usual * 2 * 10**7)}
+        small = [make_request(n, **terms) for n in range(3 * MAX_IN_FLIGHT)]
+        large = make_request(1_000, stake_uusd=2, fee_cap=Wei(usual * 10**7))
+        await stored(at, nursery, [*small, large])
+        await at.block(15)
+        assert at.state(large) is TaskState.PLANNED
+        at.chain.base_fee = usual
+        while all(at.state(task) is TaskState.PLANNED for task in small):
+            await at.block()
+        await at.settle()
+        assert at.state(large) is not TaskState.PLANNED
         nursery.cancel_scope.cancel()
 
 
