@@ -245,10 +245,11 @@ def release_after_close(connection: Connection, chain: ChainSpec) -> None:
             return
         if any(opening.chain == chain.id for opening in unsent_openings(connection)):
             return
-        with opening_turn(connection, chain.id):  # a later opening must see the lowered credit
+        # An opening that begins meanwhile must see the lowered credit.
+        with opening_turn(connection, chain.id, waits=False) as has_turn:
             (requested,) = read_venue(connection, chain, "request_nonce", connection.account)
             is_wanted = requested > nonce or pending_orders(connection, chain)
-            if not is_wanted and connection.clock(chain.id) <= expiry:
+            if has_turn and not is_wanted and connection.clock(chain.id) <= expiry:
                 lower_credit(connection, chain, 0)
     except FlowkeeperError as error:
         connection.progress(f"the unused credit on chain {chain.id} stays: {error}")

@@ -14,8 +14,11 @@ from keeper.trader.connection.session import Connection
 
 
 @contextmanager
-def opening_turn(connection: Connection, chain: ChainId) -> Iterator[None]:
-    """Wait for this computer's other openings. Without a writable state folder, nothing waits."""
+def opening_turn(connection: Connection, chain: ChainId, *, waits: bool = True) -> Iterator[bool]:
+    """Wait for this computer's other openings, and yield whether this command has the turn.
+
+    Without a writable state folder, nothing waits.
+    """
     with ExitStack() as stack:
         file = None
         if folder := connection.state_dir:
@@ -23,13 +26,16 @@ def opening_turn(connection: Connection, chain: ChainId) -> Iterator[None]:
                 folder.mkdir(parents=True, exist_ok=True, mode=0o700)
                 path = folder / f"opening-{connection.index}-{chain}.lock"
                 file = stack.enter_context(path.open("w"))
+        if file and not waits:
+            yield bool(_has_turn(connection, chain, file))
+            return
         if file:
             connection.wait(
                 f"another command to send its order on chain {chain}",
                 lambda: _has_turn(connection, chain, file),
                 "end that command, or repeat this one later",
             )
-        yield
+        yield True
 
 
 def _has_turn(connection: Connection, chain: ChainId, file: IO[str]) -> bool | None:
