@@ -1,6 +1,7 @@
 """`keeper guard add` finds loans and funds, and sets up orders for every kind of wallet."""
 
 import re
+import time
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
 
@@ -221,6 +222,8 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         assert stored(tmp_path / "standby") == [order, swap]
         assert "$40,000" in await keeper("guard", "list", "--home", tmp_path / "standby")
 
+        # A plan of the same second has the same orders, which need no new signature.
+        await trio.sleep(max(0, order.terms.salt + 1 - time.time()))
         # A revocation from another home also ends the options, which may name a stolen keeper.
         assert "Anyone." in await keeper(*add[:5], "--funds", "base:WETH")
         await keeper("guard", "revoke", owner, *key, "--home", tmp_path / "standby")
