@@ -10,6 +10,7 @@ subject's own module is today's in both processes, so it may import only what bo
 import gc
 import os
 import pickle
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -42,7 +43,12 @@ def checkout(revision: str = REVISION) -> Path:
     folder.parent.mkdir(parents=True, exist_ok=True)
     partial = tempfile.mkdtemp(dir=folder.parent)
     subprocess.run(["tar", "-x", "-C", partial], input=archive.stdout, check=True)
-    Path(partial).rename(folder)
+    try:
+        Path(partial).rename(folder)
+    except OSError:
+        if not folder.exists():  # otherwise another process has just made it
+            raise
+        shutil.rmtree(partial)
     return folder
 
 
