@@ -90,8 +90,20 @@ class InFlight:
         await until("the stop's fill", is_closed, 120)
         for index in range(1, self.rounds + 1):
             await until(f"the shares of loan {index}", partial(self._has_shares, index), 60)
+        # The payout of the close's fee would otherwise change balances during the later steps.
+        await until("the payment of the stop's loss", self._is_settled, 90)
         served = {"loans": self.rounds, "withdrawals": self.rounds, "stops": 1}
         return {"requests_in_flight": served}
+
+    async def _is_settled(self) -> bool:
+        """Return whether the final state has neither the position nor a debt worth a transfer."""
+        path = f"/account?id=0x{self.trader.account.hex()}"
+        answer = await get_json("127.0.0.1", self.cluster.keepers[0].http_port, path)
+        if not isinstance(answer, dict) or "legs" not in answer:
+            return False
+        least = self.cluster.parameters.clearing.transfer_minimum
+        legs = (leg for leg in answer["legs"] if leg["kind"] == "perp")
+        return not any(int(leg["size"]) or int(leg["quote_uusd"]) <= -least for leg in legs)
 
     async def _has_shares(self, index: int) -> bool:
         """Return whether an account's shares are worth its loan, within 1 %."""
