@@ -7,9 +7,11 @@ replaced once, and later only change what they return. Until `go_virtual`, time 
 import heapq
 import itertools
 import math
+import subprocess
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import trio
@@ -128,6 +130,8 @@ def install() -> None:
         "sleep": block,
     }
     vars(time).update(replaced)
+    # A child process ends in real time. The sleeps of a wait for it are therefore not virtual.
+    vars(subprocess).update(time=SimpleNamespace(sleep=_real_sleep), _time=_real_monotonic)
     vars(trio.to_thread)["run_sync"] = _in_thread
     vars(trio)["sleep_until"] = trio.sleep.__globals__["sleep_until"] = _sleep_until
 
