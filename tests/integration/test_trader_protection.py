@@ -172,6 +172,7 @@ def test_a_protection_reports_the_open_side_and_closes_it_only_if_asked(net, mon
     assert ["UNHEDGED" in detail for _, detail in statuses] == [False, True, not closes, not closes]
     assert statuses[-1][0] == ("protected" if closes else "unconfirmed")
     assert titles == ["Hedge is open", *["Positions reduced"] * closes]
+    assert "above the level" not in statuses[-1][1]  # `close_other_side` alone sets no level
     assert ("this command has closed the other" in statuses[2][1]) is closes
     assert sizes(client) == {OTHER_VENUE: -E8 if closes else -3 * E8}
 

@@ -30,7 +30,7 @@ class HedgeCheck:
     announced: tuple[BlockRef, ...] = ()
     problem: str = ""
     closed: str = ""
-    """What this check has closed."""
+    """A description of the closes that this check has made."""
 
 
 class HedgeWatch:

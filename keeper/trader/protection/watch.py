@@ -146,7 +146,8 @@ def monitor(
         limited = (one.text for one in limits)
         doubts = "; ".join(filter(None, (hedge.text, *limited, gap, doubt, unknown)))
         summary = _summary(progress, error, doubts)
-        detail = summary if doubts else f"the health is above the level; {summary}"
+        is_above_level = terms.floor_ppm > PPM and not doubts
+        detail = f"the health is above the level; {summary}" if is_above_level else summary
         detail = f"{closing}; {summary}" if closing else detail
         detail = f"{hedge.closed}; {detail}" if hedge.closed else detail
         detail = lost + (f"NOT PROTECTED: {error}" if error else detail)
