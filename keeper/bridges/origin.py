@@ -2,7 +2,7 @@
 
     logs of final blocks ─▶ process_logs ─▶ SignedMessage: frames for all other keepers
     peers' frames ─▶ receive ─▶ threshold reached ─▶ ready: deliveries and this keeper's turn
-    undelivered: signed and not known to have arrived ─▶ mark_arrived(id) ─▶ removed
+    undelivered: signed and not known to have arrived ─▶ forget(id) ─▶ removed
 
 The relayer (`relayer.py`) reads the chains, keeps time and sends.
 """
@@ -100,6 +100,6 @@ class Origin(Protocol):
         """Return this keeper's frames for undelivered messages, in the order of `undelivered`."""
         ...
 
-    def mark_arrived(self, message_id: bytes) -> None:
+    def forget(self, message_id: bytes) -> None:
         """Forget a transfer. The relayer also bounds the undelivered ones in this way."""
         ...

@@ -256,7 +256,7 @@ class OriginRelayer:
         self._unchecked -= undelivered
         ranked = [transfer.id for _, transfer in self._by_amount()]
         for message_id in ranked[MAX_WAITING:]:
-            self.origin.mark_arrived(message_id)
+            self.origin.forget(message_id)
             self._dropped += 1
         return undelivered.intersection(ranked[:MAX_SERVED])
 
@@ -274,7 +274,7 @@ class OriginRelayer:
             if bridge.stage(transfer, [answer.output]) is not Stage.ARRIVED:
                 unarrived.add(transfer.id)
                 continue
-            self.origin.mark_arrived(transfer.id)
+            self.origin.forget(transfer.id)
             sent = self.sent_at.pop(transfer.id, None)
             if sent is not None:
                 took_s = max(head.timestamp - sent, 0)

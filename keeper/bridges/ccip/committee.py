@@ -146,8 +146,8 @@ class MessageSigner:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(self._frame(waiting) for waiting in self._waiting.values())
 
-    def mark_arrived(self, message_id: bytes) -> None:
-        """Forget a transfer that has arrived."""
+    def forget(self, message_id: bytes) -> None:
+        """Forget a transfer that has arrived, or that exceeds the relayer's bound."""
         self._waiting.pop(message_id, None)
         self._arrived[message_id] = None
         if len(self._arrived) > MAX_ARRIVED:

@@ -106,8 +106,8 @@ class WarpOrigin:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return self._validator.frames()
 
-    def mark_arrived(self, message_id: bytes) -> None:
-        """Forget a transfer that has arrived."""
+    def forget(self, message_id: bytes) -> None:
+        """Forget a transfer that has arrived, or that exceeds the relayer's bound."""
         self._validator.mark_delivered(message_id)
 
     def _delivery(self, proven: ProvenMessage) -> BridgeCall:

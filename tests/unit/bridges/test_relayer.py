@@ -122,7 +122,7 @@ class Messages:
     def frames(self) -> tuple[bytes, ...]:
         return tuple(b"say" + name for name in self.held)
 
-    def mark_arrived(self, name: bytes) -> None:
+    def forget(self, name: bytes) -> None:
         self.held.pop(name, None)
 
 

@@ -115,7 +115,7 @@ def test_invalid_frames_are_rejected() -> None:
         assert member.receive(frame) is reason
     assert member.ready() == ()
     assert member.receive(good) is None
-    member.mark_arrived(name)
+    member.forget(name)
     assert member.receive(frame_of(KEYS[2], name)) is Reason.STALE
 
 
@@ -148,7 +148,7 @@ def test_early_frames_and_arrived_ids_are_bounded_and_no_message_is_dropped() ->
     assert pending_ids == [keccak(message(number)) for number in range(300)]
     names = [number.to_bytes(32, "big") for number in range(MAX_ARRIVED + 9)]
     for name in names:
-        member.mark_arrived(name)
+        member.forget(name)
     assert [member.receive(frame_of(KEYS[1], name)) for name in names[8:10]] == [None, Reason.STALE]
 
 
