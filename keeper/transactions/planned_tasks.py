@@ -107,16 +107,23 @@ class PlannedTasks:
         hints = self._broadcaster.hints
         first, staked, others, earlier = (list[LedgerTask]() for _ in range(4))
         for task in (task for task in tasks if not task.attempts):
-            if task.request.key not in hints:
+            if self._goes_first(task):
+                first.append(task)
+            elif task.request.key not in hints:
                 earlier.append(task)
             elif hints[task.request.key].stake_uusd is not None:
                 staked.append(task)
             else:
-                (first if task.request.urgent else others).append(task)
+                others.append(task)
         staked.sort(key=lambda task: -(hints[task.request.key].stake_uusd or 0))
         earlier.sort(key=lambda task: not task.request.urgent)
         in_turn = [task for turn in zip_longest(staked, others) for task in turn if task]
         return first + in_turn + earlier
+
+    def _goes_first(self, task: LedgerTask) -> bool:
+        """Return whether a task is urgent, and is known to have no stake."""
+        hints = self._broadcaster.hints.get(task.request.key)
+        return task.request.urgent and hints is not None and hints.stake_uusd is None
 
     def _simulation_rank(self, task: LedgerTask, base_fee: int) -> tuple[bool, bool, bool, int]:
         """Return a sort key that puts tasks above their cap last, and otherwise urgent ones first.
@@ -124,13 +131,12 @@ class PlannedTasks:
         Tasks that were too expensive at no higher base fee follow the others, and the one that may
         pay most per gas is the first of them.
         """
-        request, hints = task.request, self._broadcaster.hints.get(task.request.key)
+        request = task.request
         gas, priced_out_at = self._priced_out_gas.get(request.key, (0, 0))
         is_over_cap = (gas or request.min_gas) * base_fee > request.fee_cap
-        goes_first = request.urgent and hints is not None and hints.stake_uusd is None
         is_doubtful = gas > 0 and (is_over_cap or base_fee >= priced_out_at)
         cap_per_gas = request.fee_cap // gas if is_doubtful else 0
-        return is_over_cap, not goes_first, is_doubtful, -cap_per_gas
+        return is_over_cap, not self._goes_first(task), is_doubtful, -cap_per_gas
 
     def _is_still_priced_out(self, tasks: Sequence[LedgerTask], head: Header) -> bool:
         """Return whether the head alone shows that another preflight is not worth its calls yet."""
