@@ -462,16 +462,18 @@ def _is_superseded(
     files: committee_files.KeyFiles, given: GeneratedKey, own_keys: keys.Keys
 ) -> bool:
     """Return whether a home's share is of a given share's key, and of an earlier ceremony."""
-    with suppress(OSError, ValueError):
-        record = Recovery.decode(files.record.read_bytes())
+    if (record := files.read_record()) is None:
+        return False
+    with suppress(ValueError):
         share = record.recover_share(Secret(own_keys.identity))
         return key_of(share) == key_of(given[0]) and supersedes(given, share, record)
     return False
 
 
 def _has_other_key(files: committee_files.KeyFiles, share: KeyShare) -> bool:
-    with suppress(OSError, ValueError):
-        return Recovery.decode(files.record.read_bytes()).public_key() != share.group.verifying_key
+    with suppress(ValueError):
+        record = files.read_record()
+        return record is not None and record.public_key() != share.group.verifying_key
     return False
 
 
