@@ -175,7 +175,13 @@ async def outdated_backups(cluster: Cluster) -> None:
     await until(cluster, "the next key", have_next_key)
     assert await all_say(cluster, '"epoch": 1')
     back_up(members)
-    await until(cluster, "the alert has ended", partial(all_are_ready, cluster))
+
+    async def has_alert_ended() -> bool:
+        """A revoked key is only a note, so readiness does not show that it was replaced."""
+        pages = [await member.ready() or {} for member in members]
+        return all(page.get("ready") and '"stolen"' not in json.dumps(page) for page in pages)
+
+    await until(cluster, "the alert has ended", has_alert_ended)
     await restore(members)
     await until(cluster, "halted in epoch 2", partial(all_say, cluster, "has halted", '"epoch": 2'))
     await resume_all(cluster, members, OPTION)
