@@ -56,6 +56,11 @@ class Reader(Shell):
         return (await self.until(delivered))[0]
 
 
+def filling_profit(status):
+    """Return the µUSD that the keeper's filling policy has earned."""
+    return sum(row["realised_uusd"] for row in status["policy_status"] if row["kind"] == "filling")
+
+
 def test_the_tutorial_shows_the_policy_that_the_scenario_runs():
     assert Path(rebate_policy.__file__).read_text(encoding="utf-8").endswith(REBATES)
 
@@ -80,9 +85,16 @@ async def test_the_readers_policies_win_auctions(tmp_path, client):
         assert row["keeper"] == me
         assert 0 < row["rebate_uusd"] < 5 * 10**6
         assert "USDC" in await reader.types(account)
-        row = await reader.orders(large)
-        assert "arrived" in await reader.types(shipments)
-        assert (row["winner"], row["keeper"], row["rebate_uusd"]) == (me, me, 0)
+        before = await reader.until(filling_profit)
+        if client == "anvil":
+            row = await reader.orders(large)
+            assert (row["winner"], row["keeper"], row["rebate_uusd"]) == (me, me, 0)
+        else:  # the transfer waits for finality, so the keeper fills after the auction has closed
+            await reader.types(large)
+        await reader.until(lambda status: filling_profit(status) - before > 90 * 10**6)
+        with trio.fail_after(scaled_timeout(reader.wait_s)):
+            while "arrived" not in await reader.types(shipments):  # noqa: ASYNC110
+                await trio.sleep(2)
         assert re.search(
             rf"{row['order'][2:14]}\W+delivered\W+{me[:10]}", await reader.types(auctions)
         )
