@@ -228,6 +228,16 @@ class WorldChain:
         """Return an account's native balance."""
         return int(self._at_newest("eth_getBalance", account), 16)
 
+    def has_open_revert(self, account: str) -> bool:
+        """Return whether a transaction of an account has reverted in a block that is not final."""
+        final = self.blocks[self._number("finalized", len(self.blocks) - 1)]
+        receipts = (
+            self.anvil("eth_getTransactionReceipt", name)
+            for block in self._mined[final.source + 1 :]
+            for name in block["transactions"]
+        )
+        return any(one["from"] == account.lower() and one["status"] != "0x1" for one in receipts)
+
     def set_fee(self, base_fee: int) -> None:
         """Set the base fee of the following blocks."""
         self.advance()

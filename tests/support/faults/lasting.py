@@ -80,11 +80,17 @@ def is_same_alert(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
     return (old["title"], old["todo"][:1]) == (new["title"], new["todo"][:1])
 
 
-def without_gas(chains: Sequence[WorldChain], donor: str, address: str) -> LastingFault:
-    """Empty an account. The owner sends the advised amount."""
+def without_gas(
+    chains: Sequence[WorldChain],
+    donor: str,
+    address: str,
+    on_change: Callable[[int], None] = lambda _: None,
+) -> LastingFault:
+    """Empty an account. The owner sends the advised amount. `on_change` gets both, in wei."""
 
     def begin() -> None:
         for chain in chains:
+            on_change(-chain.balance(address))
             chain.anvil("anvil_setBalance", address, "0x0")
             chain.send(donor, donor)  # the next block has the new balance
 
@@ -94,7 +100,8 @@ def without_gas(chains: Sequence[WorldChain], donor: str, address: str) -> Lasti
             return False
         named = [chain for chain in chains if step[2] == chain_name(chain.id)]
         for chain in named:
-            chain.send(donor, command, wei=int(float(step[1]) * _ETHER))
+            chain.send(donor, command, wei=(wei := int(float(step[1]) * _ETHER)))
+            on_change(wei)
         return bool(named)
 
     return LastingFault(begin, follow)

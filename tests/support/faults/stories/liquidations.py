@@ -52,6 +52,7 @@ class AaveLiquidation(Story):
     instant_events = frozenset({"price-moves"})
 
     gas_wei = ETHER // 4
+    """The keeper's ether if it had sent no transaction."""
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Open the market and the first loan, and set up a live keeper."""
@@ -138,7 +139,10 @@ class AaveLiquidation(Story):
 
     def lasting_faults(self, world: World) -> Mapping[str, LastingFault]:
         """Return the loss of the liquidator's gas."""
-        return {"no-gas": without_gas([self.base], self.admin, self.account)}
+        return {"no-gas": without_gas([self.base], self.admin, self.account, self._add_gas)}
+
+    def _add_gas(self, wei: int) -> None:
+        self.gas_wei += wei
 
     def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
         """Return the failure of a remote signer."""

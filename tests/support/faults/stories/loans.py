@@ -234,12 +234,18 @@ class LocalRescue(Story):
         return repaid, self.funds[1] - self.dollars(self.arbitrum, self.account)
 
     def audit(self, world: World, status: Mapping[str, Any]) -> str:
-        """Compare what is left of the daily limit with the funds that the keeper has used."""
+        """Compare what is left of the daily limit with the funds that the keeper has used.
+
+        A reverted repayment counts until that is final, because a reorg can let it succeed.
+        """
         row = next(row for row in status["guards"] if row["account"] == self.owner.lower())
         if row["limit_left_uusd"] is None or not any(self.funds):
             return ""
         counted, (repaid, bridged) = self.limit - row["limit_left_uusd"] / USD, self.spent()
-        if repaid - 1 <= counted <= 1.001 * max(repaid, bridged + min(repaid, self.funds[0])) + 1:
+        used = 1.001 * max(repaid, bridged + min(repaid, self.funds[0])) + 1
+        if repaid - 1 <= counted <= used:
+            return ""
+        if used < counted <= 1.001 * self.needed_usd() and self.base.has_open_revert(self.account):
             return ""
         return (
             f"the limit counts ${counted:,.0f} for ${repaid:,.0f} repaid, ${bridged:,.0f} bridged"

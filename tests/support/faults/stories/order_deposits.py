@@ -12,6 +12,7 @@ from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import ContractHarness, automining
 from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
+from keeper.guard.adapters.hyperliquid_deposits import ALLOWANCE_KEPT_S, QUOTE_S
 from keeper.guard.orders.calls import contract_address
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM
@@ -35,6 +36,8 @@ TOP_UP_BELOW = 0.05
 """The guard must add margin below this distance to liquidation, however calm the market is."""
 FORWARD_S, SLOW_S = 20, 85
 """The time of Circle's forwarding, and the time after which the guard may count it as slow."""
+UNKNOWN_S = ALLOWANCE_KEPT_S - QUOTE_S
+"""After failing for this long, Circle may have left the guard without a known allowance."""
 
 
 class OrderDeposit(Story):
@@ -169,7 +172,8 @@ class OrderDeposit(Story):
         value = SIZE * float(self.exchange.markets["ETH"].mark)
         distance = float(equity - margin) / (value * (1 + MAINTENANCE))
         reduce = max(0.02 + 2.5 * 1.05 * self._worst, 0.03)
-        is_slow = self._was_used_up or self._burned_at > self.incident_at_s + SLOW_S
+        is_late = self._burned_at > self.incident_at_s + SLOW_S
+        is_slow = self._was_used_up or is_late or _longest_outage_s(world) >= UNKNOWN_S
         level = max(0.12, reduce + 0.05) if is_slow else max(TOP_UP_BELOW, reduce + 0.015)
         worst_value = SIZE * PRICE * (1 + self._worst)
         wanted = worst_value * ((level + 0.035) * (1 + MAINTENANCE) + MAINTENANCE)
@@ -188,3 +192,13 @@ class OrderDeposit(Story):
         in_bridge = self._in_bridge()
         is_on_time = in_bridge and self._delay_s == FORWARD_S and self._has_allowance
         return Truth(distance >= TOP_UP_BELOW, danger, unsafe, in_transit=is_on_time)
+
+
+def _longest_outage_s(world: World) -> float:
+    """Return the longest time for which a fault has struck Circle's service so far."""
+    times = (
+        min(each.ended, world.elapsed()) - each.began
+        for each in world.injections
+        if each.fault.service == "circle" and each.began is not None
+    )
+    return max(times, default=0.0)
