@@ -24,7 +24,7 @@ import trio
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Delivery, Stage, Transfer
 from keeper.bridges.reader import ChainFaults, read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.bridges.shipment_times import delay_reason, with_times
+from keeper.bridges.shipment_times import DELIVERY_MS, delay_reason, with_times
 from keeper.bridges.shipments import (
     NO_OBSERVATION,
     ChainAsset,
@@ -495,21 +495,34 @@ class ShipmentTracker:
             self._shipments = {shipment.id: shipment for shipment in self._store.all()}
 
     def pending(self, observations: Mapping[bytes, ShipmentObservation]) -> Iterator[PendingWork]:
-        """Yield the late or inconsistent shipments that wait for no chain's finality."""
-        for shipment_id, cause in self._errors.items():
-            shipment = self._shipments[shipment_id]
-            seen = observations.get(shipment_id, NO_OBSERVATION)
-            has_ended = seen.head_stage in (Stage.ARRIVED, Stage.RETURNED)
-            if seen.succeeded and (not has_ended or seen.paid is False):
+        """Yield the shipments that await their delivery, or that are late or inconsistent."""
+        for shipment in self._shipments.values():
+            expected_s = self._expected_s(shipment, observations.get(shipment.id, NO_OBSERVATION))
+            if expected_s is not None:
+                tracked = self._tracked.get(shipment.id)
                 yield PendingWork(
                     name="bridge transfer",
                     chain=shipment.crossing.origin,
-                    id=shipment_id,
-                    expected_s=SEND_S + self._limits.late_after * shipment.p95_ms / 1000,
-                    cause=cause,
-                    about=shipment_id,
+                    id=shipment.id,
+                    expected_s=expected_s,
+                    cause=self._errors.get(shipment.id) or (tracked.delay if tracked else ""),
+                    about=shipment.id,
                     remedy=Remedy("See the keeper's transfers:", "keeper bridge transfers"),
                 )
+
+    def _expected_s(self, shipment: Shipment, seen: ShipmentObservation) -> float | None:
+        """Return how long a shipment may be pending. None: it waits in time, or for finality."""
+        if not (shipment.open and seen.succeeded):
+            return None
+        is_late, is_attested = shipment.id in self._errors, self._is_attested(shipment)
+        if seen.head_stage in (Stage.ARRIVED, Stage.RETURNED):
+            return SEND_S if is_late and seen.paid is False else None
+        if is_attested and shipment.bridge_until_ms:
+            return DELIVERY_MS / 1000
+        if not is_late:
+            return None
+        # Only an attested bridge's time begins when the origin is final. Another's begins again.
+        return SEND_S + (0 if is_attested else self._limits.late_after * shipment.p95_ms / 1000)
 
     def status(self, now_ms: int) -> list[Json[ShipmentRow]]:
         """Return the open shipments and the most recently ended ones."""
