@@ -20,11 +20,13 @@ from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.schedule import ROUTINE, Backoff, Schedule
 from keeper.common.units import Wei
 from keeper.liquidator.execution import (
     SINGLE_CALL_STEP,
     ActResult,
     ActStore,
+    FailedSale,
     StartedAct,
     UnsoldCollateral,
     execute,
@@ -50,6 +52,9 @@ log = structlog.get_logger(__name__)
 APPROVAL_FEE_CAP, APPROVAL_LIFETIME_S = Wei(10**17), 600
 OVERDUE_S = 90
 """An act that is pending for longer is reported. A liquidation's deadline is 60 s."""
+SALE_RETRIES = Backoff(0, ROUTINE.max_s, share=0.25)
+"""The first retries of a sale lower its price in every block. A paused token fails for hours, and
+each try takes a dozen billed calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +102,7 @@ class ActDispatcher:
         self._store = ActStore(services.store, name)
         self._unfinished = {started.act.task: started for started in self._store.open()}
         """Acts that a crash, an RPC fault or a failed sale left open."""
+        self._failed_sales: dict[bytes, Schedule] = {}
         self._running: dict[bytes, _Running] = {}
         self._mined_at: dict[bytes, int] = {}
         """Account → the block in which its last act ended. Earlier views of it are outdated."""
@@ -173,11 +179,7 @@ class ActDispatcher:
                 self._declined(task.account, view.view, reason)
         lock = self._services.spending_locks[self._venue.chain.id]
         can_spend = not lock.locked()
-        funded = [
-            started
-            for started in self._unfinished.values()
-            if can_spend and started.act.task not in self._running
-        ]
+        funded = self._due_acts() if can_spend else []
         for started in funded:
             # A liquidation that may be pending blocks its account; a delayed sale does not.
             # `SINGLE_CALL_STEP` names a transaction that both liquidates and sells.
@@ -213,6 +215,15 @@ class ActDispatcher:
         missing = self._missing_allowances() if self._live and can_spend else []
         if funded or missing:
             nursery.start_soon(self._run_funded_acts, lock, funded, missing, head)
+
+    def _due_acts(self) -> list[StartedAct]:
+        """Return the unfinished acts that may continue now."""
+        paused = {task for task, retries in self._failed_sales.items() if not retries.is_due()}
+        return [
+            started
+            for task, started in self._unfinished.items()
+            if task not in self._running and task not in paused
+        ]
 
     def _note_obstacles(self) -> None:
         if self._live and self._scoreboard is not None:
@@ -293,17 +304,19 @@ class ActDispatcher:
         except (RemoteFault, UnsoldCollateral) as fault:
             self._report("act", str(fault))
             self._note_state(running.account, str(fault))
+            if isinstance(fault, FailedSale):
+                self._failed_sales.setdefault(task, Schedule(SALE_RETRIES)).fail(str(fault))
             if self._live:
                 self._unfinished = {stored.act.task: stored for stored in self._store.open()}
         except ValueError as fault:  # the venue cannot turn a step into a call
-            self._unfinished.pop(task, None)
+            self._forget(task)
             self._record_decision(running.account, started.view, 0, str(fault))
             self._refuse(started.act, str(fault))
             self.hastener.settle(task, 0)
             self._failed(started, str(fault))
         else:
-            self._unfinished.pop(task, None)
-            self._report("act", "")
+            self._forget(task)
+            self._report("act", next((sale.failure for sale in self._failed_sales.values()), ""))
             predicted = 0 if result.failure else result.predicted - running.crowding_uusd
             self._finish(started, replace(result, predicted=predicted))
             succeeds = _last_status(result) in NOT_SENT
@@ -314,6 +327,10 @@ class ActDispatcher:
                 self._just_ended.add(task)
             else:
                 self.unsent.end(running.account, succeeds=succeeds)
+
+    def _forget(self, task: bytes) -> None:
+        self._unfinished.pop(task, None)
+        self._failed_sales.pop(task, None)
 
     def _refuse(self, act: Act, fault: str) -> None:
         self.ended["refused"] += 1

@@ -114,6 +114,10 @@ class UnsoldCollateral(Exception):
     """Seized collateral is not sold yet. The act stays open and is retried in the next block."""
 
 
+class FailedSale(UnsoldCollateral):
+    """A sale has failed in its simulation or on the chain. Repeated failures delay its retry."""
+
+
 @dataclass(frozen=True, slots=True)
 class StoredCall:
     """A step's stored call; without an address it must be built again.
@@ -464,15 +468,15 @@ class _ActExecution:
         return replace(haste, assumed=None)
 
     def _schedule_retry(self, plan: Plan, step: Step, outcome: TaskOutcome) -> None:
-        """Mark a failed sale to be built again in the next block.
+        """Mark a failed sale to be built again.
 
         Raises:
-            UnsoldCollateral: always.
+            FailedSale: always.
         """
         stored = self.acts.stored_call(plan.task, step.id)
         tries = 1 if stored is None else stored.tries + 1
         self.acts.store_call(plan.task, step.id, StoredCall(b"", b"", 0, tries))
-        raise UnsoldCollateral(
+        raise FailedSale(
             f"the collateral of {_task_label(plan)} is unsold after {tries} tries:"
             f" {outcome.detail or outcome.status.value}; the next try accepts a lower price"
         )

@@ -6,8 +6,9 @@ the keeper's helper contract (Close.vy) withdraws and sells the collateral in on
 A `Pair` is the symbols of the sold and the bought token.
 """
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 
+from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
@@ -22,6 +23,15 @@ from keeper.venues.tokens import balance_read
 ASSUMED_FAILURES = 2
 """A sale's slippage limit is 0.5 % · 2**failures, so redeemed aTokens are sold with at most 2 %."""
 NO_BORROWER = bytes(20)
+
+
+async def _fault_of(read: Awaitable[None]) -> str:
+    """Run a read, and return why the chain did not answer it, or an empty text."""
+    try:
+        await read
+    except RemoteFault as fault:
+        return str(fault)
+    return ""
 
 
 class DeferredSales:
@@ -41,6 +51,8 @@ class DeferredSales:
         """Amounts of aTokens to redeem, which are also added again on each attempt."""
         self._a_tokens: Mapping[bytes, int] = {}
         self._cash: Mapping[bytes, int] = {}
+        self._route_fault = self._cash_fault = ""
+        """Why the last search for routes failed, and why the last read of liquidity did."""
 
     def takes_a_tokens(self, state: PoolState, borrower: Borrower) -> bool:
         """Return whether the collateral is available only as aTokens, and those are accepted."""
@@ -64,20 +76,24 @@ class DeferredSales:
     async def prepare(self, state: PoolState, reader: BlockReader) -> None:
         """Read the inputs of the waiting sales: a route, and the reserve's available liquidity.
 
-        Raises:
-            RemoteFault: the chain cannot be read.
+        A failed read delays no liquidation. It becomes the reason of the sales that wait for it.
         """
-        unrouted, self._unrouted = self._unrouted, {}
-        if unrouted and self._sales is not None:
-            assets = {name: state.asset(name) for pair in unrouted for name in pair}
-            await self._sales.depth(unrouted, assets, reader)  # quoting also searches for routes
+        if self._unrouted:
+            self._route_fault = await _fault_of(self._search_routes(state, reader))
         if self._requested:
-            self._a_tokens, self._requested = self._requested, {}
-            sold = [state.market.reserve(asset) for asset in self._a_tokens]
-            balances = await reader(
-                [balance_read(reserve.token, reserve.a_token) for reserve in sold]
-            )
-            self._cash = {r.asset: first_word(data) for r, data in zip(sold, balances, strict=True)}
+            self._cash_fault = await _fault_of(self._read_cash(state, reader))
+
+    async def _search_routes(self, state: PoolState, reader: BlockReader) -> None:
+        assert self._sales is not None, "a sale needs routes"
+        unrouted, self._unrouted = self._unrouted, {}
+        assets = {name: state.asset(name) for pair in unrouted for name in pair}
+        await self._sales.depth(unrouted, assets, reader)  # quoting also searches for routes
+
+    async def _read_cash(self, state: PoolState, reader: BlockReader) -> None:
+        self._a_tokens, self._requested = self._requested, {}
+        sold = [state.market.reserve(asset) for asset in self._a_tokens]
+        balances = await reader([balance_read(reserve.token, reserve.a_token) for reserve in sold])
+        self._cash = {r.asset: first_word(data) for r, data in zip(sold, balances, strict=True)}
 
     def allowances(self, state: PoolState, helper: bytes) -> list[tuple[bytes, bytes, int]]:
         """Return the (aToken, spender, amount) allowances that the helper contract needs."""
@@ -96,7 +112,8 @@ class DeferredSales:
         if not path:
             self._unrouted[pair] = amount
             sold, bought = map(symbol_text, pair)
-            raise ValueError(f"no pool that buys {sold} for {bought} is known yet")
+            cause = f": {self._route_fault}" if self._route_fault else ""
+            raise ValueError(f"no pool that buys {sold} for {bought} is known yet{cause}")
         return path
 
     def redeem(self, state: PoolState, pair: Pair, amount: int) -> Call:
@@ -110,6 +127,8 @@ class DeferredSales:
         path = self.path(pair, amount) if asset != debt else b""
         if self._cash.get(asset, 0) < amount:
             name = symbol_text(asset)
+            if self._cash_fault:
+                raise ValueError(f"the pool's {name} cannot be read: {self._cash_fault}")
             raise ValueError(f"all {name} is lent out; it is sold once the pool has it again")
         assert self._sales is not None, "a sale needs routes"
         sold, bought, market = state.asset(asset), state.asset(debt), state.market

@@ -32,6 +32,10 @@ PINNED: dict[str, tuple[str, ...]] = {
         "bridge-dead@*@*@0+0",
         "bridge-paused@*@*@0+0",
     ),
+    "lent-out-liquidation": (
+        "token-paused@base@eth_sendRawTransaction:00a718a9@20+60",
+        "unknown-error@base@eth_call:70a08231@20+inf@venues/aave_v3/deferred_sales.py:_read_cash",
+    ),
     "interest-liquidation": (),  # its run without faults was late
     "duty": (
         "sequencer-outage@venue@eth_call:many-88ed@0+60",
@@ -197,6 +201,8 @@ PINNED: dict[str, tuple[str, ...]] = {
         "null@hub@eth_getTransactionCount:pending@16.57+43 http-401@hub@eth_call:8e0250ee@23.05+7",
         "unknown-error@hub@eth_getBlockByNumber:latest@20+inf"
         "@network/runners/routing/runner.py:_send",
+        "unknown-error@venue@eth_getBlockByNumber:latest@20+inf"
+        "@network/runners/routing/deliveries.py:_send",
     ),
     "shared-reserve": (
         "unknown-error@base@eth_getTransactionReceipt@20+inf@guard/loans/lending.py:confirm",
