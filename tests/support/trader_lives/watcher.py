@@ -4,6 +4,7 @@ keepers_health_ppm   against the health by which the member judges the account a
 health_ppm           against the member's health once those changes are final, at the same price
 """
 
+import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -29,6 +30,7 @@ PAUSE_S = 3 * TICK_S
 GRACE_S = 5 * TICK_S
 """The member learns of an event after a block, a report and a sealed view."""
 SAME_PRICE = 0.0004
+_OPENING = re.compile(r"open: ([\d.]+) (\S+) on chain \d+ at \$([\d.]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +128,8 @@ class Watcher:
             if not (is_unreported and (not shown or shown > max(truths) * PPM)):
                 self._compare("the page's keepers_health_ppm", reading, shown, *truths)
             elif _has_one_change(reading) and (final := reading.shown["health_ppm"]):
-                self._compare("the page's keepers_health_ppm", reading, shown, *truths, final / PPM)
+                bounds = *truths, final / PPM, max(truths) * _opening_factor(reading)
+                self._compare("the page's keepers_health_ppm", reading, shown, *bounds)
 
     def compare_final(self, health: float) -> list[tuple[Reading, float]]:
         """Judge the readings that promised the member's present health; return their errors."""
@@ -154,6 +157,20 @@ def _has_one_change(reading: Reading) -> bool:
     kinds = [event["kind"] for event in reading.shown["in_flight"]]
     changes = [kind for kind in kinds if kind not in ("credit", "order")]
     return changes in (["deposit"], ["trade"]) and not reading.shown["requests"]
+
+
+def _opening_factor(reading: Reading) -> float:
+    """Return the factor by which an unfinal opening's gain can raise the keepers' health.
+
+    Members count that gain, and not the opening's margin.
+    """
+    shown, gain = reading.shown, 0.0
+    prices = {held["market"]: held["price_e8"] / 10**8 for held in shown["positions"]}
+    for event in shown["in_flight"]:
+        if found := _OPENING.match(event["text"].replace(",", "")):
+            size, market, price = found.groups()
+            gain += float(size) * abs(prices[market] - float(price)) * PPM
+    return shown["equity_uusd"] / max(shown["equity_uusd"] - gain, 1) if gain else 1
 
 
 def _health(context: Context, account: bytes, charges: answers.Charges) -> float | None:
