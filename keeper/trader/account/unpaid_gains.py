@@ -3,7 +3,11 @@
 A pool pays from the vaults that hold its tokens, and each vault's chain has a smallest transfer.
 """
 
+from dataclasses import replace
+
 from keeper.common.amounts import dollars
+from keeper.trader.account.figures import with_result
+from keeper.trader.account.sealed import Missing
 from keeper.trader.account.statement import Statement
 
 MIN_NAMED_GAIN = 10_000
@@ -33,6 +37,19 @@ def small_gain_text(statement: Statement) -> str:
         f"a gain of {dollars(gain)} is unpaid, and may be too small for a transfer: if no balance"
         f" has it once the last trade is final, it waits until it has grown to {dollars(least)}"
     )
+
+
+def with_omitted_gains(reading: Statement, most_uusd: int) -> Statement:
+    """Return a reading with the small gains that it may lack, up to some µUSD.
+
+    Only keepers know unsettled results, and each venue can owe such a gain for good.
+    """
+    gain = min(smallest_transfer(reading) * len(reading.traded), most_uusd)
+    chain = next((chain for chain, vaults in reading.vaults.items() if vaults), None)
+    if Missing.DEBTS not in reading.unknown or chain is None or gain <= 0:
+        return reading
+    legs = with_result(reading.engine, reading.legs, reading.vaults, chain, gain)
+    return replace(reading, legs=legs).estimated()
 
 
 def _gains(statement: Statement) -> list[int]:

@@ -30,6 +30,7 @@ from keeper.trader.account.order_queue import OrderQueue, fill_if_unpaid, fill_o
 from keeper.trader.account.sealed import Missing, unknown_text
 from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.account.unpaid_gains import with_omitted_gains
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.intent import Condition
@@ -347,6 +348,19 @@ def _is_below(inputs: Statement, floor: int) -> bool:
     return inputs.state.health_ppm is not None and inputs.state.health_ppm < floor
 
 
+def _for_a_sale(inputs: Statement, floor: int) -> Statement:
+    """Return the statement whose readings have the small gains that they may lack.
+
+    Such a gain delays a sale by at most half of the way from the floor to a liquidation.
+    """
+
+    def raised(reading: Statement) -> Statement:
+        requirement = reading.state.requirement_uusd or 0
+        return with_omitted_gains(reading, requirement * (floor - PPM) // (2 * PPM))
+
+    return replace(raised(inputs), readings=tuple(map(raised, inputs.readings)))
+
+
 def _round(
     connection: Connection, step: MonitorStep, inputs: Statement, report: Report
 ) -> tuple[str, Statement]:
@@ -363,7 +377,7 @@ def _round(
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = terms.reduce and has_unmined_order(connection, inputs)
     inputs = read_statement(connection, with_requests=False)
-    confirmed = inputs.confirmed() if terms.reduce else None
+    confirmed = _for_a_sale(inputs, floor).confirmed() if terms.reduce else None
     if confirmed and _is_below(at_best_feeds(confirmed), floor):
         problems += _reduce_unless_busy(connection, step, inputs, report, is_unmined=is_unmined)
         inputs = read_statement(connection, with_requests=False)
@@ -459,7 +473,8 @@ def _reduce(
     }
     if stalled and not markets:
         return []
-    readings = [at_best_feeds(reading) for reading in inputs.readings or (inputs,)]
+    raised = _for_a_sale(inputs, step.terms.floor_ppm)
+    readings = [at_best_feeds(reading) for reading in raised.readings or (raised,)]
     low = [reading for reading in readings if _is_below(reading, step.terms.floor_ppm)]
     is_final = cache(partial(changes_are_final, connection, inputs))
     plans = [_plan(reading, markets, step.terms.target_ppm, is_final) for reading in low]
