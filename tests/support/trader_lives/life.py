@@ -18,7 +18,7 @@ from tests.support.trader_lives.keeper_urls import Conduct
 from tests.support.trader_lives.owner import Attempt, Owner
 from tests.support.trader_lives.stops import Stops
 from tests.support.trader_lives.untidy import Untidy
-from tests.support.trader_lives.watcher import Watcher
+from tests.support.trader_lives.watcher import GRACE_S, Watcher
 from tests.support.trader_lives.world import (
     BITCOIN_USD,
     BUSY_ROUND_S,
@@ -106,7 +106,7 @@ class Life:
         self._has_needed_round = False
         self._promised: dict[str, int | None] = {}
         """The healths that the client gave for the last trade, until that is final."""
-        self._promised_at: tuple[int, float] = 0, 0.0
+        self._promised_at: tuple[int, float, int] = 0, 0.0, 0
 
     def actions(self, first: Sequence[str] = ()) -> Sequence[Callable[[], Awaitable[None]]]:
         """Return the life's actions in their order, which begins with some names."""
@@ -286,7 +286,7 @@ class Life:
         for _ in range(2):
             self.world.move_price(0.985 if sum(held.values()) >= 0 else 1.015)
             await trio.sleep(2 * TICK_S)
-        await trio.sleep(2 * TICK_S)
+        await trio.sleep(GRACE_S)
         await self.compare()
         self.world.late_feeds = ()
         self.world.publish()
@@ -475,6 +475,7 @@ class Life:
         self.checker.check_effect(attempt, change == preview["size"] if preview else change)
         self.triggers.require_set(attempt, venue, triggers)
         if preview and change and is_alone and not is_quiet and self.world.member.process:
+            satoshis = await self._satoshis()
             shown = (await self.owner.show())["health_ppm"]
             self._promised = {"show after a fill": shown}
             if ether == self._ether():
@@ -483,7 +484,7 @@ class Life:
                 self.checker.note("keepers have collected a loss in ether meanwhile")
                 is_lower = preview["health_ppm"] <= shown * (1 + HEALTH_TOLERANCE)
                 self.checker.require(is_lower, "Truth", f"{preview} promises more than {shown}")
-            self._promised_at = self.checker.changes(), self.world.price
+            self._promised_at = self.checker.changes(), self.world.price, satoshis
         return attempt
 
     @asynccontextmanager
@@ -608,8 +609,9 @@ class Life:
         health = await self.checker.health()
         if health is not None:
             self.watcher.compare_final(health)
-        if health is not None and self._promised_at == (self.checker.changes(), self.world.price):
-            for source, health_ppm in promised.items():
+            # A loss that keepers collect in coins raises the health, by the coins' haircut.
+            state = self.checker.changes(), self.world.price, await self._satoshis()
+            for source, health_ppm in promised.items() if state == self._promised_at else ():
                 self.checker.compare_health(source, health_ppm, health)
         return None if self.checker.changes(unfinal=True) else health
 

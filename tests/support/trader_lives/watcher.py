@@ -95,9 +95,10 @@ class Watcher:
                 continue
             is_known = not any(shown.get(key) for key in UNKNOWN_KEYS)
             if is_known and self._is_served() and state == self._state():
-                last = state
                 self._unjudged.append(reading := Reading(began, shown, *state))
-                self._unfinal += [reading] * bool(reading.unfinal and not self.open_requests)
+                if began > self._world.answers_mined_at:  # otherwise it may have the older price
+                    last = state
+                    self._unfinal += [reading] * bool(reading.unfinal and not self.open_requests)
 
     def begin_request(self) -> None:
         """Note a loan or a withdrawal, which no earlier reading could foresee."""

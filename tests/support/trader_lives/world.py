@@ -109,6 +109,8 @@ class World:
         self.ether_feeds = dict(zip(chains, setting.feeds or [Feed()] * len(chains), strict=True))
         self.answers = dict.fromkeys(chains, self.price)
         """The price of ether that each chain's feed has published last."""
+        self.answers_mined_at = 0.0
+        """The time by which a block has the last change of these prices."""
 
     @property
     def spec(self) -> network.NetworkSpec:
@@ -141,8 +143,9 @@ class World:
     def _report(self, chain: ChainId, name: str, dollars: float) -> None:
         if chain in self.late_feeds or (name == "ETH" and chain in self.frozen_feeds):
             return
-        if name == "ETH":
+        if name == "ETH" and dollars != self.answers[chain]:
             self.answers[chain] = dollars
+            self.answers_mined_at = clock.now() + HUB_BLOCK_S
         answer = round(dollars * 10**8), int(clock.now()) - 1
         self.chains[chain].send(self._feeds[name], calldata("report(int256,uint256)", *answer))
 
