@@ -218,9 +218,11 @@ class Life:
         if token != "BTC":
             await self._withdraw(self.home, token, self.random.choice(("10%", "25%")))
         elif (part := await self._satoshis() // 10) >= NETWORK.min_deposit:
+            self.watcher.begin_request()
             await self.owner.withdraw_bitcoin(part)
             for _ in range(2):
                 await self.world.skip()
+            self.watcher.open_requests -= 1
 
     # ------------------------------------------------------------------ time and faults
 
