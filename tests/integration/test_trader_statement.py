@@ -149,14 +149,15 @@ def test_one_lying_keeper_causes_no_sale(net, trader, honest):
     assert ("confirmation" in state.unknown, state.health_ppm > 2 * USD) == (honest < 2, honest > 0)
 
 
-@pytest.mark.parametrize(("lacking_usd", "is_sold"), [(5, False), (15, True)])
+@pytest.mark.parametrize(("lacking_uusd", "is_sold"), [(5_000, False), (15_000, True)])
 def test_without_keepers_a_sale_allows_for_a_gain_below_the_smallest_transfer(
-    trader, lacking_usd, is_sold
+    trader, lacking_uusd, is_sold
 ):
+    """The devnet's smallest transfer is one cent."""
     client = trader()
     state = client.show()
-    level = (state.equity_uusd + lacking_usd * USD) / state.requirement_uusd
-    ended = protect(client, f"{level:.4f}", reduce=True)
+    level = (state.equity_uusd + lacking_uusd) / state.requirement_uusd
+    ended = protect(client, f"{level:.6f}", reduce=True)
     assert (sizes(client) != {VENUE: 4 * ETH}) == is_sold
     assert ("no second source confirms" in ended.detail) != is_sold
 
