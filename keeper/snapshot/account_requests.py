@@ -151,6 +151,9 @@ def pool_requests(
             if request.part and state is RequestState.SERVED:
                 is_shown = _shows_results(context, spec, ledger, account)
                 state = state if is_shown else RequestState.ACCEPTED
+                # Requests of one second are served by their places, so it may have missed a loan.
+                if any(one.at == request.at and one.place in committed for one in requests):
+                    state = RequestState.UNKNOWN
             reason = _LEAVING_REASONS.get(state) if request.part else None
             if reason is Refusal.NO_LIQUIDITY:
                 reason = pricing_delay(context, shares) or reason

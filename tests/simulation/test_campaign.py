@@ -5,6 +5,7 @@ from itertools import cycle
 import pytest
 
 from keeper.chain.bitcoin.ledger import BitcoinLedger
+from keeper.contracts.records.pool import REQUEST_SLOTS
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_bonds import MAX_KEEPERS
@@ -50,6 +51,18 @@ def test_orders_pay_rebates_and_a_missed_turn_costs_the_lock(origin: int) -> Non
     run.orders.owed -= 1
     with pytest.raises(Violation, match=r"^rebates"):
         run.orders.check()
+
+
+def test_a_withdrawal_that_is_served_before_a_loan_of_the_same_second_is_not_shown_as_served():
+    run = Campaign(1, attacks=[])
+    for _ in range(REQUEST_SLOTS - 1):  # the loan then has the last place, and the next the first
+        run.lenders.leave(0, "ann")
+        run.let_pass(7 * HOUR)
+    run.lenders.lend(0, "ann", 500 * USD)
+    run.lenders.leave(0, "ann")
+    run.let_pass(4 * HOUR)  # it checks each status
+    assert run.counts["lent"] == 1
+    assert not run.lenders.leaving
 
 
 def test_control_only_the_rebate_of_a_stolen_order_may_stay_unpaid() -> None:
