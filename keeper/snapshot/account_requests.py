@@ -151,13 +151,21 @@ def pool_requests(
             if request.part and state is RequestState.SERVED:
                 is_shown = _shows_results(context, spec, ledger, account)
                 state = state if is_shown else RequestState.ACCEPTED
-                # Requests of one second are served by their places, so it may have missed a loan.
-                if any(one.at == request.at and one.place in committed for one in requests):
+                is_lender = account in shares.lenders or bool(committed)
+                if is_lender and _precedes_a_loan(request, requests):
                     state = RequestState.UNKNOWN
             reason = _LEAVING_REASONS.get(state) if request.part else None
             if reason is Refusal.NO_LIQUIDITY:
                 reason = pricing_delay(context, shares) or reason
             yield delayed(with_fields(row, state=state), reason)
+
+
+def _precedes_a_loan(request: PoolRequest, requests: Sequence[PoolRequest]) -> bool:
+    """Return whether a loan of the same second is served later, so that a withdrawal misses it.
+
+    Such requests are served by their places, which wrap around, so the loan may be the earlier one.
+    """
+    return any(one.lend and one.at == request.at and one.place > request.place for one in requests)
 
 
 def _shows_results(context: Context, spec: ChainSpec, ledger: LossLedger, account: bytes) -> bool:

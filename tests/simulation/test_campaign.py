@@ -7,6 +7,7 @@ import pytest
 from keeper.chain.bitcoin.ledger import BitcoinLedger
 from keeper.contracts.records.pool import REQUEST_SLOTS
 from keeper.devnet.litecoind import UNITS_PER_COIN
+from keeper.snapshot.outcomes import RequestState
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_bonds import MAX_KEEPERS
 from tests.support.campaign_chains import HOUR, START
@@ -63,6 +64,8 @@ def test_a_withdrawal_that_is_served_before_a_loan_of_the_same_second_is_not_sho
     run.let_pass(4 * HOUR)  # it checks each status
     assert run.counts["lent"] == 1
     assert not run.lenders.leaving
+    withdrawal = next(row for row in run.lenders.requests(0, "ann") if row.number == 0)
+    assert withdrawal.state is RequestState.UNKNOWN
 
 
 def test_control_only_the_rebate_of_a_stolen_order_may_stay_unpaid() -> None:
