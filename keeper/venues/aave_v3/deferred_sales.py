@@ -76,7 +76,7 @@ class DeferredSales:
     async def prepare(self, state: PoolState, reader: BlockReader) -> None:
         """Read the inputs of the waiting sales: a route, and the reserve's available liquidity.
 
-        A failed read delays no liquidation. It becomes the reason of the sales that wait for it.
+        A failed read becomes the reason of the sales that wait for it.
         """
         if self._unrouted:
             self._route_fault = await _fault_of(self._search_routes(state, reader))

@@ -222,13 +222,12 @@ class AaveVenue(IndexedVenue):
                     largest[asset, debt] = largest.get((asset, debt), 0) + size
         return largest, {name: self._state.asset(name) for pair in largest for name in pair}
 
-    # Views.
-
-    async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
-        """Return the view, and read what deferred sales are waiting for."""
-        view = await super().view(users, head)
+    async def maintain(self, head: Header) -> None:
+        """Read what deferred sales are waiting for, and then refresh the terms and quotes."""
         await self._deferred.prepare(self._state, BlockReader(self.chain, head))
-        return view
+        await super().maintain(head)
+
+    # Views.
 
     def _build_view(
         self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]

@@ -260,12 +260,12 @@ async def test_a_separate_sale_sells_what_the_last_transaction_seized(aave):
         venue.call(sale(venue=POOL), before)
 
 
-async def test_a_sale_without_a_path_waits_for_the_next_view(aave):
+async def test_a_sale_without_a_path_waits_for_the_next_maintenance(aave):
     venue = await venue_of(aave, helper=False)
     await venue.view([BOB], aave.chain.header)
     with pytest.raises(ValueError, match="no pool that buys WETH for USDC"):
         venue.call(sale(), ())
-    await venue.view([BOB], aave.chain.mine())
+    await venue.maintain(aave.chain.mine())
     assert venue.call(sale(), ()).to == ROUTER
     with pytest.raises(ValueError, match="no Uniswap path"):
         Sales(DEX).swap((WETH, USDC), 1, 1, KEEPER, 0)
@@ -284,6 +284,9 @@ async def test_collateral_that_is_lent_out_is_taken_as_shares_and_redeemed_later
         venue.call(sale(), before)
     cash[aave.weth.share] = 21 * WAD // 10
     await venue.view([ALICE], aave.chain.mine())
+    with pytest.raises(ValueError, match="all WETH is lent out"):  # no view waits for that read
+        venue.call(sale(), before)
+    await venue.maintain(aave.chain.header)
     job, *_, least = decode_output(
         (JOB, "address", EXIT, "uint256"), venue.call(sale(), before).data[4:]
     )
