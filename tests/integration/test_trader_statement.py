@@ -19,6 +19,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.objects import AccountPool, AccountRequest, CutBalance, CutChain, QueuePlace
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader import Client
+from keeper.trader.account import unpaid_gains
 from keeper.trader.account.final_state import read_final
 from keeper.trader.account.state import read_newest
 from keeper.trader.account.statement import read_statement
@@ -159,7 +160,15 @@ def test_without_keepers_a_sale_allows_for_a_gain_below_the_smallest_transfer(
     level = (state.equity_uusd + lacking_uusd) / state.requirement_uusd
     ended = protect(client, f"{level:.6f}", reduce=True)
     assert (sizes(client) != {VENUE: 4 * ETH}) == is_sold
-    assert ("no second source confirms" in ended.detail) != is_sold
+    assert ("with a small unpaid gain" in ended.detail) != is_sold
+
+
+def test_the_allowance_for_a_gain_does_not_make_a_sale_too_small(net, trader, monkeypatch):
+    monkeypatch.setattr(unpaid_gains, "smallest_transfer", lambda _: 1_000 * USD)
+    client = trader()
+    level = f"{2 * client.show().health_ppm / USD:.2f}"
+    protect(client, level, reduce=True)
+    assert client.show().health_ppm > float(level) * USD
 
 
 def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net, trader):

@@ -348,17 +348,31 @@ def _is_below(inputs: Statement, floor: int) -> bool:
     return inputs.state.health_ppm is not None and inputs.state.health_ppm < floor
 
 
-def _for_a_sale(inputs: Statement, floor: int) -> Statement:
-    """Return the statement whose readings have the small gains that they may lack.
+def _with_allowance(reading: Statement, floor: int) -> Statement:
+    """Return a reading with the small gains that it may lack.
 
     Such a gain delays a sale by at most half of the way from the floor to a liquidation.
     """
+    requirement = reading.state.requirement_uusd or 0
+    return with_omitted_gains(reading, requirement * (floor - PPM) // (2 * PPM))
 
-    def raised(reading: Statement) -> Statement:
-        requirement = reading.state.requirement_uusd or 0
-        return with_omitted_gains(reading, requirement * (floor - PPM) // (2 * PPM))
 
-    return replace(raised(inputs), readings=tuple(map(raised, inputs.readings)))
+def _calls_for_sale(reading: Statement, floor: int) -> bool:
+    return _is_below(at_best_feeds(_with_allowance(reading, floor)), floor)
+
+
+def _obstacle_to_sale(inputs: Statement, floor: int) -> str:
+    """Return why no position may be reduced, or an empty text."""
+    raised = tuple(_with_allowance(reading, floor) for reading in inputs.readings)
+    confirmed = replace(_with_allowance(inputs, floor), readings=raised).confirmed()
+    if confirmed and _is_below(at_best_feeds(confirmed), floor):
+        return ""
+    text = "nothing is reduced, because no second source confirms that health"
+    plain = inputs.confirmed()
+    if confirmed and plain and _is_below(at_best_feeds(plain), floor):
+        health = health_text(at_best_feeds(confirmed).state.health_ppm or 0)
+        return f"{text}; with a small unpaid gain that only keepers know, it would be {health}"
+    return text
 
 
 def _round(
@@ -377,12 +391,11 @@ def _round(
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = terms.reduce and has_unmined_order(connection, inputs)
     inputs = read_statement(connection, with_requests=False)
-    confirmed = _for_a_sale(inputs, floor).confirmed() if terms.reduce else None
-    if confirmed and _is_below(at_best_feeds(confirmed), floor):
+    if terms.reduce and (obstacle := _obstacle_to_sale(inputs, floor)):
+        problems.append(obstacle)
+    elif terms.reduce:
         problems += _reduce_unless_busy(connection, step, inputs, report, is_unmined=is_unmined)
         inputs = read_statement(connection, with_requests=False)
-    elif terms.reduce:
-        problems.append("nothing is reduced, because no second source confirms that health")
     lowest = at_best_feeds(inputs.lowest())
     if not _is_below(lowest, floor):
         return "", inputs
@@ -473,9 +486,8 @@ def _reduce(
     }
     if stalled and not markets:
         return []
-    raised = _for_a_sale(inputs, step.terms.floor_ppm)
-    readings = [at_best_feeds(reading) for reading in raised.readings or (raised,)]
-    low = [reading for reading in readings if _is_below(reading, step.terms.floor_ppm)]
+    readings = inputs.readings or (inputs,)
+    low = [at_best_feeds(one) for one in readings if _calls_for_sale(one, step.terms.floor_ppm)]
     is_final = cache(partial(changes_are_final, connection, inputs))
     plans = [_plan(reading, markets, step.terms.target_ppm, is_final) for reading in low]
     needed = min(2, len(readings))
