@@ -144,7 +144,7 @@ class Checker:
             > limits.exposure_usd * USD,
             "spare": world.balance(other) < kept + SMALL,
             "bridge transfer": is_stuck or (world.circle.is_down and bool(unfinished)),
-            "gas": lacks_gas,
+            "insufficient funds": lacks_gas,
             "deadline": is_probing,
         }
         return {word for word, holds in obstacles.items() if holds}
