@@ -2,7 +2,7 @@
 
 `PYTHONPATH=. python scripts/benches/campaign.py [MOVES [FIRST_SEED [COMMIT]]]`. With a commit it
 plays that release's contracts under rule set 1, and must find the known kinds of defect.
-Without arguments it first checks the general (_properties.py) and economic properties
+Without arguments, a second process checks the general (_properties.py) and economic properties
 (_economy.py, _one_feed.py).
 """
 
@@ -10,6 +10,7 @@ import argparse
 import sys
 import time
 from collections import Counter
+from multiprocessing import get_context
 
 from keeper.settings.rules import RULE_SETS
 from scripts.benches import _economy, _one_feed, _properties
@@ -29,6 +30,13 @@ def parse() -> argparse.Namespace:
     parser.add_argument("commit", nargs="?", default="")
     parser.add_argument("--seed", type=int, default=0, help="the first seed of a whole run")
     return parser.parse_args()
+
+
+def check_properties() -> None:
+    """Print the figures of the general and the economic properties."""
+    _properties.main()
+    _economy.main()
+    _one_feed.main()
 
 
 def main(moves: int, seed: int, commit: str) -> None:
@@ -69,8 +77,12 @@ def main(moves: int, seed: int, commit: str) -> None:
 
 if __name__ == "__main__":
     options = parse()
+    properties = get_context("fork").Process(target=check_properties)
     if options.moves is None:
-        _properties.main()
-        _economy.main()
-        _one_feed.main()
-    main(options.moves or MOVES, options.first_seed or options.seed, options.commit)
+        properties.start()
+    try:
+        main(options.moves or MOVES, options.first_seed or options.seed, options.commit)
+    finally:
+        if options.moves is None:
+            properties.join()
+    sys.exit(1 if properties.exitcode else 0)
