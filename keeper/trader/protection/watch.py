@@ -476,7 +476,7 @@ def _reduce(
     """Execute the next step of a reduction, and return what keeps it from reaching the target.
 
     It leaves out the positions that have a stalled order. Of each position it closes no more than
-    two readings ask for, so that one keeper cannot enlarge a sale.
+    two readings ask for, so that one keeper cannot enlarge a sale beyond that of the chains alone.
     """
     stalled = {(queue.chain, market) for queue in queues for market in queue.stalled}
     markets = {
