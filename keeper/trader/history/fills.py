@@ -84,7 +84,7 @@ class ProfitTotals:
         trades_uusd: the realised results with funding, after trading fees.
         discount_uusd: the cost of paying with other tokens than dollars.
         borrowing_fee_uusd: None for an account that has lent. It includes the keepers' corrections
-            of a liquidation, such as the debt from an outvoted feed.
+            of a liquidation, and a token's change in price between a payment's decision and block.
         pools_uusd: a lender's result from its loans, after that fee; None for other accounts.
         lent_uusd: the present value of the loans.
         profit_uusd: the trades and the pools' result, less the discount, the fee and the charges.

@@ -224,7 +224,8 @@ def _total_rows(totals: ProfitTotals) -> list[tuple[str, str]]:
     rows = [("trades, after their fees", dollars(totals.trades_uusd) + spread)]
     if totals.borrowing_fee_uusd is not None:
         charges = " and keepers' charges for liquidations" if totals.may_include_charges else ""
-        rows.append((f"borrowing fee{charges}", dollars(-totals.borrowing_fee_uusd)))
+        prices = ", with price changes of the tokens that paid" if totals.discount_uusd else ""
+        rows.append((f"borrowing fee{charges}{prices}", dollars(-totals.borrowing_fee_uusd)))
     if totals.expected_charges_uusd:
         rows.append(("expected charges for liquidations", dollars(-totals.expected_charges_uusd)))
     if totals.pools_uusd is not None:

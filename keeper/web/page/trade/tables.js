@@ -22,9 +22,11 @@ const change = (amount, decimals) =>
 function totalsText({ totals, totals_unknown: unknown }) {
   if (!totals) return unknown && `the totals are unknown: ${unknown}.`;
   const charges = totals.may_include_charges ? " and keepers' charges for liquidations" : "";
+  const prices = totals.discount_uusd ? ", with price changes of the tokens that paid," : "";
   const parts = [
     `trades ${usd(totals.trades_uusd)}${totals.spread_uusd ? ` after a spread of ${usd(totals.spread_uusd)}` : ""}`,
-    totals.borrowing_fee_uusd && `borrowing fee${charges} ${usd(-totals.borrowing_fee_uusd)}`,
+    totals.borrowing_fee_uusd &&
+      `borrowing fee${charges}${prices} ${usd(-totals.borrowing_fee_uusd)}`,
     totals.expected_charges_uusd &&
       `expected charges for liquidations ${usd(-totals.expected_charges_uusd)}`,
     totals.pools_uusd && `loans after the borrowing fee and any charges ${usd(totals.pools_uusd)}`,
