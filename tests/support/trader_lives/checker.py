@@ -30,6 +30,7 @@ from keeper.contracts.records.perps import (
 )
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.devnet.results import EXECUTED_TOPIC
+from keeper.margin.breaker import GLOBAL_SCOPE, RestrictedAction
 from keeper.snapshot.clearing import pool_credit
 from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.decisions import Context
@@ -42,11 +43,15 @@ HEALTH_TOLERANCE = 0.01
 SUM_TOLERANCE_UUSD = PPM
 PRICE_TOLERANCE = 0.002
 """Of the WETH that has paid or was paid: the client values it at a feed's price of that time."""
+PAYMENT_S = range(0, 61, 4)
+"""The ages that a payment's price can have when it is mined: a feed's delay, views and a block."""
 UNKNOWN_KEYS = ("unknown", "cover_unknown", "keepers_health_unknown", "unread_chains")
 _CENTS = {"USDC": 10**4, "WETH": 10**13}
 """The budget of a `protect` that is only asked for its verdict. Such a deposit is no change."""
 _ABOUT_TRIGGERS = re.compile("stop loss|take profit|the stops")
 """Such a warning does not excuse a wrong health."""
+_HELD_BACK = "keepers do not serve the request: "
+"""A command that times out with this reason leaves its intent open."""
 _TRANSFER = keccak(b"Transfer(address,address,uint256)")
 
 
@@ -228,7 +233,25 @@ class Checker:
         profit = sum(leg["quote_uusd"] for leg in legs) + sum((await self.lent()).values())
         basis = await self._world.ask(f"/account?id={hex_of(account)}&full=1")
         profit += sum(row.get("omitted_uusd", 0) for row in (basis or {}).get("cut", ()))
-        in_ether = 0
+        transfers = list(self._transfers())
+        in_ether = sum(abs(value) for value, ether_time in transfers if ether_time)
+        return profit + sum(value for value, _ in transfers), in_ether
+
+    def price_drift(self) -> int:
+        """Return the µUSD by which payments in WETH changed in value while keepers made them.
+
+        No chain shows the price at which keepers decide a payment.
+        """
+        price_at = self._world.price_at
+        return sum(
+            int(abs(value) * max(abs(price_at(at - s) / price_at(at) - 1) for s in PAYMENT_S))
+            for value, at in self._transfers()
+            if at
+        )
+
+    def _transfers(self) -> Iterator[tuple[int, float]]:
+        """Yield the signed µUSD of each final payment and payout, with its time if it is WETH."""
+        account = self._owner.account
         for chain in self._world.chains.values():
             for log in chain.logs(self._contract(chain.id, "Vault"), GIVEN_TOPIC):
                 data, block = bytes.fromhex(log["data"][2:]), int(log["blockNumber"], 16)
@@ -237,10 +260,10 @@ class Checker:
                 if not sign or not any(source) or block > chain.final_block:
                     continue
                 if data[76:96] == self._token("WETH"):
-                    value = int(value * self._world.price_at(chain.times[block]) / 10**12)
-                    in_ether += value
-                profit += sign * value
-        return profit, in_ether
+                    at = chain.times[block]
+                    yield sign * int(value * self._world.price_at(at) / 10**12), at
+                else:
+                    yield sign * value, 0
 
     # ------------------------------------------------------------------ the properties
 
@@ -271,8 +294,15 @@ class Checker:
         self.outcome.requests += 1
         self.note(str(attempt))
         has_ended = attempt.state in ("completed", "refused", "failed", "refunded")
+        has_ended |= _HELD_BACK in attempt.reason and self._is_credit_slowed()
         is_explained = attempt.state == "completed" or attempt.reason
         self.require(has_ended and is_explained, "Advice", f"no effect and no reason: {attempt}")
+
+    def _is_credit_slowed(self) -> bool:
+        """Return whether a breaker does that, as one large position causes on rule set 4."""
+        getter = "grades(bytes32,uint8)", GLOBAL_SCOPE, int(RestrictedAction.INCREASE)
+        chains = self._world.chains
+        return any(chains[at].read(self._contract(at, "Breaker"), *getter) for at in VENUES)
 
     def check_effect(self, attempt: Attempt, has_effect: object) -> None:
         """Judge a request that has returned."""
@@ -280,10 +310,12 @@ class Checker:
         is_true = has_effect or attempt.state != "completed"
         self.require(is_true, "Safety", f"the effect does not exist: {attempt}")
 
-    def check_amount(self, name: str, shown: int | None, truth: int, in_ether: int) -> None:
-        """Require a dollar figure within a dollar, and within a feed's error for WETH."""
+    def check_amount(
+        self, name: str, shown: int | None, truth: int, in_ether: int, drift: int = 0
+    ) -> None:
+        """Require a dollar figure within a dollar, a feed's error for WETH, and a stated drift."""
         is_near = shown is not None and (
-            abs(shown - truth) <= SUM_TOLERANCE_UUSD + PRICE_TOLERANCE * in_ether
+            abs(shown - truth) <= SUM_TOLERANCE_UUSD + PRICE_TOLERANCE * in_ether + drift
         )
         figure = "unknown" if shown is None else f"${shown / PPM:,.2f}"
         self.require(is_near, "Sum", f"{name} is {figure}, and truly ${truth / PPM:,.2f}")

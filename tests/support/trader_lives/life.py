@@ -251,7 +251,9 @@ class Life:
             if totals and fee is None:
                 self.checker.require(False, "Sum", f"the totals lack the borrowing fee: {totals}")
             elif not (self.checker.liquidations() and totals.get("may_include_charges", True)):
-                self.checker.check_amount("the history's borrowing fee", fee, truth, in_ether)
+                drift = self.checker.price_drift() if totals.get("discount_uusd") else 0
+                name = "the history's borrowing fee"
+                self.checker.check_amount(name, fee, truth, in_ether, drift)
 
     async def crash(self) -> None:
         """Protect the account while the price moves against it by 6 %."""
@@ -610,7 +612,7 @@ class Life:
             await self.world.skip()
         health = await self.checker.health()
         if health is not None:
-            self.watcher.compare_final(health)
+            await self.watcher.compare_final(health)
             # A loss that keepers collect in coins raises the health, by the coins' haircut.
             state = self.checker.changes(), self.world.price, await self._satoshis()
             for source, health_ppm in promised.items() if state == self._promised_at else ():

@@ -276,7 +276,7 @@ class Untidy:
             await trio.sleep(FINAL_S)
         self._life.watcher.is_eager = False
         health = await checker.health()
-        return self._life.watcher.compare_final(health) if health else []
+        return await self._life.watcher.compare_final(health) if health else []
 
     async def retire(self) -> None:
         """Stop a venue's feed for days, until its positions are wound down."""

@@ -6,7 +6,7 @@ health_ppm           against the member's health once those changes are final, a
 
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -132,8 +132,13 @@ class Watcher:
                 bounds = *truths, final / PPM, max(truths) * _opening_factor(reading)
                 self._compare("the page's keepers_health_ppm", reading, shown, *bounds)
 
-    def compare_final(self, health: float) -> list[tuple[Reading, float]]:
-        """Judge the readings that promised the member's present health; return their errors."""
+    async def compare_final(self, health: float) -> list[tuple[Reading, float]]:
+        """Judge the readings that promised the member's present health; return their errors.
+
+        A loss that keepers have collected since in ether or coins has raised that health by the
+        haircut, so such a reading only must not be higher.
+        """
+        legs = (await self._checker.sealed())["legs"]
         changes, price, unfinal = self._state()
         due = [
             one
@@ -142,7 +147,8 @@ class Watcher:
         ]
         self._unfinal = [one for one in self._unfinal if one.changes > changes - unfinal]
         for one in due:
-            self._compare("the page's health_ppm", one, one.shown["health_ppm"], health)
+            truths = (0, health) if _has_paid_since(one, legs) else (health,)
+            self._compare("the page's health_ppm", one, one.shown["health_ppm"], *truths)
         return [(one, (one.shown["health_ppm"] or 0) / PPM / health - 1) for one in due]
 
     def _compare(self, name: str, reading: Reading, shown: int | None, *truths: float) -> None:
@@ -151,6 +157,16 @@ class Watcher:
         else:
             source = f"{name} of {(clock.now() - reading.time) / 60:.1f} min ago"
             self._checker.compare_health(source, shown, *truths)
+
+
+def _has_paid_since(reading: Reading, legs: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether the member's legs hold less ether or fewer coins than a reading."""
+    rows = (*reading.shown["balances"], *reading.shown["coins"])
+    return any(
+        sum(leg["size"] for leg in legs if leg["market"] == token)
+        < sum(row["deposited"] for row in rows if row["token"] == token) * (1 - SAME_PRICE)
+        for token in ("WETH", "BTC")
+    )
 
 
 def _has_one_change(reading: Reading) -> bool:
