@@ -31,6 +31,7 @@ from keeper.snapshot.objects import (
     CoinPayment,
     CutBalance,
     CutChain,
+    FundingIndex,
     LockedLeg,
 )
 from keeper.snapshot.outcomes import RecentOutcomes
@@ -100,7 +101,16 @@ def account_basis(
         coin_payments=[row.json() for row in coin_payments(context.network, states, account)],
         charges=[row.json() for row in _charges(context, states.get("award", b""), account)],
         flow_legs=[row.json() for row in _locked_trades(context).get(account, ())],
+        funding=[row.json() for row in _funding_indices(context, account)],
     ).json()
+
+
+def _funding_indices(context: Context, account: bytes) -> Iterator[FundingIndex]:
+    indices = context.engine.marks.funding
+    for leg in context.legs.get(account, ()):
+        if leg.kind is LegKind.PERP and leg.size:
+            index = indices.get((leg.chain, leg.venue, leg.market), leg.funding)
+            yield FundingIndex(leg.chain, symbol_text(leg.market), index)
 
 
 def _charges(context: Context, state: bytes, account: bytes) -> Iterator[AwardCharge]:

@@ -164,6 +164,14 @@ class LockedLeg(ApiObject):
     event: str  # the data of its `Prepared` event, by which the escrow can confirm it
 
 
+class FundingIndex(ApiObject):
+    """A market's funding index at the cut. A venue whose feed is stale does not return it."""
+
+    chain: int  # the chain ID
+    market: str  # the market's symbol
+    index: int  # in the unit of a leg's `funding`
+
+
 class AccountBasis(ApiObject):
     """The further keys of a `SealedAccount` with `full=1`, which a trader's client builds on."""
 
@@ -178,6 +186,7 @@ class AccountBasis(ApiObject):
     coin_payments: list[Json[CoinPayment]]  # by chain
     charges: list[Json[AwardCharge]]  # oldest first, from rule set 6 on
     flow_legs: list[Json[LockedLeg]]  # at most 16
+    funding: list[Json[FundingIndex]]  # one for each position
 
 
 class AccountDuties(ApiObject):

@@ -15,10 +15,19 @@ from keeper.common.units import symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.cover import CoverLevel
+from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.objects import AccountPool, AccountRequest, CutBalance, CutChain, QueuePlace
+from keeper.snapshot.objects import (
+    AccountPool,
+    AccountRequest,
+    CutBalance,
+    CutChain,
+    FundingIndex,
+    QueuePlace,
+)
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader import Client
+from keeper.trader.account import state as account_state
 from keeper.trader.account import unpaid_gains
 from keeper.trader.account.final_state import read_final
 from keeper.trader.account.state import read_newest
@@ -169,6 +178,43 @@ def test_the_allowance_for_a_gain_does_not_make_a_sale_too_small(net, trader, mo
     level = f"{2 * client.show().health_ppm / USD:.2f}"
     protect(client, level, reduce=True)
     assert client.show().health_ppm > float(level) * USD
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_the_funding_at_a_stale_feed_comes_from_the_keepers_or_is_unknown(net, trader, is_listed):
+    client, keeper = net
+    for chain in (VENUE, OTHER_VENUE):
+        client.connection.request(chain, "evm_increaseTime", 2 * 86_400)
+    keeper.publish(OTHER_VENUE, 3_000)
+    finalize(client, VENUE, OTHER_VENUE)
+    answer = sealed(client)
+    (position,) = (leg for leg in answer["legs"] if leg["size"] and leg["kind"] == "perp")
+    index = position["funding"] + 25 * USD * FUNDING_UNIT // ETH
+    if is_listed:
+        answer["funding"] = [FundingIndex(VENUE, "ETH-USD", index).json()]
+    state = trader(first=answer, second=answer).show()
+    assert state.positions[0].funding_uusd == (-100 * USD if is_listed else 0)
+    assert ("feed is stale" in state.unknown.get("debts", "")) != is_listed
+
+
+def test_a_position_that_closes_while_the_account_is_read_is_shown_as_closed(trader, monkeypatch):
+    client = trader()
+    link, read_venue = client.connection, account_state.read_venue
+    earlier = {
+        name: [read_venue(link, link.chain(VENUE), name, link.account)]
+        for name in ("credit", "realised")
+    }
+    client.order("ETH-USD", 4, chain=VENUE, close=True)
+    closed = client.show()
+
+    def read_across_the_fill(connection, chain, function, *args):
+        if chain.id == VENUE and earlier.get(function):
+            return earlier[function].pop()
+        return read_venue(connection, chain, function, *args)
+
+    monkeypatch.setattr(account_state, "read_venue", read_across_the_fill)
+    state = client.show()
+    assert (state.positions, state.equity_uusd) == ((), closed.equity_uusd)
 
 
 def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net, trader):

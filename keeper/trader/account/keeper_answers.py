@@ -30,6 +30,7 @@ from keeper.snapshot.objects import (
     CoinPayment,
     CutBalance,
     CutChain,
+    FundingIndex,
     LockedLeg,
     QueuePlace,
 )
@@ -101,6 +102,7 @@ class _Answer(msgspec.Struct):
     coin_payments: tuple[CoinPayment, ...] = ()
     charges: tuple[AwardCharge, ...] = ()
     flow_legs: tuple[LockedLeg, ...] | None = None
+    funding: tuple[FundingIndex, ...] = ()
     watches_triggers: frozenset[int] = frozenset()
 
 
@@ -270,6 +272,8 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
     numbers = [row.amount for row in answer.balances] + [row.amount for row in answer.requests]
     if not all(0 <= number < 2**256 for number in numbers):
         raise ValueError("an amount is impossible")
+    if any(abs(row.index) > MAX_LEG for row in answer.funding):
+        raise ValueError("a funding index is impossible")
     return replace(
         sealed,
         cut={chain.id: blocks[chain.id].number for chain in connection.chains},
@@ -289,6 +293,7 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         coin_payments=answer.coin_payments,
         charges=checked_charges(connection.spec, answer.charges),
         flow_legs=locked_legs(connection.spec, answer.flow_legs),
+        funding={(row.chain, symbol(row.market)): row.index for row in answer.funding},
         trigger_chains=answer.watches_triggers,
     )
 

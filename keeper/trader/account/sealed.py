@@ -84,6 +84,7 @@ class SealedState:
         requests: None if the source does not list them.
         charges: the open awards whose execution keepers will charge for.
         flow_legs: the account's locked legs of flows; None if the source does not list them.
+        funding: the funding index by chain and market, where the source knows it.
         trigger_chains: the chains whose triggers this keeper says that it fires.
     """
 
@@ -107,6 +108,7 @@ class SealedState:
     warnings: tuple[str, ...] = ()
     charges: tuple[AwardCharge, ...] = ()
     flow_legs: tuple[EscrowedLeg, ...] | None = None
+    funding: Mapping[tuple[int, bytes], int] = field(default_factory=dict)
     trigger_chains: frozenset[int] = field(default=frozenset(), compare=False)
 
     @property

@@ -261,6 +261,7 @@ class Newest:
         feeds: the comparison of each market's and token's feeds.
         heads: each chain's newest block before the account was read.
         ages: the usual age of each chain's final block, with which the margin of a credit grows.
+        funding: the funding index of each position's market, unless its feed is stale.
         credits, needed_credits: the unexpired limits in µUSD, and the parts that positions and
             pending trades need.
         credit_nonces: the last request for credit that each venue shows as answered.
@@ -413,24 +414,27 @@ def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None
         for at, market in enumerate(markets)
         if held_markets >> at & 1  # one bit for each market with a position
     ]
+    if None in positions:
+        (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
     state = newest.state
     newest.state = replace(
-        state, venues=(*state.venues, venue), positions=(*state.positions, *positions)
+        state, venues=(*state.venues, venue), positions=(*state.positions, *filter(None, positions))
     )
 
 
 def _add_position(
     connection: Connection, chain: ChainSpec, market: bytes, place: int, newest: Newest
-) -> PerpPosition:
+) -> PerpPosition | None:
+    """Add a position's leg. Return None if it has been closed since the venue listed it."""
     # `quote` is the position's µUSD balance, and `index` its last funding index.
     ((size, quote, index),) = read_venue(connection, chain, "position", connection.account, market)
+    if not size:
+        return None
     ((_, feed, _, decimals, _, _, fee_ppm, *_),) = read_venue(connection, chain, "market", market)
-    try:
-        (current,) = read_venue(connection, chain, "funding_index", market)
-    except RefusedError:  # the feed is stale
-        current = index
     venue = connection.address(chain, "Perps")
-    newest.funding[chain.id, venue, market] = current
+    with suppress(RefusedError):
+        (current,) = read_venue(connection, chain, "funding_index", market)
+        newest.funding[chain.id, venue, market] = current
     newest.legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
     price = newest.prices.get(market, 0)
     profit = size * price // 10 ** (decimals + 2) + quote if price else 0

@@ -19,7 +19,7 @@ from msgspec.structs import replace as with_fields
 
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import LegKind
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import ChainSpec
@@ -43,7 +43,7 @@ from keeper.trader.account.recent import (
     unsettled,
 )
 from keeper.trader.account.sealed import Missing as Missing
-from keeper.trader.account.sealed import SealedState, balance_key
+from keeper.trader.account.sealed import SealedState, balance_key, positions_among
 from keeper.trader.account.state import Newest, read_newest
 from keeper.trader.account.unsent import unsent_openings
 from keeper.trader.connection.reader import LOG_SPAN
@@ -161,6 +161,8 @@ def continued(
     changes = balance_changes(chains, newest, sealed, events)
     if not changes.is_explained and any(leg.quote and not leg.size for leg in sealed.legs):
         unknown[Missing.DEBTS] = "the endpoint's events do not show whether they have been paid"
+    if cause := _unknown_funding(newest, sealed):
+        unknown.setdefault(Missing.DEBTS, cause)
     engine = Engine(_marks(newest, sealed))
     coins = [
         leg
@@ -217,10 +219,24 @@ def _is_unread(chain: ChainSpec, sealed: SealedState, events: Events) -> bool:
     return (events[chain.id].unread or 0) > sealed.cut[chain.id]
 
 
+def _unknown_funding(newest: Newest, sealed: SealedState) -> str:
+    """Return why a position's funding is unknown, or an empty text."""
+    for leg in sorted(positions_among(newest.legs) & sealed.positions, key=lambda leg: leg.key):
+        is_read = (leg.chain, leg.venue, leg.market) in newest.funding
+        if not is_read and (leg.chain, leg.market) not in sealed.funding:
+            market = f"{symbol_text(leg.market)} on chain {leg.chain}"
+            return f"the funding of {market} cannot be read while its feed is stale"
+    return ""
+
+
 def _marks(newest: Newest, sealed: SealedState) -> Marks:
-    # A position that is closed at the head has no newest funding index.
-    positions = (leg for leg in sealed.legs if leg.size and leg.kind is LegKind.PERP)
-    funding = {(leg.chain, leg.venue, leg.market): leg.funding for leg in positions}
+    # A position has no newest funding index if it is closed at the head, or its feed is stale.
+    funding = {
+        (leg.chain, leg.venue, leg.market): sealed.funding.get((leg.chain, leg.market), leg.funding)
+        for leg in sealed.positions
+    }
+    for leg in positions_among(newest.legs) - sealed.positions:
+        funding[leg.chain, leg.venue, leg.market] = leg.funding
     return Marks(
         newest.prices,
         {**funding, **newest.funding},
