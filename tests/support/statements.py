@@ -79,6 +79,7 @@ def statement_of(
         vaults={chain: [address(chain, "Vault")] for chain in (A, B)},
         venues=[(chain, address(chain, "Perps")) for chain in (A, B)],
         legs=list(newest),
+        funding={(leg.chain, leg.venue, leg.market): leg.funding for leg in newest},
         realised={B: realised * USD},
     )
     legs = tuple(newest if final is None else final)

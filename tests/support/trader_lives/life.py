@@ -10,6 +10,7 @@ import trio
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
 from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.snapshot.outcomes import Refusal
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit
@@ -359,11 +360,7 @@ class Life:
         for venue in await checker.lent() | await checker.lent("joining_uusd"):
             await self._leave(venue)
         await self.finish_requests()
-        for venue in [venue for venue, market in checker.sizes() if market == SECOND_MARKET]:
-            async with self.trading():
-                fields = {"market": SECOND_MARKET, "chain": venue, "side": "close", "size": "100%"}
-                attempt = await self.owner.press("trade", **fields)
-            checker.check_effect(attempt, not checker.position(venue, SECOND_MARKET))
+        await self._close_second_market()
         await trio.sleep(MAX_DELAY_S + TICK_S)  # each feed follows the last move before `show`
         await self.settle()
         shown = shown_profit(await self.owner.show(), await self.owner.history())
@@ -389,6 +386,14 @@ class Life:
             if is_comparable:
                 profit += funding + checker.borrowing_fees - fees  # they have accrued since
                 checker.check_amount("the profit before the close", shown, profit, in_ether)
+
+    async def _close_second_market(self) -> None:
+        checker = self.checker
+        for venue in [venue for venue, market in checker.sizes() if market == SECOND_MARKET]:
+            async with self.trading():
+                fields = {"market": SECOND_MARKET, "chain": venue, "side": "close", "size": "100%"}
+                attempt = await self.owner.press("trade", **fields)
+            checker.check_effect(attempt, not checker.position(venue, SECOND_MARKET))
 
     async def _close_all(self) -> bool:
         """Close on quiet feeds. Return whether each position needed one order, and no new round."""
@@ -584,15 +589,25 @@ class Life:
         with trio.move_on_after(SENT_S):
             await returned.wait()
 
-    async def finish_requests(self) -> None:
+    async def _await_requests(self) -> None:
         idle_rounds = 0
-        while idle_rounds < MAX_ROUNDS:
-            if not self.watcher.open_requests:
-                return
+        while idle_rounds < MAX_ROUNDS and self.watcher.open_requests:
             changes = self.checker.changes()
             await self.world.skip(3 * HOUR_S if idle_rounds else 0)  # a vault delays large amounts
             await trio.sleep(SENT_S / 2)
             idle_rounds = idle_rounds + 1 if changes == self.checker.changes() else 0
+
+    async def finish_requests(self) -> None:
+        """Wait for the open requests. Close the positions if `show` says that they prevent one."""
+        await self._await_requests()
+        if not self.watcher.open_requests:
+            return
+        reasons = [row["reason"] for row in (await self.owner.show())["requests"]]
+        if Refusal.NOT_FREE in reasons and self.checker.sizes():
+            self.checker.note("the positions need the collateral of a withdrawal")
+            await self._close_second_market()
+            await self._close_all()
+            await self._await_requests()
         intents = await self.owner.use(lambda client: client.intents())
         waiting = "; ".join(str(one) for one in intents if one.state not in FINAL_STATES)
         if self.watcher.open_requests:
