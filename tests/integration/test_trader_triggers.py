@@ -177,6 +177,18 @@ def test_a_stop_that_is_too_small_for_its_gas_is_shown_with_that_problem(net, sa
         assert costly in text
 
 
+def test_a_preview_does_not_count_a_close_that_is_too_small_for_its_gas(net):
+    client, keeper = net
+    client.order("ETH-USD", "0.004", chain=VENUE, take=3_010)
+    for _ in range(2):
+        keeper.publish(VENUE, 3_020)
+    before = client.preview("ETH-USD", "0.004", chain=OTHER_VENUE)
+    keeper.fire(VENUE, slot=1)
+    after = client.preview("ETH-USD", "0.004", chain=OTHER_VENUE)
+    assert [trade.placed_by for trade in after.pending] == ["trigger"]
+    assert after.health_ppm == pytest.approx(before.health_ppm, rel=0.001)
+
+
 def test_show_tells_how_far_a_stop_has_got(net, said):
     client, keeper = net
     client.order("ETH-USD", 1, chain=VENUE, stop=2_950)

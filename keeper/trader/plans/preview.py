@@ -31,6 +31,7 @@ from keeper.trader.intents.steps import (
 )
 from keeper.trader.vault.balances import largest_balance
 from keeper.trader.venue import perps
+from keeper.trader.venue.trigger_limits import is_left_unfilled
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,8 +111,12 @@ def _preview(
     chain = market.chain
     name = symbol(market.name)
     inputs = read_statement(connection)
+    elsewhere = (trade for trade in inputs.state.pending if trade.chain != chain.id)
+    left = [trade for trade in elsewhere if is_left_unfilled(connection, inputs, trade)]
     # Orders are filled in their turn, and a flow's locked legs only a finality period later.
-    before = inputs.after_requests({RequestKind.LEND}).after_pending(lambda trade: not trade.flow)
+    before = inputs.after_requests({RequestKind.LEND}).after_pending(
+        lambda trade: not (trade.flow or trade in left)
+    )
     held, quote, credit = before.position(chain.id, market.name), None, None
     queue_s = fill_s(connection, chain) if _has_orders(inputs, chain.id) else 0
     if close:
@@ -134,7 +139,9 @@ def _preview(
     loss = fees - _result(market, held, -size if close else closed)
     size = sum(orders)
     cost = market.notional(size) * (1 if size > 0 else -1) + fees
-    after = before.after_fill(chain.id, market.name, size, cost).after_pending()
+    after = before.after_fill(chain.id, market.name, size, cost).after_pending(
+        lambda trade: trade not in left
+    )
     margin = None if Missing.COINS in after.unknown else after.margin()
     price = _liquidation_price(after, name) if held.size + size else None
     stop = stop_warning(connection, chain, market.name) if close or closed else ""

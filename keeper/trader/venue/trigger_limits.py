@@ -4,8 +4,10 @@ from dataclasses import dataclass
 
 from keeper.chain.evm import codec
 from keeper.common.amounts import dollars
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, symbol
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, symbol
 from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT, gas_cap_uusd
+from keeper.trader.account.state import PendingTrade
+from keeper.trader.account.statement import Statement
 from keeper.trader.account.triggers import PositionTrigger
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue.trigger_outlook import TriggerOutlook
@@ -35,19 +37,31 @@ def limit_of(
     connection: Connection, outlook: TriggerOutlook, trigger: PositionTrigger
 ) -> TriggerLimit:
     """Compare the keepers' cap on a trigger's gas with its chain's present gas price."""
-    closed_uusd = outlook.closed_uusd(trigger)
+    return _limit(connection, outlook.statement, trigger.chain, outlook.closed_uusd(trigger))
+
+
+def is_left_unfilled(connection: Connection, statement: Statement, trade: PendingTrade) -> bool:
+    """Return whether a trade is a fired trigger's order that keepers do not fill now."""
+    return trade.placed_by == "trigger" and bool(
+        _limit(connection, statement, trade.chain, trade.notional_uusd).problem
+    )
+
+
+def _limit(
+    connection: Connection, statement: Statement, chain: ChainId, closed_uusd: int
+) -> TriggerLimit:
     if closed_uusd < DUST_UUSD:
         least = dollars(DUST_UUSD)
         return TriggerLimit(
             f"is not watched: keepers fire no trigger that closes less than {least}"
         )
-    prices = outlook.statement.newest.prices
+    prices = statement.newest.prices
     native_e8 = next((prices[name] for name in _NATIVE_MARKETS if prices.get(name)), 0)
     if not native_e8:
         return TriggerLimit()
-    gas = FILL_GAS[outlook.statement.heads[trigger.chain].amsterdam] * GAS_LIMIT_PERCENT // 100
+    gas = FILL_GAS[statement.heads[chain].amsterdam] * GAS_LIMIT_PERCENT // 100
     most = gas_cap_uusd(closed_uusd) * WEI_PRICE_PER_MICRO_USD // (gas * native_e8)
-    present = connection.request(trigger.chain, "eth_gasPrice", decode=codec.quantity)
+    present = connection.request(chain, "eth_gasPrice", decode=codec.quantity)
     if present <= most:
         return TriggerLimit(max_gas_price_wei=most)
     problem = (
