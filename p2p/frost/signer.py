@@ -416,11 +416,21 @@ class SealSigner:
             effects += new_effects
         return effects
 
+    def _preferred_signers(self, view: int) -> list[int]:
+        """Return the members in the order in which they are asked for a share.
+
+        The order rotates with each round of leaders, so that this member checks everyone's shares.
+        """
+        others = [member for member in self._setup.leaders(view) if member != self.me]
+        size = self._group.max_signers
+        turn = view // size * (size - self._group.min_signers) % max(1, len(others))
+        return [self.me, *others[turn:], *others[:turn]]
+
     def _coordinate(self, view: int) -> list[Effect]:
         """Start coordinating a view, or retry one that timed out."""
         state = self._views[view]
         if state.coordinator is None:
-            first = [Identifier(member + 1) for member in (self.me, *self._setup.leaders(view))]
+            first = [Identifier(member + 1) for member in self._preferred_signers(view)]
             state.coordinator = Coordinator(self._group, state.digest, self._commitments, first)
             state.timeout_s = self._setup.timing.timeout_s
             return self._open_attempt(view, state)

@@ -67,6 +67,17 @@ def test_a_signature_takes_one_round_trip(t: int, n: int) -> None:
     assert {m.attempt for m in requests} == {0}
 
 
+@pytest.mark.parametrize(("t", "n"), SIZES)
+def test_each_member_asks_every_other_for_a_share_within_two_rounds(t: int, n: int) -> None:
+    net = Net(t, n)
+    net.run(0.5)
+    for view in range(n, 3 * n):
+        net.final(view, ROOT)
+        net.run(net.now + 0.5)
+    asked = {(sender, to) for sender, to, message in net.sent if isinstance(message, SignRequest)}
+    assert asked == {(one, other) for one in range(n) for other in range(n) if one != other}
+
+
 def test_many_views_by_rotating_leaders() -> None:
     net = Net(5, 7)
     net.run(0.5)
