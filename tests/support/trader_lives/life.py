@@ -328,7 +328,11 @@ class Life:
             await self._probe(health)
         attempts = [await self._deposit(self.home, "USDC", self.start.size_usd / 20)]
         if len(held := self.checker.positions()) == 1:  # closing one side of a hedge can be unsafe
-            attempts.append(await self.trade(min(held), "close", "20%"))
+            stopped = self.triggers.fills_at(min(held))
+            close = await self.trade(min(held), "close", "20%")
+            # An earlier trigger's order, which keepers have left, may close the position first.
+            if self.checker.positions() or self.triggers.fills_at(min(held)) == stopped:
+                attempts.append(close)
         for attempt in attempts:
             evidence = f"it needs a keeper: {attempt}"
             self.checker.require(attempt.state == "completed", "Recovery", evidence)
