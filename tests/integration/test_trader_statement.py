@@ -197,14 +197,15 @@ def test_the_funding_at_a_stale_feed_comes_from_the_keepers_or_is_unknown(net, t
     assert ("feed is stale" in state.unknown.get("debts", "")) != is_listed
 
 
-def test_a_position_that_closes_while_the_account_is_read_is_shown_as_closed(trader, monkeypatch):
+@pytest.mark.parametrize("size", [4, 1])
+def test_a_close_while_the_account_is_read_counts_with_its_result(trader, monkeypatch, size):
     client = trader()
     link, read_venue = client.connection, account_state.read_venue
     earlier = {
         name: [read_venue(link, link.chain(VENUE), name, link.account)]
         for name in ("credit", "realised")
     }
-    client.order("ETH-USD", 4, chain=VENUE, close=True)
+    client.order("ETH-USD", size, chain=VENUE, close=True)
     closed = client.show()
 
     def read_across_the_fill(connection, chain, function, *args):
@@ -214,7 +215,8 @@ def test_a_position_that_closes_while_the_account_is_read_is_shown_as_closed(tra
 
     monkeypatch.setattr(account_state, "read_venue", read_across_the_fill)
     state = client.show()
-    assert (state.positions, state.equity_uusd) == ((), closed.equity_uusd)
+    assert [held.size for held in state.positions] == ([] if size == 4 else [3 * ETH])
+    assert state.equity_uusd == closed.equity_uusd
 
 
 def test_a_keeper_that_lies_only_about_the_free_collateral_confirms_nothing(net, trader):

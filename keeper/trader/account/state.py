@@ -36,6 +36,8 @@ KEPT_CREDIT_PPM = 50_000
 """A lowered credit stays this far above its use, because the price moves meanwhile."""
 MAX_VAULTS = 8
 """Bound on a chain of successor vaults; each migration takes two weeks."""
+MAX_POSITION_READS = 3
+"""Bound on the reads of a venue's positions, so that a run of fills does not delay a stop loss."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -407,37 +409,50 @@ def _add_venue(connection: Connection, chain: ChainSpec, newest: Newest) -> None
         except RefusedError:  # the feed is stale
             newest.needed_credits[place] = limit
     venue = VenueState(chain.id, limit, expiry, queued)
-    (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
     markets = read_venue(connection, chain, "markets")[0] if held_markets else []
+    held = [market for at, market in enumerate(markets) if held_markets >> at & 1]
+    legs, newest.realised[chain.id] = _legs_and_results(connection, chain, held)
     positions = [
-        _add_position(connection, chain, market, at, newest)
-        for at, market in enumerate(markets)
-        if held_markets >> at & 1  # one bit for each market with a position
+        _add_position(connection, chain, leg, markets.index(leg.market), newest) for leg in legs
     ]
-    if None in positions:
-        (newest.realised[chain.id],) = read_venue(connection, chain, "realised", account)
     state = newest.state
     newest.state = replace(
-        state, venues=(*state.venues, venue), positions=(*state.positions, *filter(None, positions))
+        state, venues=(*state.venues, venue), positions=(*state.positions, *positions)
     )
 
 
+def _legs_and_results(
+    connection: Connection, chain: ChainSpec, markets: Sequence[bytes]
+) -> tuple[list[Leg], int]:
+    """Return the open positions in some markets, and the sum of the results at their venue.
+
+    A close moves a result from its position to the sum, so the positions are read again if the
+    sum has changed meanwhile.
+    """
+    account, venue = connection.account, connection.address(chain, "Perps")
+    (realised,) = read_venue(connection, chain, "realised", account)
+    legs: list[Leg] = []
+    for _ in range(MAX_POSITION_READS if markets else 0):
+        # A position has a size, a balance in µUSD, and the funding index of its last change.
+        rows = {at: read_venue(connection, chain, "position", account, at)[0] for at in markets}
+        legs = [Leg(chain.id, venue, at, LegKind.PERP, *row) for at, row in rows.items() if row[0]]
+        before, (realised,) = realised, read_venue(connection, chain, "realised", account)
+        if realised == before:
+            break
+    return legs, realised
+
+
 def _add_position(
-    connection: Connection, chain: ChainSpec, market: bytes, place: int, newest: Newest
-) -> PerpPosition | None:
-    """Add a position's leg. Return None if it has been closed since the venue listed it."""
-    # `quote` is the position's µUSD balance, and `index` its last funding index.
-    ((size, quote, index),) = read_venue(connection, chain, "position", connection.account, market)
-    if not size:
-        return None
+    connection: Connection, chain: ChainSpec, leg: Leg, place: int, newest: Newest
+) -> PerpPosition:
+    market, size = leg.market, leg.size
     ((_, feed, _, decimals, _, _, fee_ppm, *_),) = read_venue(connection, chain, "market", market)
-    venue = connection.address(chain, "Perps")
     with suppress(RefusedError):
         (current,) = read_venue(connection, chain, "funding_index", market)
-        newest.funding[chain.id, venue, market] = current
-    newest.legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
+        newest.funding[chain.id, connection.address(chain, "Perps"), market] = current
+    newest.legs.append(leg)
     price = newest.prices.get(market, 0)
-    profit = size * price // 10 ** (decimals + 2) + quote if price else 0
+    profit = size * price // 10 ** (decimals + 2) + leg.quote if price else 0
     newest.fees_ppm[chain.id, market] = fee_ppm
     name = symbol_text(market)
     triggers = tuple(read_triggers(connection, chain, connection.account, name, place, size))
