@@ -5,7 +5,7 @@ A filler delivers a cross-chain order for a fee.
 
 import fcntl
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal
@@ -44,6 +44,8 @@ Condition = Literal[
     "refused",  # the client, a contract or the keepers did not serve a step
     "discarded",  # the owner ended the intent
 ]
+Report = Callable[[Condition, str], None]
+"""Saves the step, and records the intent's condition and detail."""
 
 
 class IntentStep(msgspec.Struct):

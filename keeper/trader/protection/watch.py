@@ -10,30 +10,26 @@ Health is equity divided by the maintenance margin requirement.
 
 import math
 import time
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 
 from keeper.common.amounts import dollars
 from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
-from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ceil_div, symbol, symbol_text
-from keeper.flows.deleverage import Reducer
+from keeper.common.units import PPM, ceil_div, symbol
 from keeper.flows.migration import collateral_shortfall
-from keeper.trader.account.closing import changes_are_final, close_risk
+from keeper.trader.account.closing import close_risk
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.logs import AccountLogs
-from keeper.trader.account.markets import Market
-from keeper.trader.account.order_queue import OrderQueue, fill_if_unpaid, fill_oldest, read_queue
+from keeper.trader.account.order_queue import fill_oldest, read_queue
 from keeper.trader.account.sealed import Missing, unknown_text
 from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Statement, read_statement
-from keeper.trader.account.unpaid_gains import with_omitted_gains
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
-from keeper.trader.intents.intent import Condition
+from keeper.trader.intents.intent import Condition, Report
 from keeper.trader.intents.steps import MonitorProgress, MonitorStep
 from keeper.trader.protection.closes import PENDING, close_all, has_unmined_order
 from keeper.trader.protection.fired_stops import FiredStops
@@ -41,6 +37,11 @@ from keeper.trader.protection.hedge_watch import HedgeCheck, HedgeWatch
 from keeper.trader.protection.liquidation_watch import AccountLiquidations
 from keeper.trader.protection.position_watch import PositionWatch
 from keeper.trader.protection.readiness import ActionObstacle, deposit_sources, obstacles
+from keeper.trader.protection.reductions import (
+    is_below,
+    obstacle_to_sale,
+    reduce_unless_busy,
+)
 from keeper.trader.protection.watch_gaps import GapWatch
 from keeper.trader.vault import balances as vault
 from keeper.trader.venue import perps
@@ -55,8 +56,6 @@ STALE_S = 120
 """The time without a current block after which a chain's prices are not trusted."""
 Notification = Callable[[str, str], None]
 """Receives a title and a body. It must not block."""
-Report = Callable[[Condition, str], None]
-"""Saves the step, and records the intent's condition and detail."""
 Problems = dict[Hashable, str]
 """The description of each reason why the account is unprotected, by a key for its cause."""
 
@@ -344,37 +343,6 @@ def _judge_final(inputs: Statement, floor: int) -> tuple[str, str]:
     return "", seen if margin.health_ppm < floor else ""
 
 
-def _is_below(inputs: Statement, floor: int) -> bool:
-    return inputs.state.health_ppm is not None and inputs.state.health_ppm < floor
-
-
-def _with_allowance(reading: Statement, floor: int) -> Statement:
-    """Return a reading with the small gains that it may lack.
-
-    Such a gain delays a sale by at most half of the way from the floor to a liquidation.
-    """
-    requirement = reading.state.requirement_uusd or 0
-    return with_omitted_gains(reading, requirement * (floor - PPM) // (2 * PPM))
-
-
-def _calls_for_sale(reading: Statement, floor: int) -> bool:
-    return _is_below(at_best_feeds(_with_allowance(reading, floor)), floor)
-
-
-def _obstacle_to_sale(inputs: Statement, floor: int) -> str:
-    """Return why no position may be reduced, or an empty text."""
-    raised = tuple(_with_allowance(reading, floor) for reading in inputs.readings)
-    confirmed = replace(_with_allowance(inputs, floor), readings=raised).confirmed()
-    if confirmed and _is_below(at_best_feeds(confirmed), floor):
-        return ""
-    text = "nothing is reduced, because no second source confirms that health"
-    plain = inputs.confirmed()
-    if confirmed and plain and _is_below(at_best_feeds(plain), floor):
-        health = health_text(at_best_feeds(confirmed).state.health_ppm or 0)
-        return f"{text}; with a small unpaid gain that only keepers know, it would be {health}"
-    return text
-
-
 def _round(
     connection: Connection, step: MonitorStep, inputs: Statement, report: Report
 ) -> tuple[str, Statement]:
@@ -385,48 +353,25 @@ def _round(
     terms, floor = step.terms, step.terms.floor_ppm
     if inputs.state.equity_uusd is None:
         return "the health is unknown because a price is missing", inputs
-    if not _is_below(inputs.lowest(), floor) or (floor == PPM and Missing.COINS in inputs.unknown):
+    if not is_below(inputs.lowest(), floor) or (floor == PPM and Missing.COINS in inputs.unknown):
         return "", inputs
     problems = _deposit(connection, step, inputs.lowest(), report)
     # Asked before the account is read, so that an order that is mined meanwhile is seen.
     is_unmined = terms.reduce and has_unmined_order(connection, inputs)
     inputs = read_statement(connection, with_requests=False)
-    if terms.reduce and (obstacle := _obstacle_to_sale(inputs, floor)):
+    if terms.reduce and (obstacle := obstacle_to_sale(inputs, floor)):
         problems.append(obstacle)
     elif terms.reduce:
-        problems += _reduce_unless_busy(connection, step, inputs, report, is_unmined=is_unmined)
+        problems += reduce_unless_busy(connection, step, inputs, report, is_unmined=is_unmined)
         inputs = read_statement(connection, with_requests=False)
     lowest = at_best_feeds(inputs.lowest())
-    if not _is_below(lowest, floor):
+    if not is_below(lowest, floor):
         return "", inputs
     problems = problems or ["the budget or the wallet is exhausted"]
     causes = "; ".join(filter(None, (*problems, unknown_text(inputs.unknown))))
     health = health_text(lowest.state.health_ppm or 0)
     health += " without any bitcoin" if Missing.COINS in inputs.unknown else ""
     return f"the health is {health}: {causes}", inputs
-
-
-def _reduce_unless_busy(
-    connection: Connection,
-    step: MonitorStep,
-    inputs: Statement,
-    report: Report,
-    *,
-    is_unmined: bool,
-) -> list[str]:
-    """Reduce unless an earlier order may still be filled, and return the problems."""
-    busy = [connection.chain(one.chain) for one in inputs.state.venues if one.pending_orders]
-    queues = [read_queue(connection, chain) for chain in busy]
-    problems = [queue.cause for queue in queues if queue.cause]
-    counts = [venue.pending_orders for venue in inputs.state.venues if venue.pending_orders]
-    # An order that was filled since the account was read counts as pending too.
-    if is_unmined or counts != [len(queue.stalled) for queue in queues]:
-        problems.append(PENDING)
-    else:
-        problems += _reduce(connection, step, inputs, queues, report)
-    for chain in () if is_unmined else busy:
-        fill_if_unpaid(connection, chain)
-    return problems
 
 
 def _deposit(
@@ -464,63 +409,3 @@ def _deposit(
             continue
         missing -= value * rate.weight // PPM
     return problems
-
-
-def _reduce(
-    connection: Connection,
-    step: MonitorStep,
-    inputs: Statement,
-    queues: Sequence[OrderQueue],
-    report: Report,
-) -> list[str]:
-    """Execute the next step of a reduction, and return what keeps it from reaching the target.
-
-    It leaves out the positions that have a stalled order. Of each position it closes no more than
-    two readings ask for, so that one keeper cannot enlarge a sale beyond that of the chains alone.
-    """
-    stalled = {(queue.chain, market) for queue in queues for market in queue.stalled}
-    markets = {
-        leg: perps.read_market(connection, connection.chain(leg.chain), symbol_text(leg.market))
-        for leg in inputs.legs
-        if leg.kind is LegKind.PERP and leg.size and (leg.chain, leg.market) not in stalled
-    }
-    if stalled and not markets:
-        return []
-    readings = inputs.readings or (inputs,)
-    low = [at_best_feeds(one) for one in readings if _calls_for_sale(one, step.terms.floor_ppm)]
-    is_final = cache(partial(changes_are_final, connection, inputs))
-    plans = [_plan(reading, markets, step.terms.target_ppm, is_final) for reading in low]
-    needed = min(2, len(readings))
-    plans += [({}, "")] * (needed - len(plans))
-    asked = {leg: sorted(sizes.get(leg, 0) for sizes, _ in plans) for leg in markets}
-    orders = [(markets[leg], sizes[-needed]) for leg, sizes in asked.items() if sizes[-needed]]
-    problems = list(dict.fromkeys(problem for _, problem in plans if problem))
-    if not orders:
-        return problems or ["the sources disagree on the reduction"]
-    if (risk := close_risk(inputs, orders)).is_confirmed and not is_final():
-        return [risk.text]
-    health = max(reading.state.health_ppm or 0 for reading in low)
-    report("acting", f"the health is {health_text(health)}; reducing positions")
-    errors = close_all(connection, orders)
-    step.progress.reductions += len(orders) - len(errors)
-    return problems + errors
-
-
-def _plan(
-    reading: Statement,
-    markets: Mapping[Leg, Market],
-    target: int,
-    is_final: Callable[[], bool],
-) -> tuple[dict[Leg, int], str]:
-    """Return the sizes to close by one reading, and what keeps them from reaching the target."""
-    fees = {(leg.chain, leg.market): market.fee_ppm for leg, market in markets.items()}
-    reducer = Reducer(reading.engine, reading.counted_legs, fees)
-    reduction = reducer.next_step(list(markets), target, is_final=False)
-    if not reduction.reaches_target and is_final():
-        reduction = reducer.next_step(list(markets), target)
-    if reduction.reaches_target:
-        return dict(reduction.closes), ""
-    waits = "the next reduction waits until earlier deposits and trades are final"
-    if reduction.gain <= sum(markets[leg].fill_fee or 0 for leg, _ in reduction.closes):
-        return {}, "no reduction is safe without more collateral" if is_final() else waits
-    return dict(reduction.closes), waits
