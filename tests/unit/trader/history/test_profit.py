@@ -7,6 +7,7 @@ import pytest
 
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.port import BlockRef, Log
+from keeper.cli.trade.account.state_text import print_history
 from keeper.common.errors import UnreachableError
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
@@ -22,7 +23,7 @@ from keeper.settings.network import Feed, Token
 from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import AccountLoan, AccountRequest, AwardCharge
 from keeper.snapshot.outcomes import RequestKind, RequestState
-from keeper.trader import RefusedError, TradeHistory
+from keeper.trader import HistoryEntry, RefusedError, TradeHistory
 from keeper.trader.account.discount import discount_on, payment_text
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.markets import Market
@@ -173,6 +174,22 @@ def test_a_payment_in_ether_is_valued_at_its_time_with_its_discount(history_of, 
     assert (payment.value_uusd, payment.discount_uusd) == (-4_000 * USD, discount * USD)
     assert (totals.discount_uusd, totals.profit_uusd) == (discount * USD, -4_000 * USD)
     assert totals.borrowing_fee_uusd == (300 - discount) * USD
+
+
+@pytest.mark.parametrize("is_paid_in_ether", [True, False])
+def test_the_fee_says_when_it_includes_a_tokens_price_change(history_of, capsys, is_paid_in_ether):
+    chains = Chains()
+    chains.rounds = {1: (1, 4_000 * E8)}
+    token, unit = (ETHER, 10**18) if is_paid_in_ether else (DOLLAR, 4_000 * USD)
+    chains.deposit(1, token, 10 * unit)
+    chains.add(2, (REALISED_TOPIC, b"", -3_700 * USD), chain=B)
+    chains.balance(5, token, 9 * unit)
+    left = ether(9) if is_paid_in_ether else cash(36_000)
+    close = HistoryEntry(B, 2, 200, "", "close", "ETH-USD", 8, realised_uusd=-3_700 * USD)
+    print_history(replace(history_of(chains, sealed(left, realised=-3_700)), entries=(close,)))
+    text = " ".join(capsys.readouterr().out.split())
+    assert "borrowing fee" in text
+    assert ("with price changes of the tokens that paid" in text) == is_paid_in_ether
 
 
 def test_the_gain_of_an_account_that_keepers_omit_is_no_fee(history_of):
