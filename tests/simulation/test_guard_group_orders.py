@@ -299,6 +299,24 @@ async def test_a_sale_from_a_grown_side_waits_for_one_grace_period(autojump_cloc
     assert round(env.size(SHORT)) == -30
 
 
+@pytest.mark.parametrize("long_closed", [4, 1, 0])
+async def test_growth_just_before_a_stop_counts_when_the_owner_then_reduces_both_sides(
+    autojump_clock, env, long_closed
+):
+    binance = await long_on_binance(env, grace_s=15)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.open("ETH", 60)
+        while not alerts(guard):  # noqa: ASYNC110
+            await trio.sleep(1)
+    if long_closed:
+        binance.close("ETH", long_closed)
+    env.exchange.trade(SHORT, "ETH", Decimal(4), Decimal(2_000))
+    async with env.running():
+        await trio.sleep(60)
+    assert (round(binance.size("ETH")), env.size(SHORT)) == (56, -46)
+
+
 async def test_a_forced_fill_does_not_end_the_alert_about_a_withdrawal(autojump_clock, env):
     binance = await coins_on_binance(env)
     async with env.running() as guard:
@@ -792,8 +810,11 @@ async def test_orders_inside_the_band_do_not_renew_the_limit(autojump_clock, env
 
 @pytest.mark.parametrize(
     "seed",
-    [0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456, 8589, 8603, 8646, 8685, 8696, 8936],
-)
+    [
+        0, 4, 6, 9, 1031, 4096, 4138, 8115, 8116, 8400, 8456, 8589, 8603, 8646, 8685, 8696, 8936,
+        10794295279,
+    ],
+)  # fmt: skip
 async def test_no_order_is_uncalled_for_in_an_owners_life(autojump_clock, env, seed):
     verdict = await Life(seed, env.home).live()
     assert verdict.uncalled + verdict.silent + verdict.hidden + verdict.advice_failed == []

@@ -176,6 +176,9 @@ class Causes:
     def _hold(self) -> None:
         """Add to each side what it holds, and note the owner's change."""
         long, short = self.sides = self._with_move(self.sides[0]), self._with_move(self.sides[1])
+        if self._fresh:
+            self._count_seen_growth()
+            self._note_growth()
         excess, net = self.group.excess_ppm, self._owners_change(long) - self._owners_change(short)
         if self._fresh and self.uncounted and net * excess > 0:  # a follower keeps what is left
             self._store(excess_ppm=excess - min(excess, micro(net), key=abs))
@@ -208,6 +211,34 @@ class Causes:
         elif net * self.group.excess_ppm > 0 and not all(losses):  # the first of two steps
             age_s = self._inputs.now_s - self.group.changed_s
             self.keeps_record = age_s <= (self.group.grace_s or 0)
+
+    def _note_growth(self) -> None:
+        """Store a side's growth at its first reading, because the keeper may stop before more."""
+        group, seen = self.group, 0
+        grown = [
+            side
+            for side in self.sides
+            if group.grown_scale(side, self.band) > group.recorded_scale(side)
+        ]
+        if len(grown) == 1:
+            sign = 1 if grown[0].declared > 0 else -1
+            seen = sign * max(micro(grown[0].scale), sign * group.seen_ppm)
+        self._store(seen_ppm=seen)
+
+    def _count_seen_growth(self) -> None:
+        """Record as much of a seen growth as the owner has since closed of both sides.
+
+        The growth may rest on one reading, so it can only make an order smaller.
+        """
+        group = self.group
+        side, other = self.sides if group.seen_ppm > 0 else reversed(self.sides)
+        left = side.scale + self._caused(side)
+        both = min(Decimal(abs(group.seen_ppm)) / PPM - left, self._owners_change(other))
+        if both > 0 and self._exceeds_band(side, both) and left + both > group.recorded_scale(side):
+            own, others = micro(left + both), micro(group.recorded_scale(other))
+            matched, excess = min(own, others), own - others if side.declared > 0 else others - own
+            peak = max(group.peak_ppm, matched)
+            self._store(matched_ppm=matched, peak_ppm=peak, excess_ppm=excess)
 
     def _note_withdrawn(self, scale: Decimal) -> None:
         """Keep an alert after these coins' short is closed, until they return or count as sold."""

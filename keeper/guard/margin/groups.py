@@ -104,6 +104,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         coins: the highest `NetSize.coins` since the long side was last whole; None if unknown.
         withdrawn_ppm: the scale of withdrawn coins whose short is closed, until they return.
         confirmed_sold: the size of the withdrawn coins whose sale `coins` includes.
+        seen_ppm: the highest scale of a side whose growth is not recorded yet; positive if long.
         reduced_ppm, trimmed_s, trimmed_ppm: unused; earlier releases stored them.
     """
 
@@ -132,6 +133,7 @@ class HedgeGroup(msgspec.Struct, frozen=True):
     coins: Decimal | None = None
     withdrawn_ppm: int = 0
     confirmed_sold: Decimal = ZERO
+    seen_ppm: int = 0
 
     @property
     def name(self) -> str:

@@ -61,6 +61,7 @@ ADDED = {
         # All finished orders are counted, and the owner has changed nothing.
         "counted_s": 0, "counted": (), "changed_s": 0, "changed_ppm": 0, "moved_ppm": 0,
         "trimmed_s": 0, "trimmed_ppm": 0, "withdrawn_ppm": 0, "confirmed_sold": 0,
+        "seen_ppm": 0,
         # The first reading of a matched group supplies these.
         "outside": None, "coins": None, "last_price": 0,
     },
