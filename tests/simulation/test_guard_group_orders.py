@@ -317,6 +317,20 @@ async def test_growth_just_before_a_stop_counts_when_the_owner_then_reduces_both
     assert (round(binance.size("ETH")), env.size(SHORT)) == (56, -46)
 
 
+async def test_one_false_reading_of_growth_does_not_hold_back_a_later_order(autojump_clock, env):
+    binance = await long_on_binance(env, grace_s=15)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.open("ETH", 100)
+        while not alerts(guard):  # noqa: ASYNC110
+            await trio.sleep(1)
+    binance.open("ETH", 50)
+    env.exchange.trade(SHORT, "ETH", Decimal(10), Decimal(2_000))
+    async with env.running():
+        await trio.sleep(60)
+    assert (round(binance.size("ETH")), env.size(SHORT)) == (40, -40)
+
+
 async def test_a_forced_fill_does_not_end_the_alert_about_a_withdrawal(autojump_clock, env):
     binance = await coins_on_binance(env)
     async with env.running() as guard:

@@ -228,13 +228,14 @@ class Causes:
     def _count_seen_growth(self) -> None:
         """Record as much of a seen growth as the owner has since closed of both sides.
 
-        The growth may rest on one reading, so it can only make an order smaller.
+        The first reading may have been false, so this is at most the growth that is still there.
         """
         group = self.group
         side, other = self.sides if group.seen_ppm > 0 else reversed(self.sides)
         left = side.scale + self._caused(side)
-        both = min(Decimal(abs(group.seen_ppm)) / PPM - left, self._owners_change(other))
-        if both > 0 and self._exceeds_band(side, both) and left + both > group.recorded_scale(side):
+        growth = group.grown_scale(side, self.band) - group.recorded_scale(side)
+        both = min(Decimal(abs(group.seen_ppm)) / PPM - left, self._owners_change(other), growth)
+        if both > 0 and self._exceeds_band(side, both):
             own, others = micro(left + both), micro(group.recorded_scale(other))
             matched, excess = min(own, others), own - others if side.declared > 0 else others - own
             peak = max(group.peak_ppm, matched)
