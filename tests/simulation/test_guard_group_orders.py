@@ -331,6 +331,21 @@ async def test_one_false_reading_of_growth_does_not_hold_back_a_later_order(auto
     assert (round(binance.size("ETH")), env.size(SHORT)) == (40, -40)
 
 
+async def test_a_withdrawal_keeps_its_size_beside_a_reduction_of_the_short(autojump_clock, env):
+    binance = await coins_on_binance(env, grace_s=15)
+    async with env.running():
+        await trio.sleep(4)
+        env.exchange.trade(SHORT, "ETH", Decimal(-30), Decimal(2_000))
+        await trio.sleep(20)
+    env.exchange.trade(SHORT, "ETH", Decimal(18), Decimal(2_000))
+    binance.wallet["ETH"] -= 20
+    async with env.running() as guard:
+        await trio.sleep(40)
+        env.exchange.deleverage(SHORT, "ETH", 25)
+        await trio.sleep(120)
+        assert "+13 ETH ($26,000) is unhedged" in guard.hedging.statuses[0].text
+
+
 async def test_a_forced_fill_does_not_end_the_alert_about_a_withdrawal(autojump_clock, env):
     binance = await coins_on_binance(env)
     async with env.running() as guard:

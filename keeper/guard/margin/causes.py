@@ -205,7 +205,7 @@ class Causes:
         if not is_changed or self._closing:
             return
         if net > gaps[0].moved and self._caused(short) and self._has_withdrawal(long):
-            self._note_withdrawn(net)
+            self._note_withdrawn(max(net, self.withdrawn / long.declared))
         elif net < 0 and self.withdrawn:  # the owner has closed more than their short
             self._note_withdrawn(self.withdrawn / long.declared)
         elif net * self.group.excess_ppm > 0 and not all(losses):  # the first of two steps
