@@ -6,7 +6,8 @@ import trio
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.calls import BatchCall, contract_address
-from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
+from tests.support.anvil import anvil_binary, chain_of, resend_stuck_transactions  # noqa: F401
+from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil
 
@@ -21,6 +22,23 @@ async def test_a_call_is_estimated_after_its_contract_exists(anvil_binary):  # n
         creation, stored = await sender.send(BatchCall(None, STORING), call)
     assert creation.block < stored.block
     assert stored.gas_used > 40_000
+
+
+async def test_transactions_that_stay_queued_without_a_missing_nonce_are_sent_again(anvil_binary):  # noqa: F811
+    async with chain_of(anvil_binary) as anvil, trio.open_nursery() as nursery:
+        sender, call = BatchSender(anvil.rpc, anvil.chain, mnemonic_key(0)), anvil.rpc.call
+        address = "0x" + sender.address.hex()
+        _, *later = await sender.sign([BatchCall(b"\xb0" * 20, gas=50_000)] * 3)
+        for raw in later:
+            await call("eth_sendRawTransaction", [raw])
+        await call("anvil_setNonce", [address, "0x1"])
+        await anvil.mine()
+        assert (await call("txpool_status"))["queued"] == "0x2"
+        nursery.start_soon(resend_stuck_transactions, anvil)
+        with fail_after(30):
+            while await call("eth_getTransactionCount", [address, "latest"]) != "0x3":  # noqa: ASYNC110
+                await trio.sleep(0.05)
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_transaction_dropped_behind_a_full_block_is_sent_again(anvil_binary, monkeypatch):  # noqa: F811

@@ -43,7 +43,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
-from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
+from tests.support.anvil import anvil_binary, chain_of, resend_stuck_transactions  # noqa: F401
 from tests.support.contracts import EPOCH, NETWORK, NEVER, USD, make_seal, members
 from tests.support.memory_log import MemoryLog
 from tests.support.snapshots import CHAIN, SPEC, setting
@@ -161,6 +161,7 @@ async def stage(binary, *, has_multicall=True, is_older=False, hourly=10**13):
         network = replace(SPEC, id=NETWORK, chains=(spec,), generation=GENERATION_2)
         with trio.fail_after(120):
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(resend_stuck_transactions, anvil)
                 yield Stage(anvil, network, wallet, stack, nursery)
                 nursery.cancel_scope.cancel()
 

@@ -10,15 +10,16 @@ Import `anvil_binary` into the test module (or a conftest) to use it as a fixtur
 import os
 import signal
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 
@@ -47,6 +48,27 @@ async def chain_of(binary: Path, chain: int = 31501, **changes: Any) -> AsyncIte
     spec = replace(AnvilSpec(ChainId(chain), block_time_s=None), **changes)
     async with run_anvil(binary, spec) as anvil:
         yield anvil
+
+
+async def resend_stuck_transactions(anvil: Anvil) -> None:
+    """Until cancelled, send the queued transactions of an account again if no nonce is missing.
+
+    Anvil reads the account's nonce before it adds a transaction to its pool. If it mines the
+    preceding one in between, the transaction stays queued until it is replaced. A sender replaces
+    it after some blocks, but a chain that mines a block per transaction makes none.
+    """
+    call = anvil.rpc.call
+    while True:
+        await trio.sleep(1)
+        for account, queued in (await call("txpool_content"))["queued"].items():
+            nonce = int(await call("eth_getTransactionCount", [account, "latest"]), 16)
+            if str(nonce) in queued:
+                hashes = [queued[key]["hash"] for key in sorted(queued, key=int)]
+                signed = [await call("debug_getRawTransaction", [one]) for one in hashes]
+                await call("anvil_removePoolTransactions", [account])
+                for raw in signed:
+                    with suppress(RemoteFault):  # it was mined meanwhile
+                        await call("eth_sendRawTransaction", [raw])
 
 
 async def transaction_count(anvil: Anvil) -> int:
