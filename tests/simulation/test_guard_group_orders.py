@@ -299,16 +299,21 @@ async def test_a_sale_from_a_grown_side_waits_for_one_grace_period(autojump_cloc
     assert round(env.size(SHORT)) == -30
 
 
+async def stopped_at_the_first_reading_of_a_long(env, size):
+    binance = await long_on_binance(env, grace_s=15)
+    async with env.running() as guard:
+        await trio.sleep(4)
+        binance.open("ETH", size)
+        while not alerts(guard):  # noqa: ASYNC110
+            await trio.sleep(1)
+    return binance
+
+
 @pytest.mark.parametrize("long_closed", [4, 1, 0])
 async def test_growth_just_before_a_stop_counts_when_the_owner_then_reduces_both_sides(
     autojump_clock, env, long_closed
 ):
-    binance = await long_on_binance(env, grace_s=15)
-    async with env.running() as guard:
-        await trio.sleep(4)
-        binance.open("ETH", 60)
-        while not alerts(guard):  # noqa: ASYNC110
-            await trio.sleep(1)
+    binance = await stopped_at_the_first_reading_of_a_long(env, 60)
     if long_closed:
         binance.close("ETH", long_closed)
     env.exchange.trade(SHORT, "ETH", Decimal(4), Decimal(2_000))
@@ -318,12 +323,7 @@ async def test_growth_just_before_a_stop_counts_when_the_owner_then_reduces_both
 
 
 async def test_one_false_reading_of_growth_does_not_hold_back_a_later_order(autojump_clock, env):
-    binance = await long_on_binance(env, grace_s=15)
-    async with env.running() as guard:
-        await trio.sleep(4)
-        binance.open("ETH", 100)
-        while not alerts(guard):  # noqa: ASYNC110
-            await trio.sleep(1)
+    binance = await stopped_at_the_first_reading_of_a_long(env, 100)
     binance.open("ETH", 50)
     env.exchange.trade(SHORT, "ETH", Decimal(10), Decimal(2_000))
     async with env.running():

@@ -237,7 +237,8 @@ class Causes:
         both = min(Decimal(abs(group.seen_ppm)) / PPM - left, self._owners_change(other), growth)
         if both > 0 and self._exceeds_band(side, both):
             own, others = micro(left + both), micro(group.recorded_scale(other))
-            matched, excess = min(own, others), own - others if side.declared > 0 else others - own
+            matched = min(own, others)
+            excess = own - others if side.declared > 0 else others - own
             peak = max(group.peak_ppm, matched)
             self._store(matched_ppm=matched, peak_ppm=peak, excess_ppm=excess)
 
