@@ -58,7 +58,7 @@ from keeper.snapshot.competition.payout_state import refunds_owed
 from keeper.snapshot.competition.reward_shares import RewardFunds, RewardShare
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
-from keeper.trader.account.state import MAX_VAULTS
+from keeper.trader.account.newest import MAX_VAULTS
 from keeper.transactions.session import Session
 from keeper.venues.port import outputs
 from policies.records.income import IncomeKind

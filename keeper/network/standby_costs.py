@@ -12,7 +12,7 @@ from keeper.contracts.standby import TYPICAL_GAS
 from keeper.guard.loans.balances import ASSUMED_DOLLARS
 from keeper.guard.setup.plan import OPEN_FEE_PPM, OPEN_FIXED_FEE
 from keeper.trader import StandbyQuote
-from keeper.trader.account.state import prices
+from keeper.trader.account.newest import prices
 from keeper.trader.connection.session import Connection
 from policies.api import Act, Duty, Gas, Holding, MarketView, Price, Wide
 from policies.protection import DAY_MS, Protection

@@ -268,7 +268,7 @@ def test_a_wallet_opens_with_stops_in_one_signature_and_changes_them(
 def test_a_reader_sees_foreign_text_as_text_and_cannot_confirm(
     folder, client, browser, monkeypatch
 ):
-    monkeypatch.setattr("keeper.trader.account.state.symbol_text", lambda _: MARKUP)
+    monkeypatch.setattr("keeper.trader.account.newest.symbol_text", lambda _: MARKUP)
     monkeypatch.setattr("keeper.trader.page.sections.MAX_HEAD_AGE_S", -(10**6))
     client.deposit(5, chain=HUB)
     step = IntentStep("lend", VENUE, MARKUP, {"amount": "1"})

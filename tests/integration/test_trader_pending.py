@@ -17,7 +17,7 @@ from keeper.cli.main import app
 from keeper.contracts.records.escrow import PREPARED_TOPIC
 from keeper.snapshot.objects import LockedLeg
 from keeper.trader import Client, RefusedError, StillPendingError
-from keeper.trader.account.state import pending_orders, read_venue
+from keeper.trader.account.newest import pending_orders, read_venue
 from keeper.trader.account.unsent import announced
 from keeper.trader.connection import session
 from keeper.trader.page.forms import AnyForm

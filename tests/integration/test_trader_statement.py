@@ -27,10 +27,10 @@ from keeper.snapshot.objects import (
 )
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader import Client
-from keeper.trader.account import state as account_state
+from keeper.trader.account import newest as account_reads
 from keeper.trader.account import unpaid_gains
 from keeper.trader.account.final_state import read_final
-from keeper.trader.account.state import read_newest
+from keeper.trader.account.newest import read_newest
 from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.page.forms import AnyForm
@@ -200,7 +200,7 @@ def test_the_funding_at_a_stale_feed_comes_from_the_keepers_or_is_unknown(net, t
 @pytest.mark.parametrize("size", [4, 1])
 def test_a_close_while_the_account_is_read_counts_with_its_result(trader, monkeypatch, size):
     client = trader()
-    link, read_venue = client.connection, account_state.read_venue
+    link, read_venue = client.connection, account_reads.read_venue
     earlier = {
         name: [read_venue(link, link.chain(VENUE), name, link.account)]
         for name in ("credit", "realised")
@@ -213,7 +213,7 @@ def test_a_close_while_the_account_is_read_counts_with_its_result(trader, monkey
             return earlier[function].pop()
         return read_venue(connection, chain, function, *args)
 
-    monkeypatch.setattr(account_state, "read_venue", read_across_the_fill)
+    monkeypatch.setattr(account_reads, "read_venue", read_across_the_fill)
     state = client.show()
     assert [held.size for held in state.positions] == ([] if size == 4 else [3 * ETH])
     assert state.equity_uusd == closed.equity_uusd

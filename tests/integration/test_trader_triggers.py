@@ -14,7 +14,7 @@ from keeper.common.units import symbol
 from keeper.contracts import encode_call, topic
 from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.connection import session as connection
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.intent import IntentStore

@@ -8,9 +8,10 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol_text
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.trader.account.newest import Newest
 from keeper.trader.account.recent import Events
 from keeper.trader.account.sealed import SealedState, balance_key
-from keeper.trader.account.state import MarginAccountState, Newest, PerpPosition
+from keeper.trader.account.state import MarginAccountState, PerpPosition
 from keeper.trader.account.statement import Statement, continued
 from keeper.trader.connection.session import Connection
 from tests.support.clearing_model import (

@@ -25,7 +25,7 @@ from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, accoun
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.trader import Client
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.session import ContractCall
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members

@@ -11,7 +11,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.trader.account.logs import AccountLogs
-from keeper.trader.account.state import Newest
+from keeper.trader.account.newest import Newest
 
 
 @dataclass

@@ -16,9 +16,10 @@ from keeper.snapshot.objects import AccountLoan, AccountRequest
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.snapshot.reports.answers import is_priced
 from keeper.trader.account.keepers_view import KeepersView
+from keeper.trader.account.newest import Newest
 from keeper.trader.account.recent import Events
 from keeper.trader.account.sealed import Missing, SealedState, balance_key, positions_among
-from keeper.trader.account.state import MarginAccountState, Newest, PendingTrade
+from keeper.trader.account.state import MarginAccountState, PendingTrade
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import hex_of
 

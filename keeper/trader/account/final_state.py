@@ -27,8 +27,8 @@ from keeper.contracts.records.perps import (
 )
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.settings.network import ChainSpec
+from keeper.trader.account.newest import Newest, parameters, read_venue
 from keeper.trader.account.sealed import Missing, SealedState, balance_key
-from keeper.trader.account.state import Newest, parameters, read_venue
 from keeper.trader.connection.reader import LOG_SPAN, Head
 from keeper.trader.connection.session import Connection, hex_of
 

@@ -34,6 +34,7 @@ from keeper.snapshot.objects import (
     LockedLeg,
     QueuePlace,
 )
+from keeper.trader.account.newest import Newest, parameters
 from keeper.trader.account.sealed import (
     BalanceKey,
     Missing,
@@ -42,7 +43,6 @@ from keeper.trader.account.sealed import (
     checked_charges,
     locked_legs,
 )
-from keeper.trader.account.state import Newest, parameters
 from keeper.trader.connection.session import Connection, hex_of
 from keeper.web.client import request, run_sync
 

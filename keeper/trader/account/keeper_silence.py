@@ -7,8 +7,8 @@ without credit needs neither, so its silence counts only if no keeper answers ei
 from keeper.contracts.records.positions import pool_account
 from keeper.flows.vault_limits import delay_s
 from keeper.settings.waits import wait_text
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.rates import read_pools
-from keeper.trader.account.state import read_venue
 from keeper.trader.connection.session import Connection
 from keeper.trader.connection.waits import waits_on
 

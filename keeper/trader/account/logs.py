@@ -25,7 +25,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import ORDERED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.final_state import MAX_QUERIES
-from keeper.trader.account.state import vaults
+from keeper.trader.account.newest import vaults
 from keeper.trader.connection.reader import LOG_SPAN, REORG_BLOCKS, Head
 from keeper.trader.connection.session import Connection, hex_of
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from keeper.common.amounts import format_units
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from keeper.settings.network import ChainSpec
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 

@@ -12,7 +12,7 @@ from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.settings.network import ChainSpec
 from keeper.settings.waits import QUIET_FILL_S
-from keeper.trader.account.state import pending_orders, read_venue
+from keeper.trader.account.newest import pending_orders, read_venue
 from keeper.trader.account.triggers import MAX_READ_ORDERS
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import OutcomeUnknownError, RefusedError

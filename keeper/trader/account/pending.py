@@ -21,8 +21,9 @@ from keeper.contracts.triggers import ordering_side
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.markets import Market, market_terms
+from keeper.trader.account.newest import Newest, pending_orders, read_venue
 from keeper.trader.account.sealed import SealedState
-from keeper.trader.account.state import Newest, PendingTrade, pending_orders, read_venue
+from keeper.trader.account.state import PendingTrade
 from keeper.trader.account.unsent import UnsentOpening, sent_after, unsent_openings
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection, hex_of

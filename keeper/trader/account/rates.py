@@ -23,7 +23,7 @@ from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import PoolStatus
 from keeper.trader.account.keeper_answers import MAX_KEEPERS, STALE_S
 from keeper.trader.account.markets import Market
-from keeper.trader.account.state import parameters, read_venue
+from keeper.trader.account.newest import parameters, read_venue
 from keeper.trader.connection.session import Connection, hex_of
 from keeper.web.client import request_sync
 

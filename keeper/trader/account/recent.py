@@ -21,8 +21,8 @@ from keeper.snapshot.clearing.balances import PAR_E8, payment_discount
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader.account.logs import ChainLogs
+from keeper.trader.account.newest import Newest
 from keeper.trader.account.sealed import SealedState, balance_key
-from keeper.trader.account.state import Newest
 from keeper.trader.connection.reader import find_token
 from keeper.trader.connection.session import hex_of
 

@@ -34,6 +34,7 @@ from keeper.trader.account.final_state import read_final
 from keeper.trader.account.keeper_answers import ask_keepers, sealed_by
 from keeper.trader.account.keepers_view import KeepersView, venue_change
 from keeper.trader.account.logs import AccountLogs, ChainLogs
+from keeper.trader.account.newest import Newest, read_newest
 from keeper.trader.account.pending import add_pending
 from keeper.trader.account.recent import (
     Events,
@@ -44,7 +45,6 @@ from keeper.trader.account.recent import (
 )
 from keeper.trader.account.sealed import Missing as Missing
 from keeper.trader.account.sealed import SealedState, balance_key, positions_among
-from keeper.trader.account.state import Newest, read_newest
 from keeper.trader.account.unsent import unsent_openings
 from keeper.trader.connection.reader import LOG_SPAN
 from keeper.trader.connection.session import Connection

@@ -31,7 +31,7 @@ from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.logs import AccountLogs, ChainLogs
 from keeper.trader.account.markets import market_terms
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.triggers import TRIGGER_NAMES
 from keeper.trader.connection.session import hex_of
 from keeper.trader.history.movements import BalanceMovement

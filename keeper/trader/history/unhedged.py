@@ -27,7 +27,8 @@ from keeper.contracts.records.perps import (
 )
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.trader.account.logs import AccountLogs, ChainLogs
-from keeper.trader.account.state import PerpPosition, read_venue
+from keeper.trader.account.newest import read_venue
+from keeper.trader.account.state import PerpPosition
 from keeper.trader.account.statement import Statement
 from keeper.trader.account.triggers import trigger_text
 from keeper.trader.connection.session import Connection

@@ -3,8 +3,8 @@
 from keeper.common.units import symbol
 from keeper.contracts import topic
 from keeper.contracts.triggers import Trigger, remove_call, set_call
+from keeper.trader.account.newest import read_venue, vaults
 from keeper.trader.account.order_queue import wait_for_orders
-from keeper.trader.account.state import read_venue, vaults
 from keeper.trader.account.triggers import TriggerPrices, market_index, refuse_reached, side_of
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError

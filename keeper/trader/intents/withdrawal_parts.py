@@ -24,8 +24,8 @@ from keeper.margin.withdrawal_limits import (
 )
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
+from keeper.trader.account.newest import parameters, prices, vaults
 from keeper.trader.account.queued_releases import limits_of
-from keeper.trader.account.state import parameters, prices, vaults
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.intents.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent

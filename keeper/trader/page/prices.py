@@ -5,7 +5,7 @@ from typing import Any
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import symbol_text
 from keeper.settings.network import ChainSpec
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.feed_rounds import FeedRounds
 from keeper.trader.connection.session import Connection
 

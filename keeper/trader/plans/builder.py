@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from keeper.trader.account import state as account
+from keeper.trader.account import newest
+from keeper.trader.account.state import MarginAccountState
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.intent import IntentStep, TraderIntent
@@ -38,7 +39,7 @@ class PlanBuilder:
     cautions: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.prices = account.prices(self.connection)
+        self.prices = newest.prices(self.connection)
 
     def warn(self, caution: str) -> None:
         """Add a note that is a caution, unless it is empty."""
@@ -52,7 +53,7 @@ class PlanBuilder:
             self.warn(caution)
         self.notes += review.notes
 
-    def add_pending(self, state: account.MarginAccountState) -> None:
+    def add_pending(self, state: MarginAccountState) -> None:
         """Name the trades that will change the account beside this plan."""
         cautions = [*flow_warnings(state.pending), *credit_warnings(state)]
         self.add_review(TriggerReview(pending_notes(state.pending), cautions))

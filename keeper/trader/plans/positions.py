@@ -10,8 +10,7 @@ from keeper.common.amounts import (
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import count, rate_text
 from keeper.common.units import ChainId, symbol
-from keeper.trader.account import closing, rates
-from keeper.trader.account import state as account
+from keeper.trader.account import closing, newest, rates
 from keeper.trader.account.markets import Market
 from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.pending import read_position
@@ -232,7 +231,7 @@ class PositionPlanner(PlanBuilder):
         connection, chain, name = self.connection, market.chain, symbol(market.name)
         if not connection.gas_balance(chain.id):
             raise RefusedError("the wallet has no native token to pay for gas")
-        account.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
+        newest.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
         room = pool_room(connection, market, 1 if size > 0 else -1)
         if room is not None and abs(size) > room:
             most = f"{format_units(room, market.decimals)} {market.name}"

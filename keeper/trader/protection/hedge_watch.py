@@ -9,7 +9,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId
 from keeper.trader.account.closing import close_risk
 from keeper.trader.account.logs import AccountLogs
-from keeper.trader.account.state import pending_orders
+from keeper.trader.account.newest import pending_orders
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import has_order, has_triggers
 from keeper.trader.connection.waits import fill_s

@@ -23,9 +23,9 @@ from keeper.flows.migration import collateral_shortfall
 from keeper.trader.account.closing import close_risk
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.logs import AccountLogs
+from keeper.trader.account.newest import vaults
 from keeper.trader.account.order_queue import fill_oldest, read_queue
 from keeper.trader.account.sealed import Missing, unknown_text
-from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection

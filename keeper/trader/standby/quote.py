@@ -13,7 +13,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.standby import StandbyTerms
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.clock import TURN_BLOCKS
-from keeper.trader.account.state import prices
+from keeper.trader.account.newest import prices
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.venues import deployments

@@ -23,8 +23,8 @@ from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.dust import DUST_UUSD
 from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
+from keeper.trader.account.newest import vaults
 from keeper.trader.account.queued_releases import limits_of
-from keeper.trader.account.state import vaults
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError

@@ -23,8 +23,8 @@ from keeper.flows.vault_limits import amount_text, delay_s
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
 from keeper.trader.account.logs import AccountLogs
+from keeper.trader.account.newest import pending_orders, read_venue, vaults
 from keeper.trader.account.queued_releases import queued_releases
-from keeper.trader.account.state import pending_orders, read_venue, vaults
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
 from keeper.trader.connection.session import Connection, ContractCall, hex_of

@@ -17,7 +17,7 @@ from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
 from keeper.settings.network import ChainSpec, Token
-from keeper.trader.account.state import vaults
+from keeper.trader.account.newest import vaults
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.reader import LOG_SPAN

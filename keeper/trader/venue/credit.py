@@ -22,10 +22,10 @@ from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.outcomes import Refusal, RequestKind
 from keeper.snapshot.reports.answers import answered_legs, is_priced
 from keeper.trader.account.final_state import FinalValues
+from keeper.trader.account.newest import needed_credit, pending_orders, read_venue
 from keeper.trader.account.order_queue import OwnFills, wait_for_orders
 from keeper.trader.account.request_delays import RequestDelay
 from keeper.trader.account.sealed import Missing
-from keeper.trader.account.state import needed_credit, pending_orders, read_venue
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.unsent import unsent_openings
 from keeper.trader.connection.call_data import call_data

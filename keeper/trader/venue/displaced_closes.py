@@ -9,7 +9,7 @@ from collections.abc import Callable
 from keeper.common.units import symbol
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import ORDERED_TOPIC
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.history.triggers import NO_PRICE

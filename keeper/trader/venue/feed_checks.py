@@ -10,7 +10,8 @@ from keeper.contracts.records.perps import FEED_RETIRED_S
 from keeper.margin.engine import Engine
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.figure_text import health_text
-from keeper.trader.account.state import PerpPosition, compared_feeds, read_venue
+from keeper.trader.account.newest import compared_feeds, read_venue
+from keeper.trader.account.state import PerpPosition
 from keeper.trader.account.statement import Statement
 from keeper.trader.connection.session import Connection
 

@@ -10,7 +10,7 @@ from keeper.common.units import symbol_text
 from keeper.contracts.records.escrow import FlowLeg
 from keeper.contracts.triggers import order_call
 from keeper.settings.network import ChainSpec
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.triggers import read_triggers
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection

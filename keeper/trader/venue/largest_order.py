@@ -7,7 +7,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.figures import RESERVE_MOVE_PPM
 from keeper.trader.account.markets import Market
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.statement import Missing, Statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection

@@ -8,7 +8,7 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import symbol
 from keeper.trader.account.closing import close_risk
 from keeper.trader.account.markets import Market
-from keeper.trader.account.state import read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.account.unsent import announced

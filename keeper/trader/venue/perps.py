@@ -20,9 +20,10 @@ from keeper.contracts.triggers import order_call as order_data
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.markets import Market, market_terms
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.order_queue import OwnFills, read_queue, stop_warning, wait_for_orders
 from keeper.trader.account.pending import read_position
-from keeper.trader.account.state import PendingTrade, read_venue
+from keeper.trader.account.state import PendingTrade
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import (
     NO_TRIGGERS,

@@ -17,7 +17,7 @@ from keeper.chain.gas_estimates import MARGIN_PPM, CallKind
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.units import ppm_ceil
-from keeper.trader.account import state as account
+from keeper.trader.account import newest
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
 from keeper.trader.connection.session import ContractCall
@@ -42,7 +42,7 @@ def deposit(payment: StepPayment) -> None:
     token = connection.token(chain, step.terms.token)
     if step.record.state == "planned":
         data = call_data("Vault", "deposit_for", codec.data(step.terms.to), token.address, amount)
-        call = ContractCall(account.vaults(connection, chain)[-1], data)
+        call = ContractCall(newest.vaults(connection, chain)[-1], data)
         payment.send(lambda: (call, amount), "to the vault")
     step.progress.outcome = f"{amount_text(amount, token)} is in the margin account"
 
@@ -96,7 +96,7 @@ class BridgeStep:
             )
 
     def _pricer(self) -> TransferPricer:
-        return TransferPricer(self._connection, account.prices(self._connection))
+        return TransferPricer(self._connection, newest.prices(self._connection))
 
     def _prepare(self) -> tuple[ContractCall, int]:
         connection, terms, crossing = self._connection, self._step.terms, self._crossing

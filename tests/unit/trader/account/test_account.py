@@ -7,7 +7,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import NEWEST_RULE_SET
-from keeper.trader.account import state as account
+from keeper.trader.account import newest
 from keeper.trader.connection.session import Connection
 from tests.support.stub_lenders import words
 
@@ -40,5 +40,5 @@ def test_a_feeds_answer_is_scaled_and_its_decimals_are_read_once(monkeypatch, de
     connection = Connection(spec, {}, bytes(20), None)
 
     for _ in range(2):
-        assert account.prices(connection) == {symbol("WETH"): 2_000 * 10**8}
+        assert newest.prices(connection) == {symbol("WETH"): 2_000 * 10**8}
     assert calls == [0, 1, 1]
