@@ -1,4 +1,4 @@
-"""Let a long run of tests continue: `--passed FILE` lists the tests that need no second run."""
+"""Let a long run of tests continue: `--passed=FILE` lists the tests that need no second run."""
 
 from pathlib import Path
 
