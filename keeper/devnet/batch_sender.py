@@ -207,7 +207,7 @@ async def broadcast(
                 ]
                 if unmined and trio.current_time() - began >= resend_s:
                     resend_s *= 2
-                    await _resend(rpc, unmined)
+                    await resend(rpc, unmined)
             if len(mined) < len(hashes):
                 await trio.sleep(max(POLL_S, (trio.current_time() - began) / POLL_DIVISOR))
     if len(mined) < len(hashes):
@@ -223,7 +223,7 @@ async def broadcast(
     return [mined[hash_] for hash_ in hashes]
 
 
-async def _resend(rpc: Rpc, raws: Sequence[str]) -> None:
+async def resend(rpc: Rpc, raws: Sequence[str]) -> None:
     """Send transactions again, and recover from the two ways in which anvil loses them.
 
     When a block is full, anvil skips one transaction and discards the sender's next one. Sending it

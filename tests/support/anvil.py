@@ -10,7 +10,7 @@ Import `anvil_binary` into the test module (or a conftest) to use it as a fixtur
 import os
 import signal
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -19,8 +19,9 @@ from typing import Any
 import pytest
 import trio
 
-from keeper.common.errors import RemoteFault, UnreachableError
+from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
+from keeper.devnet.batch_sender import resend
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 
 CACHE = Path.home() / ".cache" / "flowkeeper"
@@ -53,9 +54,8 @@ async def chain_of(binary: Path, chain: int = 31501, **changes: Any) -> AsyncIte
 async def resend_stuck_transactions(anvil: Anvil) -> None:
     """Until cancelled, send the queued transactions of an account again if no nonce is missing.
 
-    Anvil reads the account's nonce before it adds a transaction to its pool. If it mines the
-    preceding one in between, the transaction stays queued until it is replaced. A sender replaces
-    it after some blocks, but a chain that mines a block per transaction makes none.
+    `resend` describes the cause. The executor replaces such a transaction after some blocks, but a
+    chain that mines a block per transaction makes none.
     """
     call = anvil.rpc.call
     while True:
@@ -65,10 +65,7 @@ async def resend_stuck_transactions(anvil: Anvil) -> None:
             if str(nonce) in queued:
                 hashes = [queued[key]["hash"] for key in sorted(queued, key=int)]
                 signed = [await call("debug_getRawTransaction", [one]) for one in hashes]
-                await call("anvil_removePoolTransactions", [account])
-                for raw in signed:
-                    with suppress(RemoteFault):  # it was mined meanwhile
-                        await call("eth_sendRawTransaction", [raw])
+                await resend(anvil.rpc, signed)
 
 
 async def transaction_count(anvil: Anvil) -> int:
