@@ -177,16 +177,25 @@ def test_a_stop_that_is_too_small_for_its_gas_is_shown_with_that_problem(net, sa
         assert costly in text
 
 
-def test_a_preview_does_not_count_a_close_that_is_too_small_for_its_gas(net):
+@pytest.mark.parametrize(
+    ("size", "waited_s", "is_counted"),
+    [("0.004", 0, False), ("1", 0, True), ("1", 300, False)],
+    ids=["too small for its gas", "just fired", "overdue"],
+)
+def test_a_preview_counts_a_fired_close_only_if_keepers_fill_it(net, size, waited_s, is_counted):
     client, keeper = net
-    client.order("ETH-USD", "0.004", chain=VENUE, take=3_010)
+    client.order("ETH-USD", size, chain=VENUE, take=3_010)
     for _ in range(2):
         keeper.publish(VENUE, 3_020)
-    before = client.preview("ETH-USD", "0.004", chain=OTHER_VENUE)
+    before = client.preview("ETH-USD", size, chain=OTHER_VENUE)
     keeper.fire(VENUE, slot=1)
-    after = client.preview("ETH-USD", "0.004", chain=OTHER_VENUE)
-    assert [trade.placed_by for trade in after.pending] == ["trigger"]
-    assert after.health_ppm == pytest.approx(before.health_ppm, rel=0.001)
+    if waited_s:
+        client.connection.request(VENUE, "evm_increaseTime", waited_s)
+        keeper.publish(VENUE, 3_020)
+    after = client.preview("ETH-USD", size, chain=OTHER_VENUE)
+    assert f"this {'counts' if is_counted else 'does not count'} a trigger's" in str(after)
+    assert len(after.pending) == is_counted
+    assert (after.health_ppm == pytest.approx(before.health_ppm, rel=0.001)) != is_counted
 
 
 def test_show_tells_how_far_a_stop_has_got(net, said):

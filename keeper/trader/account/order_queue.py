@@ -62,9 +62,21 @@ def read_queue(connection: Connection, chain: ChainSpec) -> OrderQueue:
         market, delayed_until, needs_round = read_venue(
             connection, chain, "pending_order", connection.account, ahead
         )
-        if needs_round and 0 < delayed_until < now_s - QUIET_FILL_S:
+        if needs_round and _is_past_fill(delayed_until, now_s):
             stalled.append(market)
     return OrderQueue(chain=chain.id, count=count, stalled=tuple(stalled))
+
+
+def is_overdue(connection: Connection, chain: ChainSpec, ahead: int) -> bool:
+    """Return whether keepers should have filled the order with so many ahead of it by now."""
+    _, delayed_until, needs_round = read_venue(
+        connection, chain, "pending_order", connection.account, ahead
+    )
+    return not needs_round and _is_past_fill(delayed_until, connection.clock(chain.id))
+
+
+def _is_past_fill(delayed_until: int, now_s: float) -> bool:
+    return 0 < delayed_until < now_s - QUIET_FILL_S
 
 
 def stop_warning(connection: Connection, chain: ChainSpec, market: str) -> str:

@@ -45,12 +45,13 @@ class OrderPreview:
         missing_collateral_uusd: if this is positive, the client refuses the order.
         wait_s: the expected time until the fill, including any wait for credit.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
-        warning: names a conflict with an open request, a slow credit, or a close's stopped market.
+        warning: names a conflict with an open request, a slow credit, a close's stopped market, or
+            a trigger's order that keepers leave unfilled.
         unknown: that of `MarginAccountState`.
         payment: how losses are paid, if the account holds other tokens than dollars.
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
         trigger_notes: the warnings and notes on the account's stop losses and take profits.
-        pending: the account's pending trades, which these figures count as filled.
+        pending: the account's pending trades that these figures count as filled.
     """
 
     chain: ChainId
@@ -145,6 +146,8 @@ def _preview(
     margin = None if Missing.COINS in after.unknown else after.margin()
     price = _liquidation_price(after, name) if held.size + size else None
     stop = stop_warning(connection, chain, market.name) if close or closed else ""
+    warnings = [credit.warning, credit.delay, stop] if credit else [stop]
+    warnings += (f"this does not count {trade}, which keepers leave unfilled" for trade in left)
     return OrderPreview(
         chain.id, market.name, size, market.price_e8, market.notional(size), fees,
         rates=quote,
@@ -153,11 +156,11 @@ def _preview(
         missing_collateral_uusd=credit.missing if credit else 0,
         wait_s=queue_s + len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
         spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
-        warning="; ".join(filter(None, (credit.warning, credit.delay, stop))) if credit else stop,
+        warning="; ".join(filter(None, warnings)),
         unknown=inputs.state.unknown,
         payment=payment_text(inputs),
         discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),
-        pending=inputs.state.pending,
+        pending=tuple(trade for trade in inputs.state.pending if trade not in left),
     )  # fmt: skip
 
 

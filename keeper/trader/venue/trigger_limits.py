@@ -6,6 +6,7 @@ from keeper.chain.evm import codec
 from keeper.common.amounts import dollars
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, symbol
 from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT, gas_cap_uusd
+from keeper.trader.account.order_queue import is_overdue
 from keeper.trader.account.state import PendingTrade
 from keeper.trader.account.statement import Statement
 from keeper.trader.account.triggers import PositionTrigger
@@ -41,8 +42,15 @@ def limit_of(
 
 
 def is_left_unfilled(connection: Connection, statement: Statement, trade: PendingTrade) -> bool:
-    """Return whether a trade is a fired trigger's order that keepers do not fill now."""
-    return trade.placed_by == "trigger" and bool(
+    """Return whether a trade is a fired trigger's order that keepers do not fill now.
+
+    The comparison with the gas price is an estimate, because members have their own fees and price
+    of ether. An overdue order is therefore left whatever that comparison says.
+    """
+    if trade.placed_by != "trigger":
+        return False
+    ahead = [one for one in statement.state.pending if one.chain == trade.chain].index(trade)
+    return is_overdue(connection, connection.chain(trade.chain), ahead) or bool(
         _limit(connection, statement, trade.chain, trade.notional_uusd).problem
     )
 
