@@ -327,3 +327,13 @@ def test_coins_under_the_previous_key_raise_an_alert_until_they_have_moved() -> 
     move_coins_late(run, 0, "ann")
     run.invariants.after_moves()
     assert run.counts["late coins"] == 1
+
+
+def test_a_debt_whose_coins_are_not_mined_for_a_day_is_written_off_afterwards(monkeypatch):
+    run = Campaign(1_799_073_376)
+    run.play(186)
+    monkeypatch.setattr("tests.support.campaign_invariants.DEBT_S", HOUR)
+    assert run.snapshot.margins[run.id("ann")].equity < 0
+    run.play(1)
+    assert run.counts["late coins"] == 1
+    assert run.id("ann") not in run.snapshot.margins

@@ -15,7 +15,7 @@ from keeper.chain.bitcoin.ledger import (
     decode_coins,
 )
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.payments import spends
+from keeper.chain.bitcoin.payments import BitcoinPayment, spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
 from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
@@ -108,10 +108,16 @@ class Coins:
             (CutBlock(self.spec.id, self.height, name, self.table.root, now), self.table)
         ]
 
+    def holds_up(self, account: bytes) -> bool:
+        """Return whether congestion keeps a payment of an account's coins from being mined."""
+        return self.is_congested and any(one.account == account for one in self._payments())
+
+    def _payments(self) -> Sequence[BitcoinPayment]:
+        return payments_of(self.run.snapshot.state.rules.get(NAME, b"")).get(self.spec.id, ())
+
     def _due_payments(self, now: int) -> list[Transaction]:
-        state = self.run.snapshot.state.rules.get(NAME, b"")
         waiting, mined = {}, []
-        for payment in payments_of(state).get(self.spec.id, ()):
+        for payment in self._payments():
             delay = self._delay_s()
             due = self.mined_at.get(payment.leaf, now + delay)
             if due > now or self.is_congested:

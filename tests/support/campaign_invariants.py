@@ -168,7 +168,9 @@ class Invariants:
             if margin is None or margin.equity > -20 * USD:
                 run.counts["written off"] += account in known
             elif sum(run.size(at, actor) for at in range(2)) * run.price < 10 * E8:
-                since = self.debts[account] = known.get(account, run.now)
+                # No rule can settle a debt while the coins that pay it wait to be mined.
+                is_held_up = run.coins and run.coins.holds_up(account)
+                since = self.debts[account] = run.now if is_held_up else known.get(account, run.now)
                 waited = run.now - max(since, run.disturbed, run.alive_since)
                 require(
                     waited <= DEBT_S, "debt", f"{actor} has owed {-margin.equity} for {waited} s"
