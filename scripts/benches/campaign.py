@@ -1,35 +1,50 @@
 """Play the randomised campaign over all contracts and the real rules, and count violations.
 
-`PYTHONPATH=. python scripts/benches/campaign.py [MOVES [FIRST_SEED [COMMIT]]]`. With a commit it
-plays that release's contracts under rule set 1, and must find the known kinds of defect.
-Without arguments, a second process checks the general (_properties.py) and economic properties
-(_economy.py, _one_feed.py).
+    scripts/bench campaign --seeds 17 --verbose    the moves of one seed
+    scripts/bench campaign --part properties       the general and the economic properties
+
+With `--commit` it plays that release's contracts under rule set 1, and must find the known kinds of
+defect.
 """
 
 import argparse
-import sys
-import time
 from collections import Counter
-from multiprocessing import get_context
+from dataclasses import dataclass, field
+from functools import partial
 
 from keeper.settings.rules import RULE_SETS
 from scripts.benches import _economy, _one_feed, _properties
 from scripts.benches._figure import at_least, figure
+from scripts.benches._resumable_lives import outcomes_of, parser_of
 from tests.support.campaign import Campaign
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_key_thief import KINDS
 
-MOVES, MOVES_PER_SEED = 200_000, 500
+SEEDS, MOVES_PER_SEED = 400, 500
+PARTS = ("moves", "properties")
+
+
+@dataclass
+class SeedOutcome:
+    """The result of one seed's moves. A violation is "invariant: evidence"."""
+
+    seed: int
+    violations: list[str] = field(default_factory=list)
+    events: list[str] = field(default_factory=list)
+    counts: dict[str, int] = field(default_factory=dict)
+    cpu_s: float = 0
 
 
 def parse() -> argparse.Namespace:
     """Return the options."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("moves", type=int, nargs="?")
-    parser.add_argument("first_seed", type=int, nargs="?")
-    parser.add_argument("commit", nargs="?", default="")
-    parser.add_argument("--seed", type=int, default=0, help="the first seed of a whole run")
-    return parser.parse_args()
+    parser = parser_of("Play the randomised campaign.")
+    parser.add_argument("--part", choices=PARTS, help="both, unless --seeds or --commit is given")
+    parser.add_argument("--commit", default="", help="the release of the control")
+    parser.set_defaults(seeds="")
+    options = parser.parse_args()
+    options.part = options.part or ("moves" if options.seeds or options.commit else None)
+    options.seeds = options.seeds or f"0:{SEEDS}"
+    return options
 
 
 def check_properties() -> None:
@@ -39,25 +54,37 @@ def check_properties() -> None:
     _one_feed.main()
 
 
-def main(moves: int, seed: int, commit: str) -> None:
-    """Play seed after seed, each on new chains, and name the seeds that violate an invariant."""
-    total, violated, started = Counter[str](), Counter[str](), time.process_time()
-    while total["moves"] < moves:
-        run = Campaign(seed, 1 if commit else RULE_SETS[-1], commit)
-        try:
-            run.play(min(MOVES_PER_SEED, moves - total["moves"]))
-        except Violation as violation:
-            violated[violation.invariant] += 1
-            run.counts["moves"] += 1
-            sys.stderr.write(f"seed {seed}, move {run.counts['moves']}: {violation}\n")
-        seed, total = seed + 1, total + run.counts
-    at_least("campaign.steps", total["moves"], "steps", moves)
-    figure("campaign.pace", total["moves"] / (time.process_time() - started), "steps/s")
+def _campaign(seed: int, commit: str) -> Campaign:
+    return Campaign(seed, 1 if commit else RULE_SETS[-1], commit)
+
+
+def play(commit: str, outcome: SeedOutcome) -> None:
+    """Play one seed on new chains until its first violation, and fill in its outcome."""
+    run = _campaign(outcome.seed, commit)
+    try:
+        run.play(MOVES_PER_SEED)
+    except Violation as violation:
+        run.counts["moves"] += 1
+        outcome.violations.append(str(violation))
+    outcome.events.append(f"{run.counts['moves']} moves with {', '.join(run.attacks)}")
+    outcome.counts = dict(run.counts)
+
+
+def check_moves(options: argparse.Namespace) -> None:
+    """Print the figures of all seeds."""
+    commit = options.commit
+    _campaign(0, commit)  # the seeds' processes inherit the loaded contracts
+    runs = outcomes_of("campaign", options, SeedOutcome, partial(play, commit))
+    total = sum((Counter(run.counts) for run in runs), Counter[str]())
+    violated = Counter(text.partition(":")[0] for run in runs for text in run.violations)
+    moves = len(runs) * MOVES_PER_SEED
+    figure("campaign.pace", total["moves"] / sum(run.cpu_s for run in runs), "steps/s")
     if commit:
         for invariant, count in sorted(violated.items()):
             figure(f"campaign.{commit}.{invariant}", count, "runs")
         at_least(f"campaign.{commit}.invariants", len(violated), "violated", 6)
         return
+    at_least("campaign.steps", total["moves"], "steps", moves)
     at_least("campaign.thefts", total["thefts"], "stolen keys, all revoked", moves // 1_000)
     at_least("campaign.forged", total["forged"], "decisions", moves // 1_000)
     at_least("campaign.answered", total["answered"], "withdrawals", moves // 1_000)
@@ -76,13 +103,8 @@ def main(moves: int, seed: int, commit: str) -> None:
 
 
 if __name__ == "__main__":
-    options = parse()
-    properties = get_context("fork").Process(target=check_properties)
-    if options.moves is None:
-        properties.start()
-    try:
-        main(options.moves or MOVES, options.first_seed or options.seed, options.commit)
-    finally:
-        if options.moves is None:
-            properties.join()
-    sys.exit(1 if properties.exitcode else 0)
+    chosen = parse()
+    if chosen.part != "properties":
+        check_moves(chosen)
+    if chosen.part != "moves":
+        check_properties()
