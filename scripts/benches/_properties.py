@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
+from statistics import median
 
 import trio
 
@@ -26,6 +27,7 @@ from tests.support import (
 from tests.support.anvil import chain_of
 
 RECORDS = 20_000
+REMEASURED = 5
 _START = """
 import pathlib, sys, time
 import keeper.network.node
@@ -54,15 +56,28 @@ def _start(file: Path, *, go_on: bool = False) -> tuple[float, int]:
     return float(cpu_s), int(peak_kib)
 
 
+def _start_ratios(file: Path, usual: Path) -> tuple[float, float]:
+    """Return a start's CPU time and peak memory, as multiples of a usual start just before it.
+
+    A shared machine's speed can change by half within minutes, so an earlier baseline is unusable.
+    """
+    (usual_s, usual_kib), (cpu_s, kib) = _start(usual), _start(file)
+    return cpu_s / usual_s, kib / usual_kib
+
+
 def _floods() -> None:
-    floods, costs, starts = list(property_floods.floods()), {}, {}
+    floods, costs, files, starts, memories = list(property_floods.floods()), {}, {}, {}, {}
     with tempfile.TemporaryDirectory(prefix="flowkeeper-") as folder:
-        property_floods.measure(floods[0], 0, rounds=0, save_to=Path(folder, "none"))
-        usual_s, usual_kib = min(_start(Path(folder, "none")) for _ in range(3))
+        usual = Path(folder, "none")
+        property_floods.measure(floods[0], 0, rounds=0, save_to=usual)
+        usual_s, usual_kib = min(_start(usual) for _ in range(3))
         for number, flood in enumerate(floods):
-            file = Path(folder, str(number))
-            costs[flood] = property_floods.measure(flood, RECORDS, save_to=file)
-            starts[flood] = _start(file)
+            files[flood] = Path(folder, str(number))
+            costs[flood] = property_floods.measure(flood, RECORDS, save_to=files[flood])
+            starts[flood], memories[flood] = _start_ratios(files[flood], usual)
+        # The largest of many single samples is mostly noise, so the slowest are measured again.
+        for flood in sorted(starts, key=starts.__getitem__)[-REMEASURED:]:
+            starts[flood] = median(_start_ratios(files[flood], usual)[0] for _ in range(3))
     figure("campaign.floods", len(costs), f"floods of {RECORDS:,} records")
     _none("floods.broken", (property_floods.violation(*row) for row in costs.items()))
     _none("floods.leftovers", property_floods.leftovers(RECORDS))
@@ -71,8 +86,8 @@ def _floods() -> None:
     for name, ratios in {
         "calls": {flood: cost.calls / cost.calls_before for flood, cost in costs.items()},
         "cpu": {flood: cost.cpu_s / cost.cpu_before_s for flood, cost in costs.items()},
-        "start": {flood: cpu_s / usual_s for flood, (cpu_s, _) in starts.items()},
-        "memory": {flood: kib / usual_kib for flood, (_, kib) in starts.items()},
+        "start": starts,
+        "memory": memories,
     }.items():
         worst = max(ratios, key=ratios.__getitem__)
         row = f"campaign.floods.{name}", ratios[worst], f"times, for {worst.event}"
