@@ -66,7 +66,11 @@ def _start_ratios(file: Path, usual: Path) -> tuple[float, float]:
 
 
 def _floods() -> None:
-    floods, costs, files, starts, memories = list(property_floods.floods()), {}, {}, {}, {}
+    floods = list(property_floods.floods())
+    costs = {}
+    files = {}
+    starts = {}
+    memories = {}
     with tempfile.TemporaryDirectory(prefix="flowkeeper-") as folder:
         usual = Path(folder, "none")
         property_floods.measure(floods[0], 0, rounds=0, save_to=usual)
