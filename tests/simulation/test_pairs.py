@@ -44,6 +44,15 @@ def test_rule_set_6_ends_a_fault_of_lending(world, case):
     assert after.served == {case[0].action: 1}
 
 
+def test_an_exit_on_the_venues_chain_does_not_hide_a_loss_from_a_withdrawal():
+    world = WORLDS["venue-exit"]
+    cases = [(Move("stop A", view), Move("withdraw during exit A", view + 1)) for view in (0, 1)]
+    assert check(world, cases, rule_set=6).insurance_usd > 7_000
+    outcome = check(world, cases)
+    assert_is_safe(outcome)
+    assert outcome.served == {"stop A": 2}
+
+
 @pytest.mark.parametrize(
     "case",
     [

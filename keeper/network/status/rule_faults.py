@@ -1,4 +1,4 @@
-"""Name the faults of lending under an older rule set, and the step that ends them.
+"""Name the worst faults of an older rule set, and the step that ends them.
 
 `keeper network verify`, `keeper doctor` and a keeper's status all use these sentences.
 """
@@ -8,7 +8,7 @@ from keeper.settings.rule_changes import lender_faults
 from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 
 
-def lending_faults(rule_set: int) -> str:
+def rule_faults(rule_set: int) -> str:
     """Return the worst ways to take insurance's and lenders' money under a rule set, or ""."""
     rules = rules_of(rule_set)
     faults = lender_faults(rules)
@@ -16,6 +16,8 @@ def lending_faults(rule_set: int) -> str:
         faults = ["dollars that a stolen group key has forged can be lent and withdrawn"]
         if rules.counts_reports:
             faults.insert(0, "the same dollars can be lent to a pool and back a credit")
+    if rules.discounts_exits and not rules.counts_exiting_debts:
+        faults.insert(0, "an owner who begins an exit can withdraw what its loss needs")
     return f"under rule set {rule_set}, {', and '.join(faults)}" if faults else ""
 
 
@@ -32,4 +34,4 @@ def upgrade_step(rule_set: int) -> Remedy:
 
 def rules_condition(rule_set: int) -> Condition:
     """Return the condition of the rule set in force."""
-    return check("unsafe_rules", "", lending_faults(rule_set), upgrade_step(rule_set))
+    return check("unsafe_rules", "", rule_faults(rule_set), upgrade_step(rule_set))

@@ -89,7 +89,13 @@ def without_exiting_collateral(
         for spec, records in context.vaults_at_cut()
         if account in exits(spec, records)
     }
-    return [leg for leg in legs if (leg.chain, leg.venue) not in exiting]
+    # An unsettled result also has the vault's address as its venue.
+    keeps_debts = context.rules.counts_exiting_debts
+    return [
+        leg
+        for leg in legs
+        if (leg.chain, leg.venue) not in exiting or (keeps_debts and leg.quote < 0)
+    ]
 
 
 def _rank(context: Context, spec: ChainSpec, account: bytes, ready: int) -> tuple[int, int]:

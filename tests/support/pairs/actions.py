@@ -141,6 +141,11 @@ class Owner:
         self._request_withdrawal(token)
         yield from _until_it_grows(lambda: outside(self.net, self.who, token))
 
+    def withdraw_during_exit(self, at: int) -> Steps:
+        """Begin an exit from the empty vault on a venue's chain, and withdraw on the hub."""
+        self._send(at, "Vault", "start_exit")
+        yield from self.withdraw(DOLLAR)
+
     def withdraw_coins(self) -> Steps:
         """Withdraw on the Bitcoin-family chain."""
         assert self.net.coins
@@ -214,6 +219,7 @@ ACTIONS: dict[str, Callable[[Owner], Steps]] = {
     "deposit": Owner.deposit,
     "withdraw USDC": partial(Owner.withdraw, token=DOLLAR),
     "withdraw WETH": partial(Owner.withdraw, token=WETH),
+    "withdraw during exit A": partial(Owner.withdraw_during_exit, at=A),
     "withdraw coins": Owner.withdraw_coins,
     "cancel withdrawal": Owner.cancel_withdrawal,
     "take back": Owner.take_back,

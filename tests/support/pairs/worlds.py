@@ -96,6 +96,9 @@ WORLDS = {
     "fast-venue": World(finality=(3, 3, 1)),
     "advance": World(start=Start.ADVANCE, has_allowance=True),
     "exit": World(actions=(*USUAL, "cancel exit"), start=Start.READY_EXIT),
+    "venue-exit": World(
+        actions=("credit A", "stop A", "lend A", "withdraw during exit A"), netting=2
+    ),
     "winner": World(position_usd=12_000, rise=1.25, impossible=("exit",)),
     "loser": World(position_usd=-12_000, rise=1.25, impossible=("exit",)),
     "retired": World(

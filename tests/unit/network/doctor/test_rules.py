@@ -1,4 +1,4 @@
-"""The doctor names the faults of lending while an older rule set is in force."""
+"""The doctor names the faults that lose funds while an older rule set is in force."""
 
 from dataclasses import replace
 

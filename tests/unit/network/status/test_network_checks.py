@@ -240,6 +240,7 @@ def test_a_member_under_older_rules_names_the_faults_of_lending_and_stays_ready(
     assert kinds(page, 0) == {"unsafe_rules"}
     (alert,) = alerts(page.monitor)
     assert ("forged" if rule_set < 6 else "feed has stopped") in alert.cause
+    assert "begins an exit" in alert.cause
     assert ("back a credit" in alert.cause) == (rule_set == 5)
     assert f"announce {rule_set + 1} " in alert.remedies[0].command
 
