@@ -3,7 +3,7 @@
     a leaving lender    gets its share of each first, so the others' price risk stays the same
     a winner            gets them after the pool's dollars, and only if its budget allows it
 
-Such a token secures less than the gain that it pays. A gain that positions or credits need
+Such a token secures less than the gain that it pays. A gain that positions, credits or debts need
 therefore stays a claim in dollars.
 
 From rule set 7 on, a lender also gets its fraction of the tokens with a stale price. Its claim and
@@ -11,7 +11,7 @@ the transfer both value them at the last agreed price, so the quantity does not 
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -74,7 +74,9 @@ class VolatilePayments:
             return True
         budget, legs = self._budget, context.legs.get(account, ())
         limits = budget.limits.get(account, {})
-        if not (any(limits.values()) or any(leg.size for leg in legs if leg.kind is LegKind.PERP)):
+        has_position = any(leg.size for leg in legs if leg.kind is LegKind.PERP)
+        is_trading = has_position or any(limits.values())
+        if not (is_trading or self._has_debt(legs)):
             return True
         self._evaluated += 1
         if self._evaluated > MAX_EVALUATED:
@@ -82,12 +84,19 @@ class VolatilePayments:
         asset = asset_of(context.network.chain(source.chain), source.token)
         tokens = Leg(source.chain, source.vault, asset, LegKind.COLLATERAL, amount)
         arrival = IncomingTokens(chain, value, tokens)
-        after = budget.with_incoming(budget.left(account, legs), arrival)
+        # A debtor without a position is not liquidated when the tokens fall, so they count as 0.
+        counted = arrival if is_trading else IncomingTokens(chain, value, None)
+        after = budget.with_incoming(budget.left(account, legs), counted)
         free = budget.free(account, after, limits)
         if free is None or free < 0:
             return False
         budget.incoming.setdefault(account, []).append(arrival)
         return True
+
+    def _has_debt(self, legs: Iterable[Leg]) -> bool:
+        """Return whether there is an unsettled loss that a netting collects (rule set 7)."""
+        least = self._context.parameters.clearing.transfer_minimum
+        return self._context.rules.budgets_debtors_gains and any(at.quote < -least for at in legs)
 
     @cached_property
     def _system_accounts(self) -> frozenset[bytes]:

@@ -19,6 +19,7 @@ from tests.support.clearing_model import (
     CREDIT_LIFE_S,
     ETH,
     HOUSE,
+    INSURANCE,
     NETWORK,
     UNIT,
     USD,
@@ -166,6 +167,25 @@ def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
     run_views(env, 60)
     after_gap = env.balance(HOUSE, A) / USD + env.balance(HOUSE, A, WETH) / COIN * 1_000
     assert after_gap == pytest.approx(15_000, abs=1)
+
+
+@pytest.mark.parametrize("debt", [7_000, 4_000])
+@pytest.mark.parametrize(("rule_set", "is_netted"), [(6, False), (7, True)])
+def test_a_gain_that_secures_a_debt_is_not_paid_in_weth(rule_set, is_netted, debt):
+    def keeps_the_difference(skip):
+        env = ClearingEnv(rule_set=rule_set, parameters=large_haircut())
+        env.deposit(INSURANCE, B, 50_000 * USD)
+        env.deposit(HOUSE, B, 50_000 * USD)
+        env.deposit(pool_account(NETWORK, A), A, 50 * COIN, WETH)
+        env.view(skip=skip)
+        for chain, result in ((A, 7_800 * USD), (B, -debt * USD)):
+            env.chains[chain].add_realised(ALICE, result)
+            env.chains[chain].add_realised(pool_account(NETWORK, chain), -result)
+        run_views(env, 30)
+        return env.balance(ALICE, A, WETH) == (7_800 - debt) * COIN // 2_000
+
+    # The order of the venues changes from one netting to the next.
+    assert all(map(keeps_the_difference, range(0, 24, 4))) == is_netted
 
 
 def winner(rule_set, delay):
