@@ -11,6 +11,7 @@ from keeper.chain.bitcoin.ledger import (
     HubEvent,
     NewKey,
     NewOwner,
+    VaultUtxo,
     WithdrawalRequest,
     decode_coins,
 )
@@ -109,8 +110,8 @@ class Coins:
         ]
 
     def holds_up(self, account: bytes) -> bool:
-        """Return whether congestion keeps a payment of an account's coins from being mined."""
-        return self.is_congested and any(one.account == account for one in self._payments())
+        """Return whether a payment of an account's coins waited to be mined in the last block."""
+        return any(one.account == account and one.leaf in self.mined_at for one in self._payments())
 
     def _payments(self) -> Sequence[BitcoinPayment]:
         return payments_of(self.run.snapshot.state.rules.get(NAME, b"")).get(self.spec.id, ())
@@ -146,12 +147,18 @@ class Coins:
             amount += deposits[account] * max(0, total - limit) // total
         return amount
 
+    def stranded(self, account: bytes) -> int:
+        """Return an account's coins under retired keys."""
+        return sum(at.value for at in self._coins(account) if at.committee not in self.ledger.keys)
+
+    def _coins(self, account: bytes) -> Sequence[VaultUtxo]:
+        return decode_coins(self.table.get(self.spec.vault, COINS_TOPIC, account) or b"")
+
     def check(self) -> None:
         """Every holder's mature coins count for it, less the fee reserves, and no others do."""
         for actor in self.holders:
             account = self.run.id(actor)
-            coins = decode_coins(self.table.get(self.spec.vault, COINS_TOPIC, account) or b"")
-            amount_held = sum(coin.value for coin in coins)
+            amount_held = sum(coin.value for coin in self._coins(account))
             counted = balance(self.spec, self.table, account, self.token)
             mature = max(0, amount_held - self.immature(account))
             detail = f"{actor} has {amount_held} in coins, {mature} are mature, and {counted} count"

@@ -14,7 +14,7 @@
 | recovery | Forged credits and breaker levels end. |
 | seats | A party with more than f seats has at least a tenth of the members' bonds. |
 | liquidation | The public path closes no healthy account while keepers are alive. |
-| debt | A debt without a position that is worth closing is written off. |
+| debt | A debt without a position that is worth closing is written off, unless coins may pay it. |
 | backing | No view commits more than an account is worth (campaign_backing.py). |
 | insurance | Insurance pays only for listed risks, within their bounds (campaign_insurance.py). |
 | fills | A cancelled order costs only its fees, and a fill keeps its terms (campaign_fills.py). |
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 SAVED = 10 * USD
 """The amount of a withdrawal that has a deadline."""
+SMALL_DEBT = 20 * USD
+"""A smaller debt has no deadline."""
 ANSWER_S, RECOVER_S, DEBT_S = 2 * HOUR, 3 * HOUR, 5 * HOUR
 """Deadlines of a withdrawal, of the end of a forgery's effect, and of a write-off."""
 
@@ -64,7 +66,8 @@ class Invariants:
         self.withdrawals: dict[tuple[int, str], int] = {}
         """(chain, actor) → when it asked."""
         self.debts: dict[bytes, int] = {}
-        """Account → since when it owes money and has no position that is worth closing."""
+        """Account → the seconds for which it has owed money without a position worth closing."""
+        self._viewed = run.now
         self.forgeries: dict[tuple[int, str, tuple[Any, ...]], int] = {}
         """(chain, kind, fields) → when it was forged, while its effect lasts."""
 
@@ -161,20 +164,34 @@ class Invariants:
 
     def _debts(self) -> None:
         run, known = self.run, self.debts
-        self.debts = {}
+        elapsed, self._viewed, self.debts = run.now - self._viewed, run.now, {}
         for actor in (*run.actors, "thief"):
             account = run.id(actor)
             margin = run.snapshot.margins.get(account)
-            if margin is None or margin.equity > -20 * USD:
+            if margin is None or margin.equity > -SMALL_DEBT:
                 run.counts["written off"] += account in known
+            elif self._waits_for_stranded_coins(account):
+                run.counts["debts on stranded coins"] += 1
             elif sum(run.size(at, actor) for at in range(2)) * run.price < 10 * E8:
                 # No rule can settle a debt while the coins that pay it wait to be mined.
                 is_held_up = run.coins and run.coins.holds_up(account)
-                since = self.debts[account] = run.now if is_held_up else known.get(account, run.now)
-                waited = run.now - max(since, run.disturbed, run.alive_since)
+                before = known.get(account, -elapsed) + (0 if is_held_up else elapsed)
+                calm = run.now - max(run.disturbed, run.alive_since)
+                waited = self.debts[account] = max(0, min(before, calm))
                 require(
                     waited <= DEBT_S, "debt", f"{actor} has owed {-margin.equity} for {waited} s"
                 )
+
+    def _waits_for_stranded_coins(self, account: bytes) -> bool:
+        """Return whether coins under a retired key are worth as much as an account's debt.
+
+        A signed move of them may still be mined, so the rules do not write that debt off.
+        """
+        run = self.run
+        if not run.coins or not (stranded := run.coins.stranded(account)):
+            return False
+        result = sum(leg.quote for leg in run.snapshot.legs[account] if not leg.size)
+        return result + run.token_value(run.coins.spec.id, stranded) > -SMALL_DEBT
 
     def _forgeries(self) -> None:
         run = self.run
