@@ -92,6 +92,51 @@ def test_each_payment_in_flight_has_its_own_fee_reserve(rule_set, granted):
     assert len(env.view().state.outstanding) == 2
 
 
+def with_one_litecoin(rule_set):
+    env = CoinEnv(name="litecoin", rule_set=rule_set)
+    env.block(env.pay((0, COIN)))
+    while not env.balance(0):
+        env.block()
+    return env
+
+
+@pytest.mark.parametrize("kind", ["Release", "Transfer"])
+@pytest.mark.parametrize(("rule_set", "is_paid"), [(6, False), (7, True)])
+def test_a_payment_of_all_coins_follows_an_expensive_move(rule_set, is_paid, kind):
+    env = with_one_litecoin(rule_set)
+    env.block(asked=[NewKey(2, KEYS[1])])
+    env.view()
+    decided = env.balance(0)
+    env.decide(b"\1" * 32, kind, 0, decided, PAYEE if kind == "Release" else ACCOUNTS[1])
+    for _ in range(60):  # each fee bump adds a child transaction
+        env.block()
+        moves = env.view()
+    env.block(*mined(env, moves))
+    assert decided - COIN // 100 < sum(coin.value for coin in env.coins(0)) < decided
+    assert [one.payout.value for one in env.view()] == [env.balance(0)] * is_paid
+
+
+def test_a_withdrawal_of_all_coins_is_paid_after_an_expensive_move():
+    env = clearing.CoinEnv()
+    env.coins.rate = 30_000
+    env.pay_in(COIN)
+    env.views(3)
+    env.coins.asked = [NewKey(2, KEYS[1])]
+    env.view()
+    env.coins.asked = [WithdrawalRequest(ALICE, asked := env.balance_of(ALICE), PAYEE, 1)]
+    for _ in range(50):  # nothing is mined meanwhile
+        env.view()
+    env.views(4)
+    assert asked - 50_000 < env.coins.paid < asked
+    assert not env.snapshot.state.outstanding
+
+
+def test_a_payment_is_not_lowered_by_more_than_fees_can_take():
+    env = with_one_litecoin(7)
+    env.decide(b"\1" * 32, "Transfer", 0, COIN + COIN // 100, ACCOUNTS[1])
+    assert not env.view()
+
+
 def test_four_payments_with_their_reserves_are_all_paid_at_the_highest_fee_rate():
     env = CoinEnv(rate=200_000)
     env.block(env.pay((0, COIN)))
@@ -303,9 +348,7 @@ def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch, 
     assert (len(chains), chains.count(A)) == (2, on_evm)
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-@pytest.mark.parametrize("kind", ["Credit", "Release", "Transfer"])
-def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
+def with_stranded_coins(rule_set):
     env = clearing.CoinEnv(rule_set=rule_set)
     env.deposit(HOUSE, B, 1_000_000 * USD)
     env.pay_in(200 * COIN)
@@ -315,6 +358,24 @@ def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
         env.chains[A].log("Committee", event, [epoch.to_bytes(32)], ["bytes32"], key)
         env.coins.asked.append(NewKey(epoch, key))
     env.setting = replace(env.setting, epoch=3)
+    return env
+
+
+def test_coins_under_a_retired_key_postpone_a_write_off_because_their_move_may_be_mined():
+    env = with_stranded_coins(7)
+    env.deposit(INSURANCE, B, 1_000 * USD)
+    env.chains[B].add_realised(ALICE, -72 * USD)
+    env.chains[B].add_realised(HOUSE, 72 * USD)
+    for _ in range(3):
+        env.view(skip=4)
+    assert "Transfer" not in {one.kind for one in env.sealed}
+    assert sum(leg.quote for leg in env.snapshot.legs[ALICE]) == -72 * USD
+
+
+@pytest.mark.parametrize("rule_set", [2, 3])
+@pytest.mark.parametrize("kind", ["Credit", "Release", "Transfer"])
+def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
+    env = with_stranded_coins(rule_set)
     if kind == "Credit":
         env.request_credit(ALICE, 4_000 * USD)
     elif kind == "Release":

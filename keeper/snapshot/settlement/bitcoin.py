@@ -17,7 +17,7 @@ move in parallel with all other payments, so that an owner cannot keep them ther
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import islice, product
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import (
@@ -47,8 +47,9 @@ from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
 from keeper.common.units import ChainId
+from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.bitcoin import signing_keys
+from keeper.snapshot.bitcoin import fee_reserve, signing_keys
 from keeper.snapshot.decision_fields import ReleaseFields, TransferFields, fields_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -246,10 +247,22 @@ class _LedgerPayments:
             memo = encode_remark(decision.leaf, receiver)
         else:
             return
-        for group in self._spendable(account):
+        for value, group in product(self._amounts(account, amount), self._spendable(account)):
             chosen = select_inputs(group, self.fee_rate)
             if chosen:
-                yield self._payment(decision.leaf, account, chosen, BitcoinOutput(amount, to), memo)
+                yield self._payment(decision.leaf, account, chosen, BitcoinOutput(value, to), memo)
+
+    def _amounts(self, account: bytes, decided: int) -> Iterator[int]:
+        """Yield a decision's amount, and then the balance if fees have made that a little smaller.
+
+        A move can cost more than the fee reserve, and the decision would then never be paid.
+        """
+        yield decided
+        if self.context.rules.lowers_payments_by_fees:
+            left = balance(self.spec, self.table, account, self.spec.tokens[0].address)
+            largest_fee = (1 + MAX_FEE_BUMPS) * fee_reserve(self.spec)
+            if max(self.network.dust, decided - largest_fee) <= left < decided:
+                yield left
 
     def _payment(
         self,
