@@ -8,6 +8,7 @@ import pytest
 from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate, fee_rates
+from keeper.contracts.records.positions import pool_account
 from keeper.flows.certified_state import CertifiedState
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
@@ -15,7 +16,7 @@ from keeper.snapshot.clearing import balances, release
 from keeper.snapshot.settlement import bitcoin as settlement
 from tests.simulation import test_bitcoin_clearing as clearing
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
-from tests.support.clearing_model import E8, ETH, HOUSE, INSURANCE, USD, A, B
+from tests.support.clearing_model import E8, ETH, HOUSE, INSURANCE, USD, WETH, A, B
 
 ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 
@@ -76,6 +77,19 @@ def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(
         env.bring_all([one for one in env.views(1) if one.kind in ("Transfer", "Credit")])
     assert 0 < env.balance_of(ALICE) < 100_000
     assert (env.balance(INSURANCE, B) < 98_000 * USD) is insured
+
+
+def test_a_debt_that_coin_dust_secures_holds_back_only_its_amount_of_a_gain():
+    env = clearing.CoinEnv()
+    env.pay_in(100_000)
+    env.deposit(pool := pool_account(clearing.WITH_COINS, A), A, 10**20, WETH)
+    env.views(3)
+    for chain, result, payer in ((A, 7_800 * USD, pool), (B, -20 * USD, HOUSE)):
+        env.chains[chain].add_realised(ALICE, result)
+        env.chains[chain].add_realised(payer, -result)
+    for _ in range(20):
+        env.bring_all([one for one in env.views(1) if one.kind == "Transfer"])
+    assert env.balance(ALICE, A, WETH) == pytest.approx(7_780 * 10**18 // 2_000, rel=1e-4)
 
 
 @pytest.mark.parametrize(("rule_set", "granted"), [(1, 2), (2, 1)])

@@ -17,7 +17,7 @@ RELEASED = {
     4: "22f80e483ee5406b",
     5: "8b39a86820b05e99",
     6: "46456d1e25e6c424",
-    7: "818a3d97aa2cb4f1",
+    7: "6e061b81f4dc2edc",
 }
 """Rule set → the digest of its fields that are neither false nor 0."""
 

@@ -11,7 +11,7 @@ the transfer both value them at the last agreed price, so the quantity does not 
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -63,6 +63,19 @@ class VolatilePayments:
         """Return each new redemption's share of a pool's tokens with a stale price, µUSD."""
         return Counter(self._redemptions.get(chain, Redemptions({}, 0)).stale_amounts)
 
+    def held_back(self, account: bytes, source: VaultBalance) -> int:
+        """Return the µUSD of a gain that a balance must leave unpaid, for a netting with debts.
+
+        A debtor without a position is not liquidated when its tokens fall, so insurance would pay.
+        """
+        context = self._context
+        if not (context.rules.nets_debtors_gains and self._is_volatile(source)):
+            return 0
+        legs = [leg for leg in context.legs.get(account, ()) if leg.kind is LegKind.PERP]
+        if account in self._system_accounts or any(leg.size for leg in legs):
+            return 0
+        return sum(max(0, -leg.quote) for leg in legs)
+
     def admit(
         self, chain: ChainId, account: bytes, source: VaultBalance, amount: int, value: int
     ) -> bool:
@@ -74,9 +87,7 @@ class VolatilePayments:
             return True
         budget, legs = self._budget, context.legs.get(account, ())
         limits = budget.limits.get(account, {})
-        has_position = any(leg.size for leg in legs if leg.kind is LegKind.PERP)
-        is_trading = has_position or any(limits.values())
-        if not (is_trading or self._has_debt(legs)):
+        if not (any(limits.values()) or any(leg.size for leg in legs if leg.kind is LegKind.PERP)):
             return True
         self._evaluated += 1
         if self._evaluated > MAX_EVALUATED:
@@ -84,19 +95,12 @@ class VolatilePayments:
         asset = asset_of(context.network.chain(source.chain), source.token)
         tokens = Leg(source.chain, source.vault, asset, LegKind.COLLATERAL, amount)
         arrival = IncomingTokens(chain, value, tokens)
-        # A debtor without a position is not liquidated when the tokens fall, so they count as 0.
-        counted = arrival if is_trading else IncomingTokens(chain, value, None)
-        after = budget.with_incoming(budget.left(account, legs), counted)
+        after = budget.with_incoming(budget.left(account, legs), arrival)
         free = budget.free(account, after, limits)
         if free is None or free < 0:
             return False
         budget.incoming.setdefault(account, []).append(arrival)
         return True
-
-    def _has_debt(self, legs: Iterable[Leg]) -> bool:
-        """Return whether there is an unsettled loss that a netting collects (rule set 7)."""
-        least = self._context.parameters.clearing.transfer_minimum
-        return self._context.rules.budgets_debtors_gains and any(at.quote < -least for at in legs)
 
     @cached_property
     def _system_accounts(self) -> frozenset[bytes]:
