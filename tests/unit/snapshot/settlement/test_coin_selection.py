@@ -21,7 +21,7 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.account_basis import coin_payments
 from keeper.snapshot.settlement import bitcoin
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
-from tests.support.bitcoin_model import CHAIN, KEYS, OWNERS
+from tests.support.bitcoin_model import CHAIN, KEYS, LTC, OWNERS
 from tests.support.clearing_model import (
     UNIT,
     A,
@@ -39,7 +39,9 @@ from tests.support.logged_context import (
 )
 from tests.support.order_model import CURRENT, USER
 
-LEDGER = ChainSpec(CHAIN, (("Vault", address(CHAIN, "Vault")),), finality_depth=3, ledger="bitcoin")
+LEDGER = ChainSpec(
+    CHAIN, (("Vault", address(CHAIN, "Vault")),), (LTC,), finality_depth=3, ledger="bitcoin"
+)
 NETWORK = replace(CURRENT, chains=(LEDGER, *CURRENT.chains))
 RETIRED, NEW, OLD = sorted(KEYS)
 
