@@ -167,7 +167,8 @@ class Campaign(ModelledNetwork):
         """Deposit new dollars for a person; a random amount if none is given."""
         amount = amount or self.random.randint(1, 1_000) * USD
         if self.fund(at, self.id(actor), amount):
-            self.risks.accounts[self.id(actor)].deposited += amount
+            chain, losses = self.chains[at], self.risks.accounts[self.id(actor)]
+            losses.deposits[chain.spec.id, chain.env.block] += amount
 
     def let_pass(self, seconds: int) -> None:
         """Advance time, with a view every quarter of an hour while anything has a deadline.

@@ -13,7 +13,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.ledger import decode
@@ -38,17 +38,17 @@ class AccountLosses:
     """What one account has lost.
 
     Args:
-        deposited: the dollars that its owner has paid in.
+        deposits: (chain, block) → the dollars that its owner has paid in.
         robbed: what forged transfers have taken from it.
         has_forged_credit: whether it could open positions without collateral.
         floor: the total result down to which its collateral must last.
         beyond_margin: how far its result has fallen below that floor, over the whole run.
-        beyond_funds: the most that it has lost, lent and withdrawn beyond its deposits.
+        beyond_funds: the most that it has lost, lent and withdrawn beyond its final deposits.
         largest: chain → the highest value or entry cost that its position has had.
         insured: what insurance has paid for it.
     """
 
-    deposited: int = 0
+    deposits: Counter[tuple[ChainId, int]] = field(default_factory=Counter)
     robbed: int = 0
     has_forged_credit: bool = False
     floor: int | None = None
@@ -176,7 +176,10 @@ class InsuredRisks:
         run = self.run
         account = run.id(actor)
         losses = self.accounts[account]
-        lost = losses.robbed + run.lent[account] + self._borrowing_fees(account) - losses.deposited
+        lost = losses.robbed + run.lent[account] + self._borrowing_fees(account)
+        for (chain_id, block), amount in losses.deposits.items():
+            if block <= run.snapshot.cut[chain_id].number:  # no payment depends on a later block
+                lost -= amount
         for at, chain in enumerate(run.chains):
             lost += run.wallet(at, actor) - chain.env.call("Perps", "realised", account).value
         if run.coins:
