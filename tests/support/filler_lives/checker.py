@@ -62,6 +62,12 @@ class LifeOutcome:
     cpu_s: float = 0
 
 
+def _is_stuck(transfer: Transfer) -> bool:
+    """Return whether a transfer could have been minted by now, but was not."""
+    due = ETHEREUM_STEPS.final_at(transfer.burned_at) + REACTION_S
+    return transfer.minted_at is None and due < clock.now()
+
+
 class Checker:
     """Checks one life. `limits` and `trusts_cctp` follow the operator's changes."""
 
@@ -120,10 +126,7 @@ class Checker:
             + sum(one.amount for one in transfers if one.minted_at is None)
         ) // 2
         kept = max(self._plan.targets[other], even_share) if self._plan.is_built_in else 0
-        is_stuck = any(
-            one.minted_at is None and ETHEREUM_STEPS.final_at(one.burned_at) + REACTION_S < now
-            for one in unfinished
-        )
+        is_stuck = any(map(_is_stuck, unfinished))
         # After a transfer that took longer than `deadline_s`, a single one tests the bridge.
         bridge_s = [
             one.minted_at - ETHEREUM_STEPS.final_at(one.burned_at)
@@ -187,7 +190,8 @@ class Checker:
             if silent_s > GOAL_S:
                 causes = ", ".join(sorted(obstacles))
                 self.violate(f"Truth (silent on {causes})", f"chain {chain} lacks funds; {says}")
-        is_false = REFILL in self.status and not self.lacking(transfers, percent=100)
+        moving = [one for one in transfers if not _is_stuck(one)]
+        is_false = REFILL in self.status and not self.lacking(moving, percent=100)
         if self._lasts_s("false refill", is_false) > REACTION_S:
             self.violate("Truth (false alert)", f"all targets are met, but {self.status}")
 

@@ -487,7 +487,8 @@ class Life:
             preview = None
         self.checker.check_effect(attempt, change == preview["size"] if preview else change)
         self.triggers.require_set(attempt, venue, triggers)
-        if preview and change and is_alone and not is_quiet and self.world.member.process:
+        is_filled = change and attempt.state == "completed"  # a trigger can also cause the change
+        if preview and is_filled and is_alone and not is_quiet and self.world.member.process:
             satoshis = await self._satoshis()
             shown = (await self.owner.show())["health_ppm"]
             self._promised = {"show after a fill": shown}
