@@ -164,14 +164,16 @@ class Invariants:
 
     def _debts(self) -> None:
         run, known = self.run, self.debts
-        elapsed, self._viewed, self.debts = run.now - self._viewed, run.now, {}
+        elapsed = run.now - self._viewed
+        self._viewed = run.now
+        self.debts = {}
         for actor in (*run.actors, "thief"):
             account = run.id(actor)
             margin = run.snapshot.margins.get(account)
             if margin is None or margin.equity > -SMALL_DEBT:
                 run.counts["written off"] += account in known
             elif self._waits_for_stranded_coins(account):
-                run.counts["debts on stranded coins"] += 1
+                continue
             elif sum(run.size(at, actor) for at in range(2)) * run.price < 10 * E8:
                 # No rule can settle a debt while the coins that pay it wait to be mined.
                 is_held_up = run.coins and run.coins.holds_up(account)
