@@ -15,6 +15,7 @@ from typing import Any
 
 import msgpack
 
+from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.port import Crossing, Transfer
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.store import Store
@@ -46,6 +47,7 @@ class ShipmentStore:
         self._store = store
         store.table("shipments", _VERSION, *_TABLES, added=True)
         store.table("shipment_times", 1, _TIMES, added=True)
+        self.attestations = AttestationStore(store)
 
     def all(self) -> list[Shipment]:
         """Return every shipment that is kept."""

@@ -5,9 +5,9 @@
                        └───────── it has expired: renew it ───────────┘
 
 Only an `AttestedBridge`, such as CCTP, has an attestation: its signed proof that the transfer left
-the origin. The state is kept in memory and rebuilt after a restart. The guard, the routing runtime
-and `keeper bridge test` each choose the blocks to read, store their own records, and send the
-delivery with their own idempotency keys. A `Stage` is the transfer's progress: sent, ready to
+the origin. Only that is stored; the other state is rebuilt after a restart. The guard, the routing
+runtime and `keeper bridge test` each choose the blocks to read, store their own records, and send
+the delivery with their own idempotency keys. A `Stage` is the transfer's progress: sent, ready to
 deliver, arrived or expired. A bridge's `arrival_reads` are the contract calls whose replies show
 that progress.
 """
@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Crossing, Stage, Transfer
 from keeper.bridges.reader import ChainFaults, causes_of, read_all, read_heads
 from keeper.bridges.services import Fetch, fetch_json, fetch_proof
@@ -68,12 +69,14 @@ class TrackedTransfer:
         attested: the same transfer with its attestation.
         delay: why it has not arrived, or empty.
         renewals: the requests for a new attestation.
+        attestations: keeps the attestation across a restart.
     """
 
     sent: Transfer | None = None
     attested: Transfer | None = None
     delay: str = ""
     renewals: Schedule = field(default_factory=lambda: Schedule(_RENEWALS), compare=False)
+    attestations: AttestationStore | None = field(default=None, compare=False)
 
     @property
     def transfer(self) -> Transfer | None:
@@ -91,7 +94,7 @@ class TrackedTransfer:
     async def read_stage(self, bridge: Bridge, destination: Chain) -> Stage:
         """Return the stage at the destination's head. If it is unknown, `delay` says why."""
         if self.sent and not self.attested and isinstance(bridge, AttestedBridge):
-            self.attested, self.delay = await fetch_proof(bridge, self.sent)
+            await self._fetch_attestation(bridge, self.sent, fetch_json)
         if self.transfer is None or self.delay:
             return Stage.SENT
         clients, reads = {destination.id: destination}, bridge.arrival_reads(self.transfer)
@@ -110,7 +113,7 @@ class TrackedTransfer:
         if self.sent is None or not isinstance(bridge, AttestedBridge):
             return StepResult.WAITING
         if self.attested is None:
-            self.attested, self.delay = await fetch_proof(bridge, self.sent, fetch)
+            await self._fetch_attestation(bridge, self.sent, fetch)
         if self.attested is None or not ready:
             return StepResult.WAITING
         try:
@@ -124,6 +127,18 @@ class TrackedTransfer:
         self.delay = f"the delivery failed: {failure}"
         url = bridge.renewal_url(self.attested, failure)
         return await self.renew(url, fetch) if url else StepResult.FAILED
+
+    async def _fetch_attestation(
+        self, bridge: AttestedBridge, sent: Transfer, fetch: Fetch
+    ) -> None:
+        """Ask the service first, because the stored attestation may have been replaced."""
+        self.attested, self.delay = await fetch_proof(bridge, sent, fetch)
+        if self.attestations is None:
+            return
+        if self.attested is not None:
+            self.attestations.put(self.attested)
+        elif stored := self.attestations.get(sent):
+            self.attested, self.delay = stored, ""
 
     async def renew(self, url: str, fetch: Fetch = fetch_json) -> StepResult:
         """Drop the expired attestation, and request a new one unless that was done recently."""

@@ -28,5 +28,10 @@ def test_the_status_asks_for_trust_in_cctp_and_its_transfers_are_then_not_late()
 
 
 @pytest.mark.long
+def test_delivered_transfers_end_after_a_restart_during_an_outage_of_the_bridge():
+    assert figures_of("--seeds=1799084079")["outages"] == 1
+
+
+@pytest.mark.long
 def test_routing_resumes_after_an_outage_of_the_bridge():
     assert figures_of("--seeds=5")["outages"] == 1

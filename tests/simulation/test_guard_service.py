@@ -392,6 +392,18 @@ async def test_a_refunded_transfer_blocks_its_route_and_frees_the_limit(autojump
         assert dollars(env.repaid()) == NEED
 
 
+async def test_a_delivered_transfer_ends_after_a_restart_without_its_service(autojump_clock):
+    async with GuardEnv(0, 20_000).run() as env:
+        env.price = FALL
+        await until(env.repaid)
+        assert env.rescues(RescueMethod.TRANSFER)[0].state is RescueState.OPEN
+        env.service_status = 503
+        env.kill()
+        await trio.sleep(300)
+        assert {rescue.state for rescue in env.rescues()} == {RescueState.DONE}
+        assert (dollars(env.repaid()), kinds(env)) == (NEED, set())
+
+
 async def test_an_expired_attestation_is_renewed(autojump_clock):
     async with GuardEnv(0, 5_000).run() as env:
         env.expired_proofs, env.price = True, FALL

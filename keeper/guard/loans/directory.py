@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.port import Bridge
 from keeper.bridges.services import Fetch, fetch_json
 from keeper.chain.concurrent import gather
@@ -74,7 +75,10 @@ class LendingVenues:
         self.balances = Balances(chains, account, clock, executor.gas, reservations)
         self.routes = RouteQuotes(bridges, self.balances, fetch)
         role = SenderRole.URGENT if for_fee else SenderRole.SETTLEMENT
-        self.tracker = RescueTracker(executor, self.balances, self.routes, fetch, role)
+        attestations = AttestationStore(store.database)
+        self.tracker = RescueTracker(
+            executor, self.balances, self.routes, fetch, role, attestations
+        )
         self._shared = SourceServices(self.balances, self.routes, self.tracker, for_fee)
         self._sources = [] if for_fee else [source(self._shared) for source in SOURCES]
         self._version: tuple[int, int] | None = None

@@ -23,6 +23,7 @@ from functools import partial
 import structlog
 import trio
 
+from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.port import Bridge, BridgeCall, Stage, Transfer
 from keeper.bridges.services import Fetch
 from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
@@ -115,9 +116,11 @@ class RescueTracker:
         routes: RouteQuotes,
         fetch: Fetch,
         role: SenderRole = SenderRole.SETTLEMENT,
+        attestations: AttestationStore | None = None,
     ) -> None:
         self._executor, self._balances, self._routes = executor, balances, routes
         self._clock, self._fetch, self._role = balances.clock, fetch, role
+        self._attestations = attestations
         self._transfer_states: dict[bytes, _TransferState] = {}
         self._refusals: dict[bytes, str] = {}
         self._send_errors: dict[bytes, str] = {}
@@ -249,7 +252,8 @@ class RescueTracker:
             await self._balances.read(chain)
 
     def _transfer_state(self, rescue: Rescue) -> _TransferState:
-        new = _TransferState(attempt=len(rescue.sends))
+        tracked = TrackedTransfer(attestations=self._attestations)
+        new = _TransferState(tracked=tracked, attempt=len(rescue.sends))
         return self._transfer_states.setdefault(rescue.id, new)
 
     def _age_s(self, rescue: Rescue) -> float:

@@ -5,12 +5,14 @@ from dataclasses import replace
 import pytest
 import trio
 
+from keeper.bridges.attestation_store import RETAINED_ATTESTATIONS, AttestationStore
 from keeper.bridges.port import Stage, Transfer
 from keeper.bridges.services import ServiceAnswer
 from keeper.bridges.tracking import RENEW_S, StepResult, TrackedTransfer, stage_of
 from keeper.chain.port import Log, Receipt
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from tests.support.guard_memory_chains import BRIDGE, CROSSING, KEEPER, MemoryBridge, word
 from tests.support.warp_chains import WarpEnv
 
@@ -23,8 +25,8 @@ RECEIPT = Receipt(b"burn", None, True, 1, 1, (Log(None, 0, b"burn", BRIDGE, (), 
 class Env:
     """A sent transfer, its attestation service, and a sender that reports `failure`."""
 
-    def __init__(self, failure=None):
-        self.tracked, self.failure = TrackedTransfer(SENT), failure
+    def __init__(self, failure=None, attestations=None):
+        self.tracked, self.failure = TrackedTransfer(SENT, attestations=attestations), failure
         self.answers = {"GET": ServiceAnswer({}), "POST": ServiceAnswer({})}
         self.requests, self.calls = [], []
 
@@ -52,6 +54,33 @@ async def test_a_transfer_is_delivered_once_it_is_attested_and_the_caller_is_rea
     assert (env.tracked.transfer, env.tracked.delay, env.calls) == (ATTESTED, "", [])
     assert await env.advance() is StepResult.DELIVERED
     assert (env.requests, env.calls) == (["proof"] * 2, [ATTESTED_BRIDGE.delivery_call(ATTESTED)])
+
+
+@pytest.mark.parametrize(("status", "payload"), [(200, b"attested"), (503, b"stored")])
+async def test_a_stored_attestation_is_delivered_only_if_the_service_gives_none(status, payload):
+    attestations = AttestationStore(Store(":memory:"))
+    attestations.put(replace(SENT, payload=b"stored"))
+    env = Env(attestations=attestations)
+    env.answers["GET"] = ServiceAnswer({}, "" if status == 200 else "HTTP 503", status)
+    assert await env.advance() is StepResult.DELIVERED
+    assert env.tracked.transfer == attestations.get(SENT) == replace(SENT, payload=payload)
+
+
+async def test_an_expired_stored_attestation_is_reported_with_the_outage():
+    attestations = AttestationStore(Store(":memory:"))
+    attestations.put(ATTESTED)
+    env = Env("expired", attestations)
+    env.answers = dict.fromkeys(env.answers, ServiceAnswer(error="HTTP 503", status=503))
+    await env.advance()
+    assert env.tracked.delay.endswith("the request for a new attestation failed: HTTP 503")
+
+
+def test_the_oldest_attestation_is_dropped_first():
+    attestations = AttestationStore(Store(":memory:"))
+    transfers = [replace(ATTESTED, id=word(n)) for n in range(RETAINED_ATTESTATIONS + 1)]
+    for transfer in transfers:
+        attestations.put(transfer)
+    assert [attestations.get(transfer) for transfer in transfers] == [None, *transfers[1:]]
 
 
 async def test_a_bridge_that_delivers_by_itself_needs_no_step():

@@ -221,7 +221,8 @@ class ShipmentTracker:
             if shipment.state is not ShipmentState.SENT or bridge is None:
                 continue
             if isinstance(bridge, AttestedBridge):
-                tracked = self._tracked.setdefault(shipment.id, TrackedTransfer(shipment.transfer))
+                new = TrackedTransfer(shipment.transfer, attestations=self._store.attestations)
+                tracked = self._tracked.setdefault(shipment.id, new)
                 stage = poll.observations.get(shipment.id, NO_OBSERVATION).head_stage
                 nursery.start_soon(self._deliveries.advance, shipment, tracked, bridge, stage)
 
