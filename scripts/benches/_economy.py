@@ -84,6 +84,7 @@ def main(count: int = SEEDS, first: int = 0) -> None:
     for name in (
         *PROPERTIES,
         *POOL_PROPERTIES,
+        "told why",
         "rule change",
         *RACE_PROPERTIES,
         *SHORTFALL_PROPERTIES,

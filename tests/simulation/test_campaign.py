@@ -64,7 +64,7 @@ def test_a_withdrawal_that_is_served_before_a_loan_of_the_same_second_is_not_sho
     run.let_pass(4 * HOUR)  # it checks each status
     assert run.counts["lent"] == 1
     assert not run.lenders.leaving
-    withdrawal = next(row for row in run.lenders.requests(0, "ann") if row.number == 0)
+    withdrawal = next(row for row in run.pool_requests(0, "ann") if row.number == 0)
     assert withdrawal.state is RequestState.UNKNOWN
 
 

@@ -37,6 +37,7 @@ def test_a_lender_waits_without_pay_under_rule_set_3_only(seed):
     run = WaitingRun(seed, NEWEST)
     assert not run.play()
     assert run.rate
+    assert run.net.counts["told why"]
 
 
 def test_the_change_of_rules_liquidates_nobody_at_solvent_pools():

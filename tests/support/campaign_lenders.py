@@ -11,9 +11,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
 from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
-from keeper.snapshot import account_requests
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import RecentOutcomes, RequestKind, RequestState
+from keeper.snapshot.outcomes import RequestKind, RequestState
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import require
 
@@ -73,20 +71,12 @@ class Lenders:
                 late = f"{actor} has waited {waited} s to leave a house"
                 require(waited <= self.answer_s, "service", late)
 
-    def requests(self, at: int, actor: str) -> list[AccountRequest]:
-        """Return what a keeper that remembers no outcome says about a lender's requests."""
-        run, snapshot = self.run, self.run.snapshot
-        assert snapshot.cache is not None
-        ledger = decode(snapshot.state.rules[LEDGER_STATE])
-        inputs = snapshot.cache.context, run.chains[at].spec, ledger, run.id(actor)
-        return list(account_requests.pool_requests(*inputs, RecentOutcomes()))
-
     def _check_status(self, at: int, actor: str, since: int) -> None:
         """Check what a keeper says about a request that is still open."""
         run, snapshot = self.run, self.run.snapshot
         if snapshot.cache is None or run.network.rule_set < 6:
             return
-        for row in self.requests(at, actor):
+        for row in run.pool_requests(at, actor):
             if row.kind is not RequestKind.LEAVE or row.time < since:
                 continue
             has_ended = row.state in (RequestState.SERVED, RequestState.REFUSED)

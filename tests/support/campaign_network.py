@@ -27,6 +27,7 @@ from keeper.network.deploy.plan_parameters import main_set
 from keeper.network.epoch.member import rules
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.snapshot import account_requests
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing.breakers import decode
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
@@ -35,6 +36,8 @@ from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.feed_prices import differing_feeds, newest_prices
+from keeper.snapshot.objects import AccountRequest
+from keeper.snapshot.outcomes import RecentOutcomes
 from keeper.snapshot.reports.member import member_report
 from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
@@ -223,6 +226,13 @@ class ModelledNetwork(ABC):
         return self.send(at, "Vault", "request_withdraw", *args, sender=actor) if amount else "none"
 
     # --- keepers
+
+    def pool_requests(self, at: int, actor: str) -> list[AccountRequest]:
+        """Return what a keeper that remembers no outcome says about a lender's requests."""
+        assert self.snapshot.cache is not None
+        ledger = decode_ledger(self.snapshot.state.rules[LEDGER_STATE])
+        inputs = self.snapshot.cache.context, self.chains[at].spec, ledger, self.id(actor)
+        return list(account_requests.pool_requests(*inputs, RecentOutcomes()))
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the table at a block that members name, without what it may forget."""

@@ -1,12 +1,18 @@
-"""The economic property "paid to wait": a leaving lender is paid soon, or earns the highest rate.
+"""Two economic properties of a lender who leaves a pool that open positions need.
+
+| property | statement |
+|---|---|
+| paid to wait | The lender is paid soon, or earns the highest rate. |
+| told why | While it waits, a keeper says that open positions need the pool's capital. |
 
 An owner holds much of a pool's capacity with a long and a short account, and also lends to it.
 After a move of the price, another lender asks to leave. The price then stays constant, so that the
-lender can earn only fees. The check reads balances and open results from the contracts.
+lender can earn only fees. Balances and open results come from the contracts.
 """
 
 from random import Random
 
+from keeper.snapshot.outcomes import Refusal, RequestState
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import FAST_S, LARGE, SLOW_S, Economy
 from tests.support.campaign_paths import FIRST_PRICE, HIGHEST, LOWEST
@@ -20,13 +26,14 @@ TRADERS = ("long", "short")
 
 
 class WaitingRun:
-    """One seed's pool and positions. `play` returns the violated property with a detail."""
+    """One seed's pool and positions. `play` returns each violated property with a detail."""
 
     def __init__(self, seed: int, rule_set: int) -> None:
         self.draw, self.net = Random(seed), Economy(rule_set, (SLOW_S, FAST_S)[seed % 2])
         self.net.does_upkeep = True
         self.rate: float | None = None
         """The yearly rate that the lender earned on its unpaid claim, if it had to wait."""
+        self.violations: dict[str, str] = {}
 
     def play(self) -> dict[str, str]:
         """Let the lender wait for up to two months, until the owner closes its positions."""
@@ -43,6 +50,7 @@ class WaitingRun:
         for seconds in [HOUR] * 12 + [5 * DAY_S] * self.draw.randint(2, 12):
             if (unpaid := claim - net.tokens(lender)) < claim / 1_000:
                 break
+            self._check_status()
             dollar_years += unpaid * seconds / YEAR_S
             net.let_pass(seconds)
             net.wait(4 if seconds > HOUR else 0)
@@ -53,8 +61,20 @@ class WaitingRun:
         net.settle()
         net.settle()
         self.rate = (net.tokens(lender) - claim) / dollar_years
-        detail = f"a lender waited for ${claim:,.0f} and earned {self.rate:.1%} a year"
-        return {"paid to wait": detail} if self.rate < HIGHEST_RATE else {}
+        if self.rate < HIGHEST_RATE:
+            detail = f"a lender waited for ${claim:,.0f} and earned {self.rate:.1%} a year"
+            self.violations["paid to wait"] = detail
+        return self.violations
+
+    def _check_status(self) -> None:
+        """Check what a keeper says about the request, of which a part is still unpaid."""
+        if self.net.network.rule_set <= 3:  # it can end a request with less than the claim
+            return
+        row = self.net.pool_requests(LARGE, "lender")[-1]
+        if (row.state, row.reason) == (RequestState.WAITING, Refusal.NO_LIQUIDITY):
+            self.net.counts["told why"] += 1
+        else:
+            self.violations.setdefault("told why", f"a waiting lender is told {row}")
 
     def _open(self) -> float:
         """Fund the pool, open the positions and move the price; return the lender's share."""
