@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from keeper.guard.loans.execution import STANDBY_S
+from keeper.guard.loans.transfers import STANDBY_S
 from tests.support.faults.circle import ATTESTATION_S
 from tests.support.shared_data import ROOT
 

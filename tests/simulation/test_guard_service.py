@@ -18,8 +18,8 @@ from keeper.guard import polling
 from keeper.guard.formatting import USD
 from keeper.guard.loans import lending, liquidation_watch
 from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.execution import FIRST_FINALITY_POLL_S
 from keeper.guard.loans.protocols import PlugInMarket
+from keeper.guard.loans.transfers import FIRST_FINALITY_POLL_S
 from keeper.guard.market import LendingProtocol
 from keeper.guard.port import Phase
 from keeper.guard.protection import AccountProtection, ProtectionState

@@ -305,7 +305,8 @@ class HookDeposits:
         origin, token, quote = self._origins[chain], self._tokens[chain], self._quote(chain)
         balances = self._evm.balances
         draft = draft.changed(
-            deadline=self._evm.tracker.deadline(chain), fee_cap=balances.to_wei(chain, at_stake)
+            deadline=self._evm.tracker.tasks.deadline(chain),
+            fee_cap=balances.to_wei(chain, at_stake),
         )
         if slow := self._transfer_quote(chain, draft.amount).warning:
             draft = draft.changed(why=f"{draft.why}; {slow}")
@@ -360,5 +361,5 @@ class HookDeposits:
             return RescueProgress(
                 rescue, Phase.SENDING, detail="its chain is no longer in keeper.toml"
             )
-        burn = tracker.progress(rescue, await tracker.ledger_entry(rescue), funds, ())
+        burn = tracker.progress(rescue, await tracker.tasks.ledger_entry(rescue), funds, ())
         return self._ordered.followed(burn) if rescue.order and self._ordered else burn

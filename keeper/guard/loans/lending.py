@@ -26,10 +26,10 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, ceil_div
 from keeper.guard.formatting import duration
 from keeper.guard.loans import repay_helper
-from keeper.guard.loans.execution import had_no_effect
 from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.protocols import PlugInMarket
+from keeper.guard.loans.tasks import had_no_effect
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import AccountReading, Phase, RescueProgress, Reserve, VenueReading
 from keeper.guard.rescue import GuardedAccount, Rescue
@@ -253,7 +253,7 @@ class LendingChain:
         owners = {market: [one.owner for one in accounts] for market, accounts in groups.items()}
         markets = {one.key: market for market, accounts in groups.items() for one in accounts}
         market_reads = [market.reads(owners[market]) for market in groups]
-        arrival_reads = [self._tracker.arrival_reads(rescue) for rescue in rescues]
+        arrival_reads = [self._tracker.transfers.arrival_reads(rescue) for rescue in rescues]
         asked = dict.fromkeys(call for one in sources for call in one.reads(markets, self._debts))
         calls = [repay_helper.deployed_read(), *asked]
         calls += [call for reads in (*market_reads, *arrival_reads) for call in reads]
@@ -309,7 +309,7 @@ class LendingChain:
         self, rescues: Sequence[Rescue], arrivals: Sequence[Sequence[bytes]]
     ) -> dict[bytes, RescueProgress]:
         tracker, funds, by_id = self._tracker, self._reading.funds, {}
-        tasks = [await tracker.ledger_entry(rescue) for rescue in rescues]
+        tasks = [await tracker.tasks.ledger_entry(rescue) for rescue in rescues]
         for rescue, task, arrival in zip(rescues, tasks, arrivals, strict=True):
             progress = by_id[rescue.id] = tracker.progress(rescue, task, funds, arrival)
             if progress.phase is Phase.DONE and rescue.crossing is None and task is not None:
@@ -322,7 +322,7 @@ class LendingChain:
     async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
         """Ask for receipts, because the ledger may not have noticed a reorg yet."""
         tracker, number = self._tracker, self._reading.funds.number
-        tasks = [(rescue.id, await tracker.ledger_entry(rescue)) for rescue in rescues]
+        tasks = [(rescue.id, await tracker.tasks.ledger_entry(rescue)) for rescue in rescues]
         # The ledger may have recorded another outcome since the reading.
         outcomes = {
             rescue_id: task.outcome
@@ -374,7 +374,7 @@ class LendingChain:
         at_stake = max(position.at_stake, (rescue.amount - position.debt) // 20)
         worth = rescue.earned if self._services.shared.for_fee else at_stake
         return rescue.changed(
-            deadline=rescue.deadline or self._tracker.deadline(chain),
+            deadline=rescue.deadline or self._tracker.tasks.deadline(chain),
             fee_cap=self._balances.to_wei(chain, worth),
         )
 

@@ -158,7 +158,7 @@ class BridgeOrders(SignedOrders[RouteOrder]):
         if any(map(self._has_foreign_transfer, rivals)):
             return draft.ended(RescueState.SUPERSEDED, self.balances.clock.unix_s(), SUPERSEDED)
         current = replace(current, view=self.book.view(current.watched))
-        deadline = tracker.deadline(current.watched.order.terms.chain)
+        deadline = tracker.tasks.deadline(current.watched.order.terms.chain)
         return _with_call(current, draft, self.balances, deadline)
 
     def is_done_by_another(self, current: RouteOrder, rescue: Rescue) -> bool:

@@ -126,7 +126,7 @@ class ProtectionOrders(SignedOrders[LoanOrder]):
         chain = current.order.terms.chain
         now_s, deadline = (
             self.balances.funds[chain].timestamp,
-            self.services.tracker.deadline(chain),
+            self.services.tracker.tasks.deadline(chain),
         )
         rescue = await _with_calls(current, draft, now_s, deadline)
         self._left_before[rescue.id] = current.view.total_left

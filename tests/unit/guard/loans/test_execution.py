@@ -13,8 +13,10 @@ from keeper.common.hashing import keccak
 from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
 from keeper.guard.history import MIN_LATE_S
 from keeper.guard.loans.balances import Balances, ChainFunds
-from keeper.guard.loans.execution import LIFETIME_S, POLL_S, RescueTracker
+from keeper.guard.loans.execution import RescueTracker
 from keeper.guard.loans.quotes import RouteQuotes
+from keeper.guard.loans.tasks import LIFETIME_S
+from keeper.guard.loans.transfers import POLL_S
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.ledger import LedgerTask
@@ -239,7 +241,7 @@ async def test_a_transfer_stays_in_transit_without_a_reading_of_it(
     burned = Burned(Executor(), bridges=bridges)
     await burned.advance()
     if is_asked:
-        burned.tracker.arrival_reads(burned.rescue)
+        burned.tracker.transfers.arrival_reads(burned.rescue)
     progress = burned.tracker.progress(burned.rescue, burned.entry, ChainFunds(BLOCK), arrival)
     assert (progress.phase, progress.debited) == (phase, True)
 

@@ -1,0 +1,76 @@
+"""Describe a rescue's transactions to the executor, and look up what became of them.
+
+A rescue's `sends` are its transactions, of which the last moves the money, and `key(index)` is the
+idempotency key of one of them or of a later delivery. A task is the executor's record of one key.
+"""
+
+from collections.abc import Iterable
+
+from keeper.bridges.port import BridgeCall
+from keeper.chain.gas_estimates import CallKind
+from keeper.common.clock import NEVER
+from keeper.common.units import ChainId, Wei
+from keeper.guard.loans.balances import Balances
+from keeper.guard.rescue import Rescue
+from keeper.guard.stored_time import StoredTime
+from keeper.transactions.executor import Executor
+from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.request import SenderRole, TaskState, TransactionRequest
+
+LIFETIME_S = 300
+"""A transaction that is not mined within this time is cancelled, and the guard decides again."""
+MINED = (TaskState.MINED, TaskState.FINAL)
+
+
+class RescueTasks:
+    """The executor's tasks for rescues. `role` is the account that sends them."""
+
+    def __init__(self, executor: Executor, balances: Balances, role: SenderRole) -> None:
+        self._executor, self._balances, self._role = executor, balances, role
+        self._clock = balances.clock
+        self._began: dict[bytes, StoredTime] = {}
+
+    def request(
+        self, rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None
+    ) -> TransactionRequest:
+        """Return the request for one of a rescue's transactions."""
+        return TransactionRequest(
+            key=rescue.key(index), chain=call.chain, role=self._role, to=call.to,
+            data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,
+            why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"",
+            urgent=True,
+        )  # fmt: skip
+
+    def deadline(self, chain: ChainId) -> int:
+        """Return the deadline of a new transaction, by the chain's own clock."""
+        funds = self._balances.funds[chain]
+        age = self._clock.age_s(funds.read_at) if funds.read_at > NEVER else 0
+        return funds.timestamp + int(age) + LIFETIME_S
+
+    async def ledger_entry(self, rescue: Rescue) -> LedgerTask | None:
+        """Return the ledger's entry for the transaction that moves the money."""
+        # The ledger may have dropped the entry of a transfer whose departure is final.
+        if rescue.departure or rescue.foreign:
+            return None
+        return await self._executor.find_task(rescue.key(len(rescue.sends) - 1))
+
+    def obstacle(self, rescue: Rescue, indexes: Iterable[int]) -> str:
+        """Return why one of a rescue's transactions is not on its way into a block, if so."""
+        obstacles = (self._executor.obstacle(rescue.key(index)) for index in indexes)
+        return next((obstacle.detail for obstacle in obstacles if obstacle), "")
+
+    def age_s(self, rescue: Rescue) -> float:
+        """Return the time that has certainly passed since a rescue began."""
+        began = self._began.setdefault(rescue.id, StoredTime(rescue.began_s, self._clock))
+        return began.certain_age_s
+
+    def forget(self, rescue: Rescue) -> None:
+        """Drop what is known about a rescue that has ended."""
+        self._began.pop(rescue.id, None)
+
+
+def had_no_effect(entry: LedgerTask) -> bool:
+    """Return whether a transaction reverted, was dropped, or released its nonce to another one."""
+    return (
+        entry.state in MINED or not entry.open or entry.released
+    ) and not entry.outcome.succeeded
