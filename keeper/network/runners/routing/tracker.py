@@ -5,23 +5,20 @@
     finalized blocks ─▶ logs that prove the delivery ──────────┘
 
 Balances and stages are read at the same blocks, so funds never count both as held and as in
-transit.
-A bridge's report of a delivery counts only with the token's own transfer log. An unreachable chain
-yields no update and does not affect the others.
+transit. An unreachable chain yields no update and does not affect the others.
 
 A shipment's stage is its progress at the bridge. A task here is the executor's record of one
 transaction. An `AttestedBridge` requires the sender to deliver a signed proof.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 import structlog
 import trio
 
-from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Delivery, Stage, Transfer
+from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Stage, Transfer
 from keeper.bridges.reader import ChainFaults, read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipment_times import DELIVERY_MS, delay_reason, with_times
@@ -43,15 +40,15 @@ from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import SEND_S, PendingWork
-from keeper.common.units import BlockNumber, ChainId, symbol_text
+from keeper.common.units import ChainId, symbol_text
 from keeper.network.objects import ShipmentRow
 from keeper.network.runners.routing import inventory
 from keeper.network.runners.routing.deliveries import ShipmentDeliveries
+from keeper.network.runners.routing.delivery_proofs import DeliveryProofs
 from keeper.network.runners.routing.final_stages import FinalStages
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
-from keeper.transactions.profit import net_flows
 from keeper.transactions.request import TaskState
 from keeper.transactions.reservations import Reservation, TokenUse
 
@@ -61,8 +58,6 @@ GRACE_MS = 10_000
 """A shipment without a task this long after its decision counts as never sent. The executor stores
 it within milliseconds, even if the sender was cancelled.
 """
-SEARCH_MS, MAX_SEARCH_MS = 5_000, 600_000
-"""The first and the longest pause after a log search without a delivery; it doubles each time."""
 MAX_STATUS_ROWS = 20
 """Shipments in the status."""
 
@@ -133,10 +128,9 @@ class ShipmentTracker:
         self._started_ms = 0
         self._written_off = False
         self._effects: dict[bytes, tuple[int, int]] | None = None
-        self._proofs: dict[bytes, Delivery] = {}
+        self._proofs = DeliveryProofs(chains, account)
         self._final_stages = FinalStages()
         self._faults: ChainFaults = {}
-        self._searches: dict[bytes, tuple[int, int]] = {}
         self._errors: dict[bytes, str] = {}
         self._ended = metrics.counter(
             "keeper_shipments_total", "Own transfers over bridges by how they ended.", ("state",)
@@ -378,42 +372,13 @@ class ShipmentTracker:
     async def _is_delivery_proven(
         self, shipment: Shipment, transfer: Transfer, last: BlockRef, now_ms: int
     ) -> bool | None:
-        """Return whether the logs up to a block prove a delivery; None if that is unknown.
-
-        The bridge's logs identify the transaction, and the token's log in it shows the payment. A
-        found delivery is rechecked only in its block. A missing one is searched with backoff.
-        """
-        bridge = self._bridge(shipment)
-        if bridge is None:
+        if (bridge := self._bridge(shipment)) is None:
             return None
-        proof = self._proofs.get(shipment.id)
-        block = None if proof is None else proof.block.number
-        due_ms, pause_ms = self._searches.get(shipment.id, (0, 0))
-        if block is not None and block > last.number:
-            return None
-        if block is None and now_ms < due_ms:
-            return False
-        first = BlockNumber(shipment.first_block if block is None else block)
-        chain, delivery, receipt = self._chains[last.chain], None, None
         try:
-            logs = await chain.history(bridge.delivery_contracts(transfer), first, last)
-            with suppress(ValueError, IndexError):  # logs that its contract does not emit
-                delivery = bridge.delivery(transfer, logs)
-            if delivery is not None:
-                receipt = await chain.receipt(delivery.transaction)
+            return await self._proofs.is_proven(shipment, bridge, transfer, last, now_ms)
         except RemoteFault as fault:
             self._faults[last.chain] = fault
             return None
-        token = last.chain, bridge.tokens(shipment.crossing)[1]
-        received = net_flows([receipt] if receipt else [], self._account).get(token, 0)
-        paid = received >= transfer.amount
-        if delivery is not None and paid:
-            self._proofs[shipment.id] = delivery
-        elif self._proofs.pop(shipment.id, None) is None:
-            # The delivery was never found, as opposed to removed by a reorg.
-            pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
-            self._searches[shipment.id] = now_ms + pause_ms, pause_ms
-        return delivery is not None and paid
 
     # state changes
 
@@ -446,7 +411,7 @@ class ShipmentTracker:
             # A warning lasts until the shipment's next step, also across a restart.
             after = replace(after, warned=bool(text) or (after.warned and not has_moved))
             if after.state is ShipmentState.ARRIVED:  # the fee may have been below its maximum
-                after = replace(after, transfer=self._proofs[shipment.id].transfer)
+                after = replace(after, transfer=self._proofs.delivered(shipment.id))
             if not after.open:
                 self._log_end(after)
             if after != shipment:
@@ -482,9 +447,8 @@ class ShipmentTracker:
     def _log_end(self, shipment: Shipment) -> None:
         """Log and count the end of a shipment."""
         self._sending.discard(shipment.id)
-        self._proofs.pop(shipment.id, None)
+        self._proofs.forget(shipment.id)
         self._final_stages.forget(shipment.id)
-        self._searches.pop(shipment.id, None)
         self._tracked.pop(shipment.id, None)
         self._ended.labels(shipment.state.value).inc()
         emit = log.info if shipment.state is ShipmentState.ARRIVED else log.warning
