@@ -4,11 +4,9 @@ CCTP's attestation has the nonce by which the destination shows the arrival. Wit
 delivered transfer stays in flight.
 """
 
-from contextlib import suppress
 from dataclasses import replace
 
 from keeper.bridges.port import Transfer
-from keeper.common.errors import StoreBlockedError
 from keeper.common.store import Store
 
 _TABLE = """CREATE TABLE attestation (
@@ -30,8 +28,8 @@ class AttestationStore:
         return replace(sent, payload=rows[0][0]) if rows else None
 
     def put(self, attested: Transfer) -> None:
-        """Store an attestation. A full disk is ignored, because it must not stop the delivery."""
-        with suppress(StoreBlockedError), self._store.cached() as rows:
+        """Store an attestation, or raise `StoreBlockedError`."""
+        with self._store.cached() as rows:
             added = rows.execute(
                 "REPLACE INTO attestation (transfer, payload) VALUES (?, ?)",
                 (attested.id, attested.payload),

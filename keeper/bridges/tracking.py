@@ -16,13 +16,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+import structlog
+
 from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Crossing, Stage, Transfer
 from keeper.bridges.reader import ChainFaults, causes_of, read_all, read_heads
 from keeper.bridges.services import Fetch, fetch_json, fetch_proof
 from keeper.chain.port import Chain, Receipt
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.schedule import Backoff, Schedule
+
+log = structlog.get_logger(__name__)
 
 RENEW_S = 60.0
 """The minimum time between two requests for a new attestation. The service keeps returning the
@@ -70,6 +74,7 @@ class TrackedTransfer:
         delay: why it has not arrived, or empty.
         renewals: the requests for a new attestation.
         attestations: keeps the attestation across a restart.
+        is_unstored: the last write of the attestation failed.
     """
 
     sent: Transfer | None = None
@@ -77,6 +82,7 @@ class TrackedTransfer:
     delay: str = ""
     renewals: Schedule = field(default_factory=lambda: Schedule(_RENEWALS), compare=False)
     attestations: AttestationStore | None = field(default=None, compare=False)
+    is_unstored: bool = False
 
     @property
     def transfer(self) -> Transfer | None:
@@ -114,6 +120,8 @@ class TrackedTransfer:
             return StepResult.WAITING
         if self.attested is None:
             await self._fetch_attestation(bridge, self.sent, fetch)
+        elif self.is_unstored:
+            self._store_attestation(self.attested)
         if self.attested is None or not ready:
             return StepResult.WAITING
         try:
@@ -133,12 +141,23 @@ class TrackedTransfer:
     ) -> None:
         """Ask the service first, because the stored attestation may have been replaced."""
         self.attested, self.delay = await fetch_proof(bridge, sent, fetch)
+        if self.attested is not None:
+            self._store_attestation(self.attested)
+        elif self.attestations is not None and (stored := self.attestations.get(sent)):
+            self.attested, self.delay = stored, ""
+
+    def _store_attestation(self, attested: Transfer) -> None:
+        """A full disk must not stop the delivery, so the next step repeats a failed write."""
         if self.attestations is None:
             return
-        if self.attested is not None:
-            self.attestations.put(self.attested)
-        elif stored := self.attestations.get(sent):
-            self.attested, self.delay = stored, ""
+        try:
+            self.attestations.put(attested)
+        except StoreBlockedError as error:
+            if not self.is_unstored:
+                log.warning("attestation_not_stored", transfer=attested.id.hex(), error=str(error))
+            self.is_unstored = True
+        else:
+            self.is_unstored = False
 
     async def renew(self, url: str, fetch: Fetch = fetch_json) -> StepResult:
         """Drop the expired attestation, and request a new one unless that was done recently."""

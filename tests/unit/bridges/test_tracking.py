@@ -4,13 +4,14 @@ from dataclasses import replace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from keeper.bridges.attestation_store import RETAINED_ATTESTATIONS, AttestationStore
 from keeper.bridges.port import Stage, Transfer
 from keeper.bridges.services import ServiceAnswer
 from keeper.bridges.tracking import RENEW_S, StepResult, TrackedTransfer, stage_of
 from keeper.chain.port import Log, Receipt
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from tests.support.guard_memory_chains import BRIDGE, CROSSING, KEEPER, MemoryBridge, word
@@ -73,6 +74,22 @@ async def test_an_expired_stored_attestation_is_reported_with_the_outage():
     env.answers = dict.fromkeys(env.answers, ServiceAnswer(error="HTTP 503", status=503))
     await env.advance()
     assert env.tracked.delay.endswith("the request for a new attestation failed: HTTP 503")
+
+
+async def test_an_attestation_that_a_full_disk_refused_is_logged_once_and_stored_later(monkeypatch):
+    def full():
+        raise StoreBlockedError("database or disk is full")
+
+    store = Store(":memory:")
+    attestations = AttestationStore(store)
+    env = Env(attestations=attestations)
+    with monkeypatch.context() as patch, capture_logs() as logs:
+        patch.setattr(store, "cached", full)
+        for _ in range(2):
+            await env.advance(ready=False)
+    assert [entry["event"] for entry in logs] == ["attestation_not_stored"]
+    assert await env.advance() is StepResult.DELIVERED
+    assert (attestations.get(SENT), env.requests) == (ATTESTED, ["proof"])
 
 
 def test_the_oldest_attestation_is_dropped_first():
