@@ -58,7 +58,8 @@ class DepositEnv:
         self.now, self.urls, self.allowance, self.allowance_reads = 0, [], 10**7, 0
         self.fast = {"finalityThreshold": 1000, "minimumFee": 1, "forwardFee": {"high": 300_000}}
         self.balances = Balances({BASE: None}, KEEPER, ManualClock())
-        tracker = SimpleNamespace(deadline=lambda chain: 77, reserve=lambda rescue: None)
+        tasks = SimpleNamespace(deadline=lambda chain: 77)
+        tracker = SimpleNamespace(tasks=tasks, reserve=lambda rescue: None)
         self.evm = SimpleNamespace(
             chains={BASE: None}, balances=self.balances, tracker=tracker, order_funding=lambda: None
         )
