@@ -1,4 +1,4 @@
-"""Two lives of a filler. They replace the system clocks, so each runs in its own process."""
+"""Lives of a filler. They replace the system clocks, so each runs in its own process."""
 
 import json
 import subprocess
@@ -30,6 +30,11 @@ def test_the_status_asks_for_trust_in_cctp_and_its_transfers_are_then_not_late()
 @pytest.mark.long
 def test_delivered_transfers_end_after_a_restart_during_an_outage_of_the_bridge():
     assert figures_of("--seeds=1799084079")["outages"] == 1
+
+
+@pytest.mark.long
+def test_the_status_explains_a_transfer_that_was_cancelled_for_lack_of_gas():
+    assert figures_of("--seeds=1799104043", "--minutes=124")["causes"] >= 3
 
 
 @pytest.mark.long

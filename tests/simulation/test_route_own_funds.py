@@ -20,7 +20,7 @@ import trio.lowlevel
 from msgspec import structs
 from typer.testing import CliRunner
 
-from keeper.bridges.port import Stage
+from keeper.bridges.port import Crossing, Stage
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import AFTER_FAILURES, Shipment, ShipmentState
 from keeper.bridges.statistics import LaneTraffic
@@ -615,13 +615,29 @@ async def test_an_unreadable_or_unusable_lane_is_reported_with_its_cause(tmp_pat
         assert len(causes()) == 2
 
 
+async def test_a_reverted_transfer_is_pending_until_its_failure_is_final(tmp_path):
+    env, clock = short(), Clock()
+    async with node_process(env, tmp_path, clock) as node:
+        await node.round(clock)
+        while node.ledger.task(node.shipments[0].main_key) is None:
+            await node.round(clock)
+        contracts, router = env.chains[HOME].contracts, ENDS[HOME].router
+        contracts[router] = _closed(contracts[router])
+        await node.round(clock)
+        while node.shipments[0].open:
+            (work,) = node.router.pending()
+            assert (work.chain, work.cause) == (HOME, "its transaction has reverted")
+            await node.round(clock)
+        assert work.id not in {later.id for later in node.router.pending()}
+
+
 async def test_transfers_that_cannot_start_stay_pending_through_their_backoff(
     tmp_path, monkeypatch
 ):
     monkeypatch.setattr("keeper.network.runners.routing.runner.READ_PAUSES_S", (0, 0))
 
     def unsent():
-        return [work for work in node.router.pending() if work.name.startswith("start")]
+        return [work for work in node.router.pending() if isinstance(work.id, Crossing)]
 
     env, clock = short(), Clock()
     refusal = AsyncMock(side_effect=RemoteFault("endpoint", Reason.RPC_ERROR, "no estimates"))

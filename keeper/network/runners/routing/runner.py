@@ -32,25 +32,17 @@ from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import ChainFaults, read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.bridges.shipments import (
-    ChainAsset,
-    Shipment,
-    backoff_until,
-    busy_chains,
-    dropped_in_a_row,
-    inventories,
-)
+from keeper.bridges.shipments import ChainAsset, Shipment, busy_chains, inventories
 from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
-from keeper.common.failed_attempts import MIN_FAILURES, REPEAT_S
 from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
-from keeper.common.pending_work import READ_S, PendingWork, pending_read
+from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.units import ChainId
 from keeper.network.objects import RoutingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
@@ -59,6 +51,7 @@ from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.routing import inventory
 from keeper.network.runners.routing.shortfalls import shortfalls, without_lanes
 from keeper.network.runners.routing.tracker import PollResult, ShipmentTracker
+from keeper.network.runners.routing.unsent import dropped_transfers, waiting_transfers
 from keeper.network.runners.routing.waiting_orders import WaitingOrders
 from keeper.network.runners.skips import MAX_REASON
 from keeper.settings.config import Config
@@ -354,24 +347,11 @@ class RoutingRunner(PolicyLoop):
                 yield pending_read("check of the routing lanes", chain, str(problem), step)
         if self._executor.mode is Mode.LIVE:
             yield from self._shortfalls if self._lanes else without_lanes(self._hub)
-        yield from self._unsent_transfers()
-        yield from self.tracker.pending(poll.observations if poll else {})
-
-    def _unsent_transfers(self) -> Iterator[PendingWork]:
-        """Yield the crossings whose shipments keep being dropped, until the policy leaves them.
-
-        The stored shipments decide that, because their backoff outlasts a restart.
-        """
-        shipments, now_s = self.tracker.shipments, self._clock()
-        for crossing in dict.fromkeys(crossing for _, crossing in self._lanes):
-            if (
-                dropped_in_a_row(shipments, crossing) >= MIN_FAILURES
-                and now_s < backoff_until(shipments, crossing) / 1000 + REPEAT_S
-            ):
-                cause = self._send_failures.get(crossing, "")
-                yield PendingWork(
-                    "start of a bridge transfer", crossing.origin, crossing, READ_S, cause
-                )
+        shipments, observations = self.tracker.shipments, poll.observations if poll else {}
+        crossings = dict.fromkeys(crossing for _, crossing in self._lanes)
+        yield from waiting_transfers(shipments, observations, self._executor.obstacles())
+        yield from dropped_transfers(shipments, crossings, self._send_failures, self._clock())
+        yield from self.tracker.pending(observations)
 
     def status(self) -> Json[RoutingStatus]:
         """Return the routing section of the status."""

@@ -30,7 +30,7 @@ def shortfalls(
     sending = (one.crossing for one in state.quotes.values())
     refilled = {(at.destination, at.asset) for at in sending if at.origin in state.busy_chains}
     for skip in skips:
-        if places.get(skip.task) in refilled:  # transfers leave one after the other
+        if places.get(skip.task) in refilled:  # `waiting_transfers` lists the one before it
             continue
         lack, _, cause = skip.why[: 2 * MAX_REASON].partition(f", and {SHORT}; ")
         if (place := places.get(skip.task)) is not None:
