@@ -2,8 +2,9 @@
 
 The invariant "bonds": a keeper that leaves gets exactly what it has posted, and only after the
 unbonding time. One that votes twice loses all, of which the reporter gets its share. Neither keeps
-a seat. A member that signs a false head loses all too, and one that misses three turns is jailed
-for a time. The contract always holds the bonds, the claims and the insurance's share, and no more.
+a seat. A member that signs a false head loses all that it has posted in final blocks, and one that
+misses three turns is jailed for a time. The contract always holds the bonds, the claims and the
+insurance's share, and no more.
 """
 
 from collections.abc import Sequence
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import PPM
+from keeper.contracts.records.bonds import bonds
 from p2p.identity import peer_id_of
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS
@@ -130,10 +132,11 @@ class Bonds:
         if run.send(at, *run.random.choice(reports[: 2 - at]), *evidence):
             return  # the keeper has no seat yet, or the chain lacks this epoch
         del self.posted[name]
-        since = run.now
-        while self._stake(self.hub.actor(name)) and run.now <= since + SLASHED_S:
+        keeper, since = self.hub.actor(name), run.now
+        not_final = max(0, self._stake(keeper) - self._final_stake(keeper))
+        while self._stake(keeper) > not_final and run.now <= since + SLASHED_S:
             run.let_pass(600)
-        if self._stake(self.hub.actor(name)):
+        if self._stake(keeper) > not_final:
             require(
                 run.calm_since >= since, "bonds", f"{name} has kept its bond after a false head"
             )
@@ -180,12 +183,18 @@ class Bonds:
     def _check(self) -> None:
         council = self.run.council
         held = self.hub.balance(self.hub.at["Bonds"])
-        bonds = sum(map(self._stake, council.bonded))
-        require(held == bonds, "bonds", f"the contract holds {held} for bonds of {bonds}")
+        total = sum(map(self._stake, council.bonded))
+        require(held == total, "bonds", f"the contract holds {held} for bonds of {total}")
         for name, epoch in self.ended.items():
             # The next committee may have been selected already.
             is_seated = name in council.names and council.epoch > epoch + 1
             require(not is_seated, "seats", f"{name} has a seat without an active bond")
+
+    def _final_stake(self, keeper: bytes) -> int:
+        spec = self.run.chains[0].spec
+        table = self.run.at(self.run.snapshot.cut[spec.id])
+        assert table is not None
+        return bonds(spec, table)[keeper].amount
 
     def _stake(self, keeper: bytes) -> int:
         return int(self.hub.call("Bonds", "stake", keeper).value[0])
