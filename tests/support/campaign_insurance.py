@@ -40,6 +40,7 @@ class AccountLosses:
     Args:
         deposits: (chain, block) → the dollars that its owner has paid in.
         robbed: what forged transfers have taken from it.
+        forged_bonuses: what forged awards have added to its result. Keepers take that back.
         has_forged_credit: whether it could open positions without collateral.
         floor: the total result down to which its collateral must last.
         beyond_margin: how far its result has fallen below that floor, over the whole run.
@@ -50,6 +51,7 @@ class AccountLosses:
 
     deposits: Counter[tuple[ChainId, int]] = field(default_factory=Counter)
     robbed: int = 0
+    forged_bonuses: int = 0
     has_forged_credit: bool = False
     floor: int | None = None
     beyond_margin: int = 0
@@ -145,7 +147,8 @@ class InsuredRisks:
                 largest = self.accounts[account].largest
                 largest[leg.chain] = max(largest[leg.chain], abs(value), abs(leg.quote))
         for account in map(run.id, run.actors):
-            self.accounts[account].follow(results[account], margins[account])
+            losses = self.accounts[account]
+            losses.follow(results[account] - losses.forged_bonuses, margins[account])
 
     def _new_debtors(self) -> set[bytes]:
         """Add insurance's newly executed transfers to `insured`, and return their debtors.
@@ -176,7 +179,8 @@ class InsuredRisks:
         run = self.run
         account = run.id(actor)
         losses = self.accounts[account]
-        lost = losses.robbed + run.lent[account] + self._borrowing_fees(account)
+        lost = losses.robbed + losses.forged_bonuses + run.lent[account]
+        lost += self._borrowing_fees(account)
         for (chain_id, block), amount in losses.deposits.items():
             if block <= run.snapshot.cut[chain_id].number:  # no payment depends on a later block
                 lost -= amount

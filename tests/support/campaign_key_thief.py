@@ -277,16 +277,20 @@ class Thief:
         chain, proof = run.chains[at], merkle_proof(rows, 0)
         seal = make_seal(group_key(self.epoch), self.epoch, 10**9, merkle_root(rows))
         forged = Decision(kind, chain.spec.id, chain.env.at[name], b"", leaf, fields)
-        payee = b""
+        payee, result = b"", 0
         if kind == "Award":
             payee = run.id(run.random.choice(["thief", run.random.choice(run.actors)]))
             call = execute(forged, seal, proof, fields[4], payee)
+            result = chain.env.call("Perps", "realised", payee).value
         else:
             call = decision_call(forged, seal, proof)
         # A leaf that the committee has sealed too is no forgery: anyone may relay it.
         accepted = not run.submit(at, call, "thief") and leaf not in run.sealed
         if accepted:
             self._accepted.add(leaf)
+            if payee and payee not in fields:  # the liquidated account's own bonus cancels out
+                bonus = chain.env.call("Perps", "realised", payee).value - result
+                run.risks.accounts[payee].forged_bonuses += bonus
             for account in {payee, *fields}.intersection(map(run.id, run.actors)):
                 self.blocked_until[account] = run.now + BLOCK_RELEASES_S + 24 * HOUR
         run.counts["forged"] += accepted
