@@ -3,11 +3,13 @@
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 from shutil import which
 
 import pytest
+import trio
 from typer.testing import CliRunner
 
 from keeper.cli.devnet.app import CACHE
@@ -16,6 +18,7 @@ from keeper.devnet.chains import ensure_anvil
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.scenarios import founding
 from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, POST, STATUS
+from keeper.devnet.scenarios.liquidation import until
 from tests.support.shared_data import ROOT
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
@@ -58,6 +61,29 @@ def test_the_guide_shows_the_costs_that_the_command_computes():
     table = "".join(f"| {name.strip()} | {value} |\n" for name, _, value in rows)
     assert len(rows) == 7
     assert table in (GUIDES / "join-a-network.md").read_text()
+
+
+@pytest.mark.long
+async def test_the_scenario_holds_when_the_fifth_keeper_misses_the_first_auction(tmp_path):
+    async def members_have_won():
+        return any("auction_won" in log.read_text() for log in tmp_path.glob("*/home/keeper.log"))
+
+    async def resume(process):
+        try:
+            await until("an auction without the fifth keeper", members_have_won, 90)
+        finally:
+            os.kill(process, signal.SIGCONT)
+
+    def pause_at_the_fall(text):
+        if text.endswith("falls by 12 %"):
+            process = int((tmp_path / "operator-4" / "home" / "keeper.lock").read_text())
+            os.kill(process, signal.SIGSTOP)
+            nursery.start_soon(resume, process)
+
+    async with trio.open_nursery() as nursery:
+        report = await founding.run(tmp_path, CACHE, pause_at_the_fall)
+    assert report["failed"] == []
+    assert report["further_falls"] > 0
 
 
 @pytest.mark.long

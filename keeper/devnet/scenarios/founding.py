@@ -13,18 +13,20 @@ import os
 import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.chains import free_port
 from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.feeds import publishing_prices
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.gas_faucet import give_gas
 from keeper.devnet.launch import TICK_MS
 from keeper.devnet.operators import Machine, Operator
@@ -62,6 +64,9 @@ MEMBER_BOND, SMALL_BOND = 4, 1
 """A seat needs half of the median bond, so the small one competes without a seat."""
 USED_MARGIN_PPM = 870_000
 """A trader's initial margin as a share of its deposit. The fall then makes it liquidatable."""
+FURTHER_FALLS, FURTHER_FALL_PPM = 2, 30_000
+"""One auction liquidates all traders, and a keeper that is two views late misses it. A liquidation
+restores only the target health, so each small fall starts another auction."""
 WAIT_S = 10
 """The defaults are a day between payouts and a timelock of 48 hours."""
 OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 990_000\n"
@@ -235,8 +240,7 @@ async def run(
                 "the fifth bond", _waiting_for("seat_price"), options.timeout_s(60), [fifth]
             )
             await scenario.check(fifth)
-            announce(f"{MARKET} falls by 12 %")
-            await feeds.move(MARKET, -120_000)
+            report["further_falls"] = await _fall_until_awarded(feeds, fifth, options, announce)
             report |= await _earnings(members, fifth, options, announce)
             report |= await _handover(cluster, members, fifth, options, announce)
         report["dial_back"] = {str(at): grade for at, grade in sorted(scenario.dial_backs.items())}
@@ -250,18 +254,36 @@ async def run(
     return {"ok": not failed, "failed": failed, **report}
 
 
+async def _executed_awards(operator: Operator) -> int:
+    line = r'^keeper_awards_executed_total\{rank="0",status="succeeded"\} (\d+)'
+    return sum(map(int, re.findall(line, await operator.page("/metrics"), re.MULTILINE)))
+
+
+async def _fall_until_awarded(
+    feeds: Feeds, fifth: Operator, options: Options, announce: Announce
+) -> int:
+    """Lower the price until the fifth keeper has executed an award; return the further falls."""
+    award, awards = "an award of the keeper without a seat", partial(_executed_awards, fifth)
+    announce(f"{MARKET} falls by 12 %")
+    await feeds.move(MARKET, -120_000)
+    for further_falls in range(FURTHER_FALLS):
+        with suppress(LocalError):
+            await until(award, awards, options.timeout_s(30))
+            return further_falls
+        announce(f"the keeper without a seat has no award yet, so {MARKET} falls further")
+        await feeds.move(MARKET, -FURTHER_FALL_PPM)
+    await until(award, awards, options.timeout_s(30))
+    return FURTHER_FALLS
+
+
 async def _earnings(
     members: list[Operator], fifth: Operator, options: Options, announce: Announce
 ) -> dict[str, Any]:
-    """Wait until awards are executed, and the winning bids are paid out as rewards."""
+    """Wait until the winning bids are paid out as rewards."""
 
     async def income(operator: Operator, row: str) -> int:
         flow = json.loads(await operator.page("/overview"))["money"]["flow"]
         return sum(line["uusd"] for line in flow if line["what"] == row)
-
-    async def awards() -> int:
-        line = r'^keeper_awards_executed_total\{rank="0",status="succeeded"\} (\d+)'
-        return sum(map(int, re.findall(line, await fifth.page("/metrics"), re.MULTILINE)))
 
     async def paid() -> bool:
         rewarded = await income(fifth, "Rewards for executed awards")  # only bids fund this
@@ -269,13 +291,13 @@ async def _earnings(
             [await income(operator, "Member rewards") for operator in members]
         )
 
-    await until("an award of the keeper without a seat", awards, options.timeout_s(90))
     announce("the keeper without a seat has liquidated; the pools are filled and paid out")
     await until("a payout to every member and to the winner", paid, options.timeout_s(120))
     rewards = [await income(operator, "Member rewards") for operator in members]
     status = await fifth.status() or {}
+    is_unseated = status.get("phase") == "follower"
     return {
-        "unseated_awards": await awards() if status.get("phase") == "follower" else 0,
+        "unseated_awards": await _executed_awards(fifth) if is_unseated else 0,
         "unseated_bids": status.get("bids"),
         "unseated_bids_uncertified": status.get("bids_uncertified"),
         "members_paid": sum(reward > 0 for reward in rewards),

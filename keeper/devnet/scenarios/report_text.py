@@ -212,6 +212,7 @@ _ORDERS: Lines = {
 }
 _FOUNDING: Lines = {
     "founding_commands": ("Commands to found the network", _number),
+    "further_falls": ("Further falls until the keeper without a seat won", _number),
     "unseated_awards": ("Liquidations by the keeper without a seat", _number),
     "unseated_bids": ("Its bids", _number),
     "unseated_bids_uncertified": ("Its bids that came too late", _number),
