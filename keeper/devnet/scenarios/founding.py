@@ -263,7 +263,8 @@ async def _fall_until_awarded(
     feeds: Feeds, fifth: Operator, options: Options, announce: Announce
 ) -> int:
     """Lower the price until the fifth keeper has executed an award; return the further falls."""
-    award, awards = "an award of the keeper without a seat", partial(_executed_awards, fifth)
+    award = "an award of the keeper without a seat"
+    awards = partial(_executed_awards, fifth)
     announce(f"{MARKET} falls by 12 %")
     await feeds.move(MARKET, -120_000)
     for further_falls in range(FURTHER_FALLS):
