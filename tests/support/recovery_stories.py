@@ -19,6 +19,7 @@ from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.devnet.launch import bootstrap_multiaddr, fund, make_home, stop_keepers
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.node import backup
+from keeper.web.client import get_json
 from tests.support.aged_network import add_views, aged_cluster
 
 TIMEOUT_S = 60
@@ -72,6 +73,25 @@ async def _until_ready(keeper: KeeperProcess) -> float:
         return await _seconds_until(is_ready)
     except trio.TooSlowError:
         raise AssertionError(f"keeper {keeper.index} is not ready: {answer}") from None
+
+
+async def known_owners(keeper: KeeperProcess) -> int:
+    """Wait until a keeper serves `/margins`, and count the owners whose keys it lists.
+
+    The route answers 404 while the sealed state is one from a peer, as it can be after a repair.
+    """
+    answer: dict[str, Any] = {}
+
+    async def is_served() -> bool:
+        nonlocal answer
+        answer = await get_json("127.0.0.1", keeper.http_port, "/margins") or {}
+        return "owners" in answer
+
+    try:
+        await _seconds_until(is_served)
+    except trio.TooSlowError:
+        raise AssertionError(f"keeper {keeper.index} serves no margins: {answer}") from None
+    return len(answer["owners"])
 
 
 @dataclass

@@ -14,9 +14,8 @@ from pathlib import Path
 
 import trio
 
-from keeper.web.client import get_json
 from tests.support.faults.inline_policy import instant_policies
-from tests.support.recovery_stories import aged_network
+from tests.support.recovery_stories import aged_network, known_owners
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
@@ -27,7 +26,7 @@ async def _play(folder: Path, events: int, views: int) -> None:
         join_s, newcomer = await stories.join()
         restore_s = await stories.restore()
         noticed_s, repaired_s, report = await stories.omit_logs()
-        margins = await get_json("127.0.0.1", newcomer.http_port, "/margins")
+        owners = await known_owners(newcomer)
         await newcomer.stop()
         await stories.depend_on_restored()
         results = {
@@ -35,7 +34,7 @@ async def _play(folder: Path, events: int, views: int) -> None:
             "report": report,
             "endpoint": stories.cluster.providers[stories.cluster.spec.hub],
             "old_queries": stories.endpoints[0].old_queries,
-            "owners": len(margins["owners"]),
+            "owners": owners,
         }
     sys.stdout.write(json.dumps(results) + "\n")
 
