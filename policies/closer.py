@@ -1,4 +1,4 @@
-"""The default policy: liquidate as much as allowed, and bid nearly the profit.
+"""A standalone keeper's default policy: liquidate as much as allowed, and bid nearly the profit.
 
 It uses the sizing and checks of the `liquidation` policy, with two differences. First, it closes
 (liquidates) as much as is profitable. `liquidation` stops at a target health factor, so it earns

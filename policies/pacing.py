@@ -1,7 +1,7 @@
-"""A liquidation policy that saves its bond for the auctions that its rivals cannot afford.
+"""A member's default policy: save the bond for the auctions that the rivals cannot afford.
 
 A win locks its price until finality. In a crash, high bidders run out of bond, and the remaining
-tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in adaptive pacing
+tasks sell at the reserve. This policy therefore divides its bid by 1 + μ, as in adaptive pacing
 (Balseiro and Gur, 2019). Bonds are public, so it computes μ from them instead of learning it:
 
     demand = bonuses of the open tasks + forecast · the margin that unhealthy accounts lack
@@ -10,6 +10,8 @@ tasks sell at the reserve. This policy therefore bids profit / (1 + μ), as in a
 
 A liquidated account stays in the view until finality, so that margin measures the whole fall.
 The step is small, because a high losing bid raises the price that locks a rival's bond.
+The share that it never bids is its profit when all keepers bid alike. It takes every setting of
+`closer`, so a keeper can change between the two.
 """
 
 from collections.abc import Sequence
@@ -28,8 +30,10 @@ from policies.lib.view_index import bonuses_of
 
 
 class Pacing(LiquidationPolicy):
-    """Bids its whole profit while bonds are ample, and less as they run out."""
+    """Bids nearly its profit while bonds are ample, and less as they run out."""
 
+    bid_share_ppm = setting(950_000, "Share of the profit above min_profit to bid.", ge=0, le=PPM)
+    min_profit = setting(0, "Minimum profit after the bid, µUSD.", ge=0)
     forecast_ppm = setting(80_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
     step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 
@@ -41,8 +45,9 @@ class Pacing(LiquidationPolicy):
 
     def bid(self, quote: TaskQuote, view: MarketView) -> int:
         """Return the paced bid. It reaches the reserve, so pacing declines no profitable task."""
-        paced = quote.profit * PPM // (PPM + self._mu_ppm)
-        return min(quote.profit, max(paced, quote.task.reserve))
+        most = quote.profit - self.min_profit
+        paced = most * self.bid_share_ppm // (PPM + self._mu_ppm)
+        return min(most, max(paced, quote.task.reserve))
 
     def _multiplier_ppm(self, view: MarketView) -> int:
         if view.bond is None or not view.tasks:

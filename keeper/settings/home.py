@@ -213,8 +213,8 @@ def join_network(
 ) -> None:
     """Convert a standalone keeper into a network keeper with the same keys.
 
-    The settings that the network needs are appended to the existing `keeper.toml`. An interrupted
-    call can safely be repeated.
+    The settings that the network needs are appended to the existing `keeper.toml`, and a member's
+    default policy replaces the standalone one. An interrupted call can safely be repeated.
 
     Args:
         home: the home of a standalone keeper.
@@ -244,6 +244,8 @@ def join_network(
         )
     parts = [read_text(path).rstrip() + "\n"]
     if not listens:
+        if not settings.settings_of("liquidation"):  # tuned settings show a deliberate choice
+            parts[0] = template.with_member_policy(parts[0])
         parts.append(template.p2p_text(p2p_port, bootstrap, address))
     parts += [
         template.chain_text(chain, urls)

@@ -18,12 +18,10 @@ from keeper.settings.sections import ChainSection, Http, NodeSection, P2p, Secti
 from p2p.transport.multiaddrs import is_loopback, public_address, wildcard_for
 
 COMMENT_WIDTH = 100
-DEFAULT_LIQUIDATION_POLICY = "closer"
-"""The liquidation policy for a new home (a keeper's directory). Existing homes keep theirs.
-
-`policies/closer.py` is the built-in policy that earned most on every backtested day with an
-unlimited bond (docs/how-to/backtest.md).
-"""
+STANDALONE_POLICY = "closer"
+"""The liquidation policy of a new home without a network, where no bid locks a bond."""
+MEMBER_POLICY = "pacing"
+"""That of a new home on a network. Bids that lock all bonds would stop liquidations in a crash."""
 FILE_HEADER = """\
 # Flowkeeper node. Every value is checked when the node starts; unknown keys are refused.
 # Commented-out settings show their defaults. docs/reference/configuration.md explains them all.
@@ -95,7 +93,7 @@ def render(
             p2p=P2p() if p2p_port is None else _p2p(p2p_port, bootstrap, address),
             http=Http(http_port),
             chains={chain: ChainSection(urls) for chain, urls in endpoints.items()},
-            policies={"liquidation": DEFAULT_LIQUIDATION_POLICY},
+            policies={"liquidation": STANDALONE_POLICY if p2p_port is None else MEMBER_POLICY},
         )
     )
 
@@ -113,6 +111,12 @@ def _p2p(port: int, bootstrap: tuple[str, ...], address: str) -> P2p:
 def p2p_text(port: int, bootstrap: tuple[str, ...], address: str) -> str:
     """Return the [p2p] section that a keeper needs to join a network."""
     return section_text("p2p", _p2p(port, bootstrap, address))
+
+
+def with_member_policy(text: str) -> str:
+    """Return a `keeper.toml` with a member's default policy in place of the standalone one."""
+    line = '\nliquidation = "{}"\n'
+    return text.replace(line.format(STANDALONE_POLICY), line.format(MEMBER_POLICY))
 
 
 def chain_text(chain: ChainId, urls: tuple[str, ...]) -> str:

@@ -51,6 +51,7 @@ class SimulatedBond:
         self._locks = deque[BondLock]()
         self._charged = 0
         self.locked = 0
+        self._shown = Bond(keeper=keeper, total=amount, free=amount)
 
     @property
     def total(self) -> int:
@@ -67,16 +68,22 @@ class SimulatedBond:
         assert amount <= self.free, "locks exceed the bond"
         self._locks.append(BondLock(amount=amount, until_ms=until_ms))
         self.locked += amount
+        self._show()
 
     def charge(self, amount: int) -> None:
         """Take a penalty."""
         self._charged += amount
+        self._show()
 
     def release(self, now_ms: int) -> None:
         """End the locks of the awards that are final."""
         while self._locks and self._locks[0].until_ms <= now_ms:
             self.locked -= self._locks.popleft().amount
+            self._show()
 
     def shown(self) -> Bond:
         """Return the bond as a policy sees it."""
-        return Bond(keeper=self._keeper, total=self.total, free=self.free, locks=tuple(self._locks))
+        return self._shown
+
+    def _show(self) -> None:
+        self._shown = Bond(self._keeper, self.total, self.free, tuple(self._locks))

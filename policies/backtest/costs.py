@@ -7,7 +7,7 @@
 The gas prices are assumptions of the right order of magnitude, not measurements.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
@@ -79,16 +79,19 @@ class MarketConditions:
 
     def __init__(self, start: MarketView, costs: ChainCosts) -> None:
         self._start, self._costs, self._now_ms = start, costs, start.now_ms
-        self._ranges: dict[bytes, deque[tuple[int, int, int]]] = {}
+        self._ranges = defaultdict[bytes, deque[tuple[int, int, int]]](deque)
         """Per market: (minute, lowest price, highest price) of the recent minutes."""
+        self._extremes: dict[bytes, tuple[int, int]] = {}
+        """Per market: the lowest and the highest price of those minutes."""
         self._sold: dict[bytes, int] = {}
         self._token_price = costs.token_price
         self.stress_ppm = 0
 
     def advance(self, at_ms: int, prices: Mapping[bytes, int]) -> None:
         """Move to the next prices."""
-        unrecovered_ppm = round(PPM * 0.5 ** (max(0, at_ms - self._now_ms) / RECOVERY_MS))
-        self._sold = {market: size * unrecovered_ppm // PPM for market, size in self._sold.items()}
+        if self._sold:
+            left_ppm = round(PPM * 0.5 ** (max(0, at_ms - self._now_ms) / RECOVERY_MS))
+            self._sold = {market: size * left_ppm // PPM for market, size in self._sold.items()}
         self._now_ms = at_ms
         widest = max(self._range_ppm(market, price) for market, price in prices.items())
         self.stress_ppm = min(PPM, widest * PPM // CRASH_PPM)
@@ -96,15 +99,20 @@ class MarketConditions:
             self._token_price = prices.get(ETH, self._token_price)
 
     def _range_ppm(self, market: bytes, price: int) -> int:
-        minute, recent = self._now_ms // 60_000, self._ranges.setdefault(market, deque())
-        low = high = price
+        minute, recent = self._now_ms // 60_000, self._ranges[market]
         if recent and recent[-1][0] == minute:
-            _, low, high = recent.pop()
-        recent.append((minute, min(low, price), max(high, price)))
-        while recent[0][0] <= minute - STRESS_MINUTES:
-            recent.popleft()
-        top = max(high for _, _, high in recent)
-        return (top - min(low for _, low, _ in recent)) * PPM // max(top, 1)
+            _, low, high = recent[-1]
+            recent[-1] = minute, min(low, price), max(high, price)
+            low, high = self._extremes[market]
+            low, high = min(low, price), max(high, price)
+        else:
+            recent.append((minute, price, price))
+            while recent[0][0] <= minute - STRESS_MINUTES:
+                recent.popleft()
+            _, lows, highs = zip(*recent, strict=True)
+            low, high = min(lows), max(highs)
+        self._extremes[market] = low, high
+        return (high - low) * PPM // max(high, 1)
 
     def sell(self, market: bytes, size: int) -> None:
         """Consume depth with a sale."""

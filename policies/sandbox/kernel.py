@@ -19,6 +19,7 @@ import stat
 import struct
 import sys
 from collections.abc import Iterable
+from functools import cache
 
 import msgspec
 
@@ -101,53 +102,46 @@ class Isolation(msgspec.Struct, frozen=True):
         )
 
 
-def confine(search_path: Iterable[str], paths: Iterable[str] | None = None) -> Isolation:
-    """Confine this process, which must have one thread, as far as the platform allows.
+class FileRules:
+    """Landlock's rules for one policy. Building them confines nothing, so a fork can inherit them.
 
     Args:
         search_path: the directories that the policy imports modules from.
-        paths: the files and folders that it may read; by default, only the modules and libraries.
+        paths: the files and folders that it may read.
 
     Raises:
-        OSError: a feature is available but could not be applied. No policy may run then.
+        OSError: the kernel offers Landlock, but refuses a rule.
     """
-    if sys.platform != "linux":
-        return Isolation()
-    libc = ctypes.CDLL(None, use_errno=True)
-    libc.syscall.restype = ctypes.c_long
-    _checked(libc.prctl(*map(ctypes.c_ulong, (_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))), "prctl")
-    library = _libseccomp()
-    search_path = list(search_path)
-    landlock = _restrict_files(libc, search_path, readable(search_path) if paths is None else paths)
-    blocked = not landlock and ctypes.get_errno() == errno.EPERM  # an old kernel gives ENOSYS
-    seccomp = library is not None and _restrict_calls(library)
-    namespace = not seccomp and libc.unshare(_CLONE_NEWUSER | _CLONE_NEWNET) == 0
-    return Isolation(landlock, seccomp, namespace, landlock_blocked=blocked)
 
+    def __init__(self, search_path: Iterable[str], paths: Iterable[str]) -> None:
+        self.version, self.is_blocked, self._ruleset = 0, False, -1
+        if sys.platform != "linux":
+            return
+        self.version = max(0, _system_call(_CREATE_RULESET, None, 0, _QUERY_VERSION))
+        if not self.version:
+            self.is_blocked = ctypes.get_errno() == errno.EPERM  # an old kernel gives ENOSYS
+            return
+        handled = struct.pack("=Q", (1 << _FILE_RIGHTS.get(self.version, 16)) - 1)
+        created = _system_call(_CREATE_RULESET, handled, len(handled), 0)
+        self._ruleset = _checked(created, "landlock_create_ruleset")
+        for path in search_path:
+            self._allow(path, _READ_DIR)  # the import system lists these directories
+        for path in paths:
+            self._allow(path, _READ_FILE | _READ_DIR)
 
-def _checked(result: int, call_name: str) -> int:
-    if result < 0:
-        raise OSError(ctypes.get_errno(), f"cannot set up the policy sandbox: {call_name} failed")
-    return result
+    def apply(self) -> None:
+        """Restrict this process to the rules."""
+        if self.version:
+            _checked(_system_call(_RESTRICT_SELF, self._ruleset, 0), "landlock_restrict_self")
+        self.close()
 
+    def close(self) -> None:
+        """Give up the rules. A policy that held those of a later one could add to them."""
+        if self._ruleset >= 0:
+            os.close(self._ruleset)
+        self._ruleset = -1
 
-def _restrict_files(libc: ctypes.CDLL, search_path: list[str], paths: Iterable[str]) -> int:
-    """Apply Landlock and return its version, or 0 if the kernel does not offer it."""
-
-    def call(*arguments: int | bytes | None) -> int:
-        c_arguments = (
-            ctypes.c_long(argument) if isinstance(argument, int) else argument
-            for argument in arguments
-        )
-        return int(libc.syscall(*c_arguments))
-
-    version = call(_CREATE_RULESET, None, 0, _QUERY_VERSION)
-    if version < 1:
-        return 0
-    handled = struct.pack("=Q", (1 << _FILE_RIGHTS.get(version, 16)) - 1)
-    ruleset = _checked(call(_CREATE_RULESET, handled, len(handled), 0), "landlock_create_ruleset")
-
-    def allow(path: str, rights: int) -> None:
+    def _allow(self, path: str, rights: int) -> None:
         try:
             descriptor = os.open(path, os.O_PATH)
         except OSError:  # this system does not have the path
@@ -156,19 +150,50 @@ def _restrict_files(libc: ctypes.CDLL, search_path: list[str], paths: Iterable[s
             rights &= _READ_FILE
         if rights:
             rule = struct.pack("=Qi", rights, descriptor)
-            _checked(
-                call(_ADD_RULE, ruleset, _RULE_PATH_BENEATH, rule, 0),
-                f"landlock_add_rule for {path}",
-            )
+            added = _system_call(_ADD_RULE, self._ruleset, _RULE_PATH_BENEATH, rule, 0)
+            _checked(added, f"landlock_add_rule for {path}")
         os.close(descriptor)
 
-    for path in search_path:
-        allow(path, _READ_DIR)  # the import system lists these directories
-    for path in paths:
-        allow(path, _READ_FILE | _READ_DIR)
-    _checked(call(_RESTRICT_SELF, ruleset, 0), "landlock_restrict_self")
-    os.close(ruleset)
-    return version
+
+def confine(search_path: Iterable[str], files: FileRules | None = None) -> Isolation:
+    """Confine this process, which must have one thread, as far as the platform allows.
+
+    Args:
+        search_path: the directories that the policy imports modules from.
+        files: what it may read; by default, only the modules and libraries.
+
+    Raises:
+        OSError: a feature is available but could not be applied. No policy may run then.
+    """
+    if sys.platform != "linux":
+        return Isolation()
+    libc = _libc()
+    _checked(libc.prctl(*map(ctypes.c_ulong, (_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))), "prctl")
+    library = _libseccomp()
+    search_path = list(search_path)
+    files = files or FileRules(search_path, readable(search_path))
+    files.apply()
+    seccomp = library is not None and _restrict_calls(library)
+    namespace = not seccomp and libc.unshare(_CLONE_NEWUSER | _CLONE_NEWNET) == 0
+    return Isolation(files.version, seccomp, namespace, landlock_blocked=files.is_blocked)
+
+
+def _checked(result: int, call_name: str) -> int:
+    if result < 0:
+        raise OSError(ctypes.get_errno(), f"cannot set up the policy sandbox: {call_name} failed")
+    return result
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    libc = ctypes.CDLL(None, use_errno=True)
+    libc.syscall.restype = ctypes.c_long
+    return libc
+
+
+def _system_call(*arguments: int | bytes | None) -> int:
+    typed = (ctypes.c_long(one) if isinstance(one, int) else one for one in arguments)
+    return int(_libc().syscall(*typed))
 
 
 def _libseccomp() -> ctypes.CDLL | None:

@@ -24,7 +24,7 @@ from policies import api
 from policies.sandbox.audit import MAX_DETAIL, AuditHook
 from policies.sandbox.data_files import data_files, top_level_path
 from policies.sandbox.diagnosis import invalid_field
-from policies.sandbox.kernel import Isolation, confine
+from policies.sandbox.kernel import FileRules, Isolation, confine
 from policies.sandbox.limits import ProcessLimits
 from policies.sandbox.readable import readable
 from policies.views import unfilled
@@ -45,8 +45,33 @@ class Confined(msgspec.Struct, frozen=True, tag="confined"):
     isolation: Isolation
 
 
-def _confine(limits: ProcessLimits, paths: list[str] | None = None) -> Isolation:
-    return msgspec.structs.replace(confine(sys.path, paths), memory_limit=limits.limits_memory)
+class _Access(msgspec.Struct, frozen=True):
+    """A policy's own file or package, its import path, and what it may read."""
+
+    own: str
+    search_path: list[str]
+    paths: list[str]
+    rules: FileRules
+
+
+_prepared: dict[tuple[str, ...], _Access] = {}
+"""By target and import path. A comparison has at most eight policies."""
+
+
+def prepare(target: str, search_path: list[str]) -> _Access:
+    """Return what a policy may read. That takes long, so a process that forks asks beforehand."""
+    key = (target, *search_path)
+    if key not in _prepared:
+        own = top_level_path(target, search_path)
+        is_file = target.rpartition(":")[0].endswith(".py")
+        searched = [os.path.dirname(own), *search_path] if is_file else list(search_path)
+        paths = [*readable(searched), *(data_files(own) if own else ())]
+        _prepared[key] = _Access(own, searched, paths, FileRules(searched, paths))
+    return _prepared[key]
+
+
+def _confine(limits: ProcessLimits, files: FileRules | None = None) -> Isolation:
+    return msgspec.structs.replace(confine(sys.path, files), memory_limit=limits.limits_memory)
 
 
 def load(
@@ -56,14 +81,16 @@ def load(
     report: Callable[[Confined], None] = lambda _: None,
 ) -> type[Any]:
     """Enter the sandbox, then import the class named `module:Class` or `file.py:Class`."""
-    own = top_level_path(target, sys.path)
-    if target.rpartition(":")[0].endswith(".py"):
-        sys.path.insert(0, os.path.dirname(own))
+    access = prepare(target, sys.path)
+    own = access.own
+    sys.path[:] = access.search_path
     if own:
         os.chdir(os.path.dirname(own))  # a relative path means the same file wherever it runs
-    paths = [*readable(sys.path), *(data_files(own) if own else ())]
-    hook.permit(own, paths)
-    report(Confined(_confine(limits, paths)))
+    hook.permit(own, access.paths)
+    isolation = _confine(limits, access.rules)
+    while _prepared:
+        _prepared.popitem()[1].rules.close()
+    report(Confined(isolation))
     sys.addaudithook(hook)
     sys.breakpointhook = _skip_breakpoint
     if isinstance(sys.stdout, io.TextIOWrapper):

@@ -107,11 +107,13 @@ class NetworkSimulator(LiquidationSimulator):
     def apply_decisions(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Run the rounds of one tick."""
         desired = self._bids_on(view, decisions)
+        self._unawarded = len(desired)
+        if not desired:
+            return
         tasks = sorted(view.tasks, key=lambda task: -self._max_profit[task.task])
         waiting = [
             self._with_bids(task, desired[task.task]) for task in tasks if desired[task.task]
         ]
-        self._unawarded = len(tasks)
         for _ in range(max(1, self._tick_ms // ROUND_MS)):
             awarded = {one.seen.task for one in self._funded(waiting) if self._conclude(one)}
             if not awarded:
