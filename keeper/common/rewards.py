@@ -11,18 +11,9 @@ a bit set over their indices. Shares are rounded down. See docs/explanation/auct
 The network's payouts and the backtests both use this, so a change needs a new rule set.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from keeper.common.units import PPM
-
-
-def participation(bitmaps: Iterable[int], size: int) -> tuple[int, ...]:
-    """Return how many bit sets contain each member. Bits beyond the committee are ignored."""
-    counts = [0] * size
-    for bitmap in bitmaps:
-        for member in range(size):
-            counts[member] += bitmap >> member & 1
-    return tuple(counts)
 
 
 def gas_refund(spent: int, allowed: int, bonus: int) -> int:

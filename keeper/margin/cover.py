@@ -28,7 +28,6 @@ from keeper.margin.marks import RateKey
 from keeper.margin.positions import Ints
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import MarginParameters
-from keeper.settings.rules import Rules
 from keeper.settings.venue_gaps import ASSUMED_GAP_PPM, gap_ppm
 
 WARNING_PPM, TARGET_PPM = 2_000_000, 1_500_000
@@ -193,18 +192,17 @@ def gain_ratios_bps(book: Book, legs: Ints) -> Ints:
     return (ratios + 50) // 100
 
 
-def deleveraging_queue(book: Book, key: RateKey, rules: Rules, *, is_long: bool) -> Ints:
+def deleveraging_queue(book: Book, key: RateKey, *, is_long: bool) -> Ints:
     """Return the legs on one side of a venue's market: the largest gain first, then by account.
 
     From rule set 5 on the gain counts per dollar, which splitting an account does not change.
     """
-    by_ratio = rules.ranks_by_gain_ratio
 
     def rank() -> Ints:
         legs = book.open_positions(book.columns.priced, lambda other: other == key)
         legs = legs[(book.positions.size[legs] > 0) == is_long]
-        gains = gain_ratios_bps(book, legs) if by_ratio else book.columns.legs[LEG_EQUITY][legs]
+        gains = gain_ratios_bps(book, legs)
         ranked: Ints = legs[(-gains).argsort(kind="stable")]
         return ranked
 
-    return book.cached(f"deleveraging queue {key[1:]} {is_long} {by_ratio}", (), rank)
+    return book.cached(f"deleveraging queue {key[1:]} {is_long} {True}", (), rank)

@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from keeper.common.second_price import scaled_bid
-from keeper.common.units import PPM
-from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot.application import decode_payload
 from keeper.snapshot.competition.award import auction_parameters
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
@@ -62,16 +60,15 @@ def auctions_of(
     is_child = previous is not None and snapshot.header.previous == previous.header.hash()
     rounds = _concluded_rounds(before, after, blocks, snapshot.header.view if is_child else None)
     parameters, header = snapshot.parameters(setting), snapshot.header
-    in_force, network = rules_of(setting.rule_set), setting.network
-    rules = auction_parameters(parameters, in_force)
+    network = setting.network
+    rules = auction_parameters(parameters)
     ticks = {block.view: block.tick for block, _, _ in blocks}
     missed = {record.keeper: record for record in after.missed}
-    max_bonus_ppm = 0
     if not network.contracts.award_names_bonus:
-        max_bonus_ppm = parameters.liquidation.bonus_max_ppm
+        pass
     auctions = []
     for award in (
-        *_liquidations(before, after, blocks, max_bonus_ppm, in_force),
+        *_liquidations(before, after, blocks),
         *_orders(before, after),
         *(_duties(before, after, header.view) if previous else ()),
     ):
@@ -138,11 +135,7 @@ def _concluded_rounds(
 
 
 def _liquidations(
-    before: AwardState,
-    after: AwardState,
-    blocks: Sequence[Payload],
-    max_bonus_ppm: int,
-    rules: Rules,
+    before: AwardState, after: AwardState, blocks: Sequence[Payload]
 ) -> Iterator[AuctionRecord]:
     """Yield the liquidation awards. `max_bonus_ppm` is 0 if an award names its own bonus."""
     # An award of a skipped view may have ended. Its task is then taken from the previous state.
@@ -152,7 +145,6 @@ def _liquidations(
             if decision.kind != "Award" or (task := tasks.get(decision.key)) is None:
                 continue
             award = fields_of(decision, AwardFields)
-            largest_bonus = task.value * (max_bonus_ppm or task.bonus_ppm) // PPM
             yield AuctionRecord(
                 task.id,
                 task.target.subject,
@@ -166,8 +158,8 @@ def _liquidations(
                 market=task.target.market,
                 value=task.value,
                 reserve=task.reserve,
-                max_bid=task.bonus if rules.scales_bids else largest_bonus,
-                bids_are_shares=rules.scales_bids,
+                max_bid=task.bonus,
+                bids_are_shares=True,
             )
 
 

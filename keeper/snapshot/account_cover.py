@@ -17,7 +17,6 @@ from keeper.margin.columns import LEG_NOTIONAL
 from keeper.margin.cover import CoverLevel, cover_text, deleveraging_queue, gain_ratios_bps
 from keeper.margin.engine import Engine
 from keeper.margin.positions import Ints
-from keeper.settings.rules import Rules
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.objects import AccountCover, AccountPool, QueuePlace
@@ -27,7 +26,7 @@ MIN_WARNED_RISE_PPM = 10_000
 
 
 def account_cover(
-    book: Book, states: Mapping[str, bytes], account: bytes, time: int, *, rules: Rules
+    book: Book, states: Mapping[str, bytes], account: bytes, time: int
 ) -> Json[AccountCover] | None:
     """Return an account's pools and places; None before rule set 4 or without its margin.
 
@@ -44,7 +43,7 @@ def account_cover(
         pools.append(
             AccountPool(chain, cover.level, cover.cover_ppm, cover.payable_ppm, gain, unpayable)
         )
-    places = [_place(book, account, leg, rules) for leg in legs if leg.size]
+    places = [_place(book, account, leg) for leg in legs if leg.size]
     warnings = [text for pool in pools if (text := _pool_warning(pool, places))]
     return AccountCover(
         time,
@@ -54,12 +53,12 @@ def account_cover(
     ).json()
 
 
-def _place(book: Book, account: bytes, leg: Leg, rules: Rules) -> QueuePlace:
+def _place(book: Book, account: bytes, leg: Leg) -> QueuePlace:
     notionals = book.columns.legs[LEG_NOTIONAL]
 
     def side(market: bytes, is_long: bool) -> Ints:
         key = leg.kind, leg.chain, leg.venue, market
-        return deleveraging_queue(book, key, rules, is_long=is_long)
+        return deleveraging_queue(book, key, is_long=is_long)
 
     def net_value(market: bytes) -> int:
         return int(notionals[side(market, True)].sum() - notionals[side(market, False)].sum())
@@ -67,12 +66,11 @@ def _place(book: Book, account: bytes, leg: Leg, rules: Rules) -> QueuePlace:
     queue = side(leg.market, leg.size > 0)
     own = int(book.without([account])[book.positions.owner[queue]].argmin())
     ahead = queue[:own]
-    if rules.ranks_by_gain_ratio:
-        for market in book.marks.parameters.market_of:
-            if market != leg.market and (net := net_value(market)):
-                queue = np.concatenate([queue, side(market, net > 0)])
-        ratios = gain_ratios_bps(book, queue)
-        ahead = queue[ratios > ratios[own]]
+    for market in book.marks.parameters.market_of:
+        if market != leg.market and (net := net_value(market)):
+            queue = np.concatenate([queue, side(market, net > 0)])
+    ratios = gain_ratios_bps(book, queue)
+    ahead = queue[ratios > ratios[own]]
     return QueuePlace(
         chain=leg.chain,
         market=symbol_text(leg.market),

@@ -27,7 +27,6 @@ from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
-from keeper.settings.rules import rules_of
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
     EpochSetting,
@@ -122,9 +121,6 @@ class SnapshotApplication:
         decoded = _decode_observation(signed.body)
         if decoded is None or decoded[0].tick != signed.tick:
             return Reason.MALFORMED
-        body, rules = decoded[0], rules_of(self.setting.rule_set)
-        if (body.reports and not rules.counts_reports) or (body.feeds and not rules.compares_feeds):
-            return Reason.MALFORMED  # as for the members with an older release
         # The Merkle roots of the observed blocks and prices, and the hash of the whole body.
         if decoded[1] != (signed.heads_root, signed.prices_root, signed.rest_root):
             return Reason.WRONG_OBSERVATIONS

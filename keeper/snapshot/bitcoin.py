@@ -75,8 +75,6 @@ def signing_keys(context: Context, spec: ChainSpec, table: Table) -> frozenset[b
     """Return a ledger's keys that are not retired, or None if the rules treat none as retired."""
     from keeper.chain.bitcoin.ledger import VAULT_KEY_TOPIC  # slow import
 
-    if not context.rules.moves_coins_by_key:
-        return None
     keys = [group_key_of(context.network, context.tables, context.epoch - age) for age in (0, 1)]
     newest = (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
     return frozenset((*keys, newest)) if all(keys) else None

@@ -104,14 +104,14 @@ def reliable_legs(
     gain at an insolvent pool secures nothing either. Later, the engine counts its payable share.
     """
     unreliable = _unreliable_chains(context)
-    reliable, drops_gains = [], context.rules.discounts_unpayable_gains and not context.covers
+    reliable, drops_gains = [], not context.covers
     for leg in legs:
         if drops_gains and _has_unpayable_gain(context, engine, leg):
-            reliable.append(without_gain(context.rules, engine, leg))
+            reliable.append(without_gain(engine, leg))
         elif leg.chain not in unreliable:
             reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))
         elif leg.kind is LegKind.PERP:
-            reliable.append(without_gain(context.rules, engine, leg))
+            reliable.append(without_gain(engine, leg))
         elif leg.kind is LegKind.DEBT:
             reliable.append(leg)
     return tuple(reliable)
@@ -126,7 +126,7 @@ def is_free_without_breakers(
     others = (leg for leg in legs if leg.chain not in unreliable)
     restored += reliable_legs(context, context.engine, account, others)
     restored.sort(key=lambda leg: leg.key)
-    free = free_collateral(context.engine, restored, limits, rules=context.rules)
+    free = free_collateral(context.engine, restored, limits)
     return free is not None and free >= needed
 
 
@@ -140,7 +140,7 @@ def _unreliable_chains(context: Context) -> set[ChainId]:
 
 
 def _has_unpayable_gain(context: Context, engine: Engine, leg: Leg) -> bool:
-    has_gain = leg.kind is LegKind.PERP and without_gain(context.rules, engine, leg) != leg
+    has_gain = leg.kind is LegKind.PERP and without_gain(engine, leg) != leg
     return has_gain and is_insolvent(context, leg.chain)  # only then are all positions read
 
 

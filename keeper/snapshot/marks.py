@@ -21,11 +21,10 @@ def marks_of(
     tables: Mapping[ChainId, Table],
     cut: Mapping[ChainId, CutBlock],
     now_ms: int,
-    fixed_latency: bool,
 ) -> Marks:
     """Return the agreed prices, the funding indices and the age of each chain's state."""
     ages = {
         chain: max(0, ceil_div(now_ms - ref.timestamp * 1000, 1000)) for chain, ref in cut.items()
     }
     answers = {market: price.price_e8 for market, price in prices.items()}
-    return Marks(answers, funding(network, tables), parameters, ages, fixed_latency)
+    return Marks(answers, funding(network, tables), parameters, ages, True)

@@ -149,13 +149,11 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
     decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. From
     rule set 3 on, flows' outcomes, curses and pools' credits are repeated if they can need votes.
     """
-    if not context.rules.repeats_voted_decisions or context.view % REPEAT_VIEWS:
+    if context.view % REPEAT_VIEWS:
         return []
     network, epoch = context.network.id, context.epoch
     kinds = KINDS_NEEDING_VOTES | (
         {kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE, CREDIT_LEAF)}
-        if context.rules.repeats_limited_decisions
-        else {}
     )
     repeats = (
         decision

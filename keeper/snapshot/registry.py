@@ -117,12 +117,7 @@ def build_tree(registry: Mapping[bytes, RegisteredAccount]) -> StateTree:
 
 
 def register(
-    before: Registry,
-    tree: StateTree | None,
-    legs: Legs,
-    changed: Collection[bytes] | None,
-    *,
-    drops_empty: bool,
+    before: Registry, tree: StateTree | None, legs: Legs, changed: Collection[bytes] | None
 ) -> tuple[Registry, StateTree]:
     """Return the registry and the state tree after a view.
 
@@ -147,7 +142,7 @@ def register(
         elif entry is not None and entry.legs_hash != digest:
             entries[account] = RegisteredAccount(entry.index, entry.sequence + 1, digest)
     # Every account with legs is registered, so the difference is the number of empty ones.
-    leaving = len(before) + len(added) - len(legs) if drops_empty else 0
+    leaving = len(before) + len(added) - len(legs)
     if not entries and not leaving:
         return before, tree
     accounts, gone = [*tree.accounts, *added], list[bytes]()

@@ -153,8 +153,7 @@ class CommitteeRule(DecisionRule):
         decisions = _revocations(context, current) + (
             _changes(context, current) if current.group_key else ()
         )
-        if context.rules.bounds_committee_decisions:
-            decisions = decisions[:MAX_PER_VIEW]
+        decisions = decisions[:MAX_PER_VIEW]
         return current.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
@@ -165,8 +164,7 @@ def _is_tracked(context: Context, stolen: int) -> bool:
     previous one therefore stays until every chain has revoked its key.
     """
     return stolen >= context.epoch - 1 or (
-        context.rules.tracks_keys_until_revoked
-        and any(
+        any(
             spec.contract("Committee") and stolen not in revoked(spec, table)
             for spec, table in context.chains_at_cut()
         )
@@ -205,31 +203,30 @@ def _select(context: Context, current: Rotation) -> Rotation:
     if (members, rule_set) == (current.selected, current.rule_set):
         return current
     begins = context.tick + rules.settle_ticks
-    if context.rules.keeps_ceremony_date and current.selected:
+    if current.selected:
         begins = current.begins  # or one keeper could postpone it by dropping out and returning
     return replace(current, selected=members, begins=begins, rule_set=rule_set)
 
 
 def _price_floor(context: Context, current: Rotation) -> int:
     """Return the least bond of a newcomer, so that seats do not become free when members leave."""
-    if not context.rules.keeps_seat_price or context.network.hub not in context.tables:
+    if context.network.hub not in context.tables:
         return current.price_floor
     bonds = bonded(context.network, context.tables)
     stakes = [bonds[member][0] for member in context.members if member in bonds]
     if not stakes or len(stakes) < quorum(len(context.members)):
         return current.price_floor
-    return seat_price(stakes, context.rule_set)
+    return seat_price(stakes)
 
 
 def _coins_must_move(context: Context, current: Rotation) -> bool:
     """Return whether another rotation would strand bitcoins that are still under the last key."""
-    if not context.rules.rotation_waits_for_coins or not context.network.has_bitcoin_chain:
+    if not context.network.has_bitcoin_chain:
         return False
     began_s = (context.network.genesis_time_ms + current.since * context.network.tick_ms) // 1000
     within_wait = context.now_ms // 1000 < began_s + COIN_WAIT_S
     key = b""
-    if context.rules.moves_coins_by_key:
-        key = group_key_of(context.network, context.tables, context.epoch - 1)
+    key = group_key_of(context.network, context.tables, context.epoch - 1)
     return within_wait and has_unmoved_coins(context.chains_at_cut(), began_s, key)
 
 
@@ -321,7 +318,7 @@ def next_members(
     least = _least_bond(context)
     bonds = {one: bond for one, bond in posted.items() if admits(one) and bond[0] >= least}
     # A newcomer needs half the median member's bond, from rule set 2 on.
-    min_bond = seat_price([bonds[member][0] for member in old if member in bonds], context.rule_set)
+    min_bond = seat_price([bonds[member][0] for member in old if member in bonds])
     eligible = {
         keeper: (stake, selected_peers.get(keeper, peer))
         for keeper, (stake, peer) in bonds.items()
@@ -330,7 +327,7 @@ def next_members(
     }
     # More members can leave at once than one change may replace. From rule set 3 on, as few of them
     # as possible then stay for another epoch.
-    may_stay = context.rules.retains_leavers and any(member not in bonds for member in old)
+    may_stay = any(member not in bonds for member in old)
     leaving = departing(network, context.tables, old) if may_stay else {}
     # A member that is no longer on the list, or has lost its bond, is replaced in the same way.
     leaving |= {one: posted[one] for one in old if one in posted and one not in bonds}
@@ -347,8 +344,6 @@ def next_members(
 
 def _least_bond(context: Context) -> int:
     """Return the bond that any seat needs, in wei. Other keepers' bonds cannot raise it."""
-    if not context.rules.seats_need_bonds:
-        return 0
     rules = context.parameters.competition
     return max(1, rules.lock_minimum * rules.bond_per_unit)
 
@@ -410,7 +405,7 @@ def _absent_keepers(context: Context, committee: Committee) -> tuple[bytes, ...]
         if address in selected
     )
     reported = tuple(sorted(keeper for keeper, count in missed.items() if count > context.faults))
-    if context.rules.relays_ceremony and set(reported) - set(context.members):
+    if set(reported) - set(context.members):
         voting = {observation.address for observation in context.observed}
         return tuple(keeper for keeper in reported if keeper not in voting)
     if reported:

@@ -8,24 +8,18 @@ cannot move the median outside the range of the other members' bonds.
 from collections.abc import Sequence
 from statistics import median_high
 
-from keeper.settings.rules import rules_of
 from p2p.consensus.quorum import faults, quorum
 
 
-def seat_price(member_bonds: Sequence[int], rule_set: int) -> int:
+def seat_price(member_bonds: Sequence[int]) -> int:
     """Return the bond that the rules require of a newcomer, in addition to being bonded at all."""
-    if not rules_of(rule_set).prices_seats or not member_bonds:
+    if not member_bonds:
         return 0
     return median_high(member_bonds) // 2
 
 
 def takeover_cost(
-    member_bonds: Sequence[int],
-    seats: int,
-    min_bond: int,
-    rule_set: int,
-    *,
-    of_quorum: bool = False,
+    member_bonds: Sequence[int], seats: int, min_bond: int, *, of_quorum: bool = False
 ) -> int:
     """Return the total bond with which an outsider gets a third of the seats.
 
@@ -46,7 +40,7 @@ def takeover_cost(
         return quorum(size) if of_quorum else faults(size) + 1
 
     while len(bought) < needed(max(1, len(honest) + len(bought))):
-        price = max(min_bond, seat_price([*honest, *bought], rule_set))
+        price = max(min_bond, seat_price([*honest, *bought]))
         if honest and len(honest) + len(bought) >= seats:
             price = max(price, honest.pop() + 1)
             bought = [max(price, bond) for bond in bought]  # or they would be outbid first
@@ -60,7 +54,7 @@ def describe_takeover(
     """Return a sentence on the `takeover_cost` of a new network; `min_bond` in wei."""
     seats, large = max(seats, founders), 100 * min_bond
     low, high = (
-        takeover_cost([bond] * founders, seats, min_bond, rule_set, of_quorum=of_quorum)
+        takeover_cost([bond] * founders, seats, min_bond, of_quorum=of_quorum)
         for bond in (min_bond, large)
     )
     return (

@@ -19,7 +19,6 @@ from keeper.contracts.leaves import HEADER_LEAF_TYPE
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.proof import DECISION, SealedFact, Struct
 from keeper.margin.tree import STATE_TYPE, WATCH_TYPE
-from keeper.settings.rules import Rules, rules_of
 from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.clearing.outstanding import free_collateral
 from keeper.snapshot.derive import (
@@ -84,16 +83,12 @@ def account_of(snapshot: Snapshot, account: bytes) -> dict[str, Any] | None:
     if margin is None:
         return value
     engine = Engine(snapshot.book.marks)
-    return value | margin_facts(
-        engine, snapshot.legs[account], margin, rules=rules_of(snapshot.state.rule_set)
-    )
+    return value | margin_facts(engine, snapshot.legs[account], margin)
 
 
-def margin_facts(
-    engine: Engine, legs: Sequence[Leg], margin: AccountMargin, *, rules: Rules
-) -> dict[str, Any]:
+def margin_facts(engine: Engine, legs: Sequence[Leg], margin: AccountMargin) -> dict[str, Any]:
     """Return the margin of priced legs as plain values. The free collateral ignores credits."""
-    free = free_collateral(engine, legs, limits={}, rules=rules)
+    free = free_collateral(engine, legs, limits={})
     return MarginFigures(
         equity_uusd=margin.equity,
         imr_uusd=margin.imr,

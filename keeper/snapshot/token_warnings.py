@@ -34,7 +34,7 @@ def token_warnings(context: Context, states: Mapping[str, bytes], account: bytes
         if _gain(context, chain, account) > _dollars(context, chain):
             text = f"{name} lacks the dollars for your gain, and pays the rest in {tokens}"
             is_sent = any(fields_of(one, TransferFields).to == account for one in paying)
-            if context.rules.budgets_volatile_payments and not is_sent:
+            if not is_sent:
                 yield f"{text}; that payment waits while your positions or credits need dollars"
             else:
                 yield f"{text}, which secures less than dollars"

@@ -12,7 +12,7 @@ from itertools import product
 from statistics import median
 from time import process_time
 
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.reports import facts
 from scripts.benches._figure import at_most, figure
 from tests.support.bitcoin_fee_rise import blocks_until_mined
@@ -57,7 +57,7 @@ def fees() -> None:
 def _with_full_answers(rule_set: int) -> ReportingNetwork:
     """Return a network in which two deposits of each account fill the agreed answers."""
     net = ReportingNetwork(rule_set)
-    count = facts.max_answers(rules_of(rule_set)) // 2
+    count = facts.max_answers() // 2
     accounts = [net.open_long(number, 800, 3_440) for number in range(count)]
     net.settle_in()
     for account, chain in product(accounts, (A, B)):

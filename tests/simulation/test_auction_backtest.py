@@ -12,7 +12,6 @@ import pytest
 from keeper.network.auction_record import auctions_of
 from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.derive import payload_bytes
 from policies.api import Gas
 from policies.backtest.fitted_rivals import fit
@@ -65,7 +64,7 @@ def write_record(path: Path, *, has_seat: bool, falls: int = 30) -> bytes:
         record.append(Viewed(view))
         record.append(Decided(view.view, "closer", "closer", decisions, b""))
         tasks = {task.target.subject: task for task in state.tasks}
-        desired = desired_bids_of(decisions, tasks, rules=rules_of(NEWEST_RULE_SET))
+        desired = desired_bids_of(decisions, tasks)
         if bidder.commit(state.collecting, desired, bond, bytes(32), lambda _: bytes(64)):
             offers = {bid.subject: bid.price for bid in bidder.vectors[state.collecting].offers}
             record.append(OwnBids(state.collecting, tuple(offers.items())))

@@ -96,9 +96,7 @@ class Scene:
         tables = {chain: self.chains[chain].table for chain in cut}
         states = {LEDGER_STATE: self.ledger.encode(), **self.states}
         legs, fixed = accounts(self.network, tables, states), rules_of(self.rule_set).fixed_latency
-        marks = marks_of(
-            self.network, self.parameters.margin, self.prices, tables, cut, NOW * 1000, fixed
-        )
+        marks = marks_of(self.network, self.parameters.margin, self.prices, tables, cut, NOW * 1000)
         context = Context(
             network=self.network,
             parameters=self.parameters,

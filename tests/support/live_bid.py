@@ -5,7 +5,6 @@ from collections.abc import Callable
 from keeper.network.auction_record import auctions_of
 from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.auction.market_view import desired_bids_of
-from keeper.settings.rules import rules_of
 from keeper.snapshot.derive import payload_bytes
 from policies.api import Act, Wide
 from policies.records.auction import AuctionRecord, OwnBids
@@ -37,7 +36,7 @@ def live_auction(
     vectors, sent = [], {}
     for keeper, act in acts.items():
         bidder = Bidder(env.network.id, 1, env.setting.config, keeper, env.parameters)
-        desired = desired_bids_of([act], {subject: task}, rules=rules_of(env.rule_set))
+        desired = desired_bids_of([act], {subject: task})
         bidder.commit(round_, desired, bonds[keeper], bytes(32), lambda _: bytes(64))
         (bid,) = bidder.vectors[round_].bids
         vectors.append(env.commit(keeper, {subject: bid.price}, bonus=bid.bonus))

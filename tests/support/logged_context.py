@@ -61,7 +61,7 @@ def context(
         for chain in cut
     }
     prices = priced() if prices is None else prices
-    marks = marks_of(network, parameters.margin, prices, tables, cut, now * 1000, True)
+    marks = marks_of(network, parameters.margin, prices, tables, cut, now * 1000)
     legs, _ = legs_at(network, LegSources(tables, b""), None)
     usual = Context(
         network=network,

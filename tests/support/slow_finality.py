@@ -34,7 +34,7 @@ from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import Pool, with_liquidation_limit
-from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Decision
@@ -217,11 +217,7 @@ class SlowNetwork(model.ClearingEnv):
         bond = max(self.chains[A].stakes.values())
         view = market_view(self.setting, self.snapshot, _GAS, {}, tasks=tasks, bond_free=bond)
         acts, _ = Liquidation().decide(view, b"")
-        return desired_bids_of(
-            acts,
-            {task.target.subject: task for task in tasks},
-            rules=rules_of(self.setting.rule_set),
-        )
+        return desired_bids_of(acts, {task.target.subject: task for task in tasks})
 
     def _bid(self) -> None:
         state = self.competition

@@ -283,7 +283,7 @@ async def found(
         raise ConfigError(unadmitted, remedy="register a key that the listed operators made")
     bonds = [first.bonds[member.address][0] for member in first.committee.members]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
-    cost = takeover_cost(bonds, seats, plan.min_bond, spec.rule_set)
+    cost = takeover_cost(bonds, seats, plan.min_bond)
     print_rows("First committee", [*first.rows(), (SEATS, f"{cost / 10**18:g} in bonds")])
     if record is not None and not yes:
         typer.confirm("Register this committee? It cannot be undone.", abort=True)

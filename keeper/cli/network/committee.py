@@ -304,7 +304,7 @@ def _run(
         timing=timing,
         share=share,
         # The sequence number of the first message lets peers ignore one from before a restart.
-        hello_number=hello_number(network.load(settings.network_file), plan.committee),
+        hello_number=hello_number(),
     )
     outcome = run_async(
         _run_over_p2p, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen

@@ -46,7 +46,6 @@ from keeper.network.deploy.deployer import SessionDeployer
 from keeper.network.deploy.vault_moves import BalanceMove, move_balances
 from keeper.network.deploy.vaults import VaultStatus, check_successor, read_vaults
 from keeper.settings import config, keys, network
-from keeper.settings.rules import rules_of
 from keeper.transactions.calls import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Inspect a vault and migrate to its successor.")
@@ -230,14 +229,6 @@ async def hand_over(
     old = vaults.current
     if any(to):
         await check_successor(vaults.session, vaults.spec, old.vault, to)
-        # network.json shows only the first rule set.
-        if not rules_of(vaults.network.rule_set).discounts_exits:
-            typer.echo(
-                f"WARNING: this network was founded with rule set {vaults.network.rule_set}. Unless"
-                " it has switched to rule set 3, do that before balances move, or vote for `none`;"
-                " see docs/how-to/migrate-a-vault.md",
-                err=True,
-            )
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
     sent = await vaults.vote(own_keys.operator, to)
     voted_for, ready, _ = await vaults.read(old.vault, "Vault", "successor")

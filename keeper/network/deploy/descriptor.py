@@ -15,7 +15,7 @@ from keeper.network.deploy.contracts import ExistingContracts, listed_chain
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.plan_parameters import could_be_measured
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
-from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.settings.rules import RULE_SETS
 
 StartBlocks = Mapping[ChainId, Header]
 """The block of each EVM chain from which keepers read its events."""
@@ -87,9 +87,6 @@ def unplanned_fields(
             planned.id, existing[planned.id], depth, deployed.arguments, deployed.version
         )
         chain = replace(chain, contracts=deployed.contracts, start_block=deployed.start_block)
-        is_older = spec.rule_set in RULE_SETS and not rules_of(spec.rule_set).compares_feeds
-        if is_older and not _has_thresholds(deployed):
-            chain = replace(chain, feeds=tuple(replace(f, threshold_ppm=0) for f in chain.feeds))
         chains.append(with_plan(plan, planned, chain))
     network, genesis_ms = network_id(plan, founder, starts), genesis_time_ms(starts)
     wanted = network_of(plan, network, genesis_ms, chains, spec.parameters)
@@ -103,10 +100,6 @@ def unplanned_fields(
         for one, other in zip(wanted.chains, spec.chains, strict=True):
             names += [f"{name} of chain {one.id}" for name in _different(one, other)]
     return names
-
-
-def _has_thresholds(chain: ChainSpec) -> bool:
-    return any(feed.threshold_ppm for feed in chain.feeds)
 
 
 def _different(one: NetworkSpec | ChainSpec, other: NetworkSpec | ChainSpec) -> list[str]:

@@ -19,14 +19,12 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import (
     HOUR_S,
-    MAX_IN_FLIGHT,
     Pool,
     queue_size,
     with_liquidation_limit,
 )
-from keeper.settings.rules import RULE_SETS, Rules, rules_of
+from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import shared_reserve
 from keeper.snapshot.clearing import credit, release, transfer
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.competition.task import bond_lock
@@ -48,15 +46,14 @@ def _turn_s(timing: BlockTiming, parameters: Parameters) -> int:
 
 
 def per_hour(
-    plan: NetworkPlan, timing: BlockTiming, parameters: Parameters, rules: Rules, chain: ChainId
+    plan: NetworkPlan, timing: BlockTiming, parameters: Parameters, chain: ChainId
 ) -> dict[str, int]:
     """Return kind → the awards, credits and releases that one chain can sustain in an hour."""
     competition, views = parameters.competition, 1000 * HOUR_S // plan.tick_ms
     turn_s, in_flight_s = _turn_s(timing, parameters), _in_flight_s(timing, parameters)
     held, held_s = competition.open_awards, in_flight_s
-    if rules.counts_awards_in_turn:
-        held = min(held, sends_in_turn(turn_s, timing.block_ms))
-        held_s = min(held_s, competition.start_blocks + turn_s)
+    held = min(held, sends_in_turn(turn_s, timing.block_ms))
+    held_s = min(held_s, competition.start_blocks + turn_s)
     by_keepers = plan.committee_size * held * HOUR_S // held_s
     by_views = {
         "Award": min(
@@ -67,8 +64,7 @@ def per_hour(
     }
 
     def places(kind: str) -> int:
-        shared = MAX_IN_FLIGHT[kind] - shared_reserve(rules, kind)
-        return queue_size(parameters, kind, chain) if rules.chain_queues else shared
+        return queue_size(parameters, kind, chain)
 
     return {
         kind: min(most, places(kind) * HOUR_S // in_flight_s) for kind, most in by_views.items()
@@ -123,7 +119,7 @@ def validate_rate(
     free_s, total, limits = plan.committee_size * competition.open_awards * HOUR_S, 0, []
     for chain, timing in sorted(_venues(plan, timings), key=lambda venue: venue[1].block_ms):
         held_s = competition.start_blocks + _turn_s(timing, parameters)
-        alone = per_hour(plan, timing, parameters, rules_of(RULE_SETS[-1]), chain)["Award"]
+        alone = per_hour(plan, timing, parameters, chain)["Award"]
         awards = min(alone, free_s // held_s)
         free_s, total = free_s - awards * held_s, total + awards
         places = queue_size(parameters, "Award", chain)
@@ -232,7 +228,7 @@ def describe(
     """
     rows, rule_set = {}, deployed.rule_set if deployed else RULE_SETS[-1]
     for chain in plan.chains:
-        rates = per_hour(plan, timings[chain.id], parameters, rules_of(rule_set), chain.id)
+        rates = per_hour(plan, timings[chain.id], parameters, chain.id)
         parts = [f"{rates['Award']:,} liquidations", f"{rates['Credit']:,} credits"]
         parts = parts if chain.markets else []
         parts += [f"{rates['Release']:,} withdrawals"] if chain.tokens else []

@@ -32,7 +32,6 @@ from keeper.settings.feed_check import DOLLAR, DOLLAR_RANGE_E8, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.capacity import DELIVERY_S, Pool, with_liquidation_limit
 from keeper.settings.parameters.json_format import parse
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 
 SLOW_BLOCK_MS = 10_000
 SLOW_CHAIN_COST_UUSD, FAST_CHAIN_COST_UUSD = 500_000, 20_000
@@ -54,15 +53,13 @@ _MEASURED = {"bond_per_unit": 10} | dict.fromkeys((
 """The parameters that the set "main" computes from measurements → the factor by which they vary."""
 
 
-def parameters(
-    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], rule_set: int = NEWEST_RULE_SET
-) -> Parameters:
+def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return the shared parameters of a network that is founded with a rule set.
 
     Raises:
         ConfigError: the set's file cannot be used.
     """
-    has_terms = plan.set == "main" and rules_of(rule_set).venue_ratios
+    has_terms = plan.set == "main"
     named = _named_set(plan, with_known_finality(timings) if has_terms else timings)
     named = reduce(with_ledger, plan.ledgers, named)
     if has_terms:

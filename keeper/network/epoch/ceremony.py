@@ -23,11 +23,10 @@ from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
+from keeper.contracts.records.committee import Epoch, registered_committee
 from keeper.network.epoch.committee_files import KeyFiles
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
-from keeper.settings.rules import rules_of
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
 from p2p.frost.keyfile import load_key_share
 from p2p.frost.keys import KeyShare
@@ -150,13 +149,13 @@ def _now() -> Instant:
     return Instant(trio.current_time())
 
 
-def hello_number(spec: NetworkSpec, committee: Committee) -> int | None:
+def hello_number() -> int | None:
     """Return the sequence number for HELLO, the first message that a member sends in a ceremony.
 
     It grows with every restart, so that peers can ignore an older HELLO. It is None under rule set
     1, the first version of the network's rules, whose members send no number.
     """
-    return time.time_ns() if rules_of(rule_set_of(spec, committee)).relays_ceremony else None
+    return time.time_ns()
 
 
 async def generate_key(
@@ -200,7 +199,7 @@ async def generate_key(
     async with trio.open_nursery() as racing:
         racing.start_soon(ask, racing.cancel_scope)
         while not generated:
-            ceremony = KeyCeremony(committee, keys, network, hello_number(spec, committee))
+            ceremony = KeyCeremony(committee, keys, network, hello_number())
             on_start(ceremony)
             nursery.start_soon(attempt, ceremony)
             await ceremony.done.wait()

@@ -34,7 +34,7 @@ from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observation_share import ObservationShare
 from keeper.network.epoch.observer import BidSource, ChainObserver
 from keeper.node.earlier_home import restored_at
-from keeper.settings.rules import RULE_SETS, rules_of
+from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -240,7 +240,7 @@ class ConsensusSession:
             # Announce the newest rule set that this keeper supports, unless it is already in use.
             RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
             self._clock,
-            reports_feeds=rules_of(self.setting.rule_set).compares_feeds,
+            reports_feeds=True,
         )
         self._observer.reports = listeners.reports
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](

@@ -26,7 +26,6 @@ from keeper.contracts.records.committee import (
     unique_by_peer_id,
 )
 from keeper.settings.network import NetworkSpec
-from keeper.settings.rules import rules_of
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
@@ -210,7 +209,7 @@ class SeatWaits:
             return None  # the exclusion is reported as a separate wait
         admits = self._rules.admits
         member_bonds = [bonds[one][0] for one in members if one in bonds and admits(one)]
-        price = needed = max(state.price_floor, seat_price(member_bonds, self._setting.rule_set))
+        price = needed = max(state.price_floor, seat_price(member_bonds))
         if len(member_bonds) >= max(self._rules.seats, self._network.committee_size):
             needed = max(price, min(member_bonds) + 1)
         if bonds[self._me][0] < needed:
@@ -218,8 +217,7 @@ class SeatWaits:
             return Wait(
                 "seat_price", f"a seat needs a bond of {required:f}; this keeper has {posted:f}"
             )
-        if rules_of(self._setting.rule_set).retains_leavers:
-            bonds |= departing(self._network, self._tables, members)
+        bonds |= departing(self._network, self._tables, members)
         eligible = {
             keeper: bond
             for keeper, bond in bonds.items()
@@ -243,7 +241,7 @@ class SeatWaits:
             text += "; the next committee is selected"
         else:
             staying = [bonds[member][0] for member in members if member in bonds]
-            wei = max(state.price_floor, seat_price(staying, self._setting.rule_set))
+            wei = max(state.price_floor, seat_price(staying))
             price = Decimal(wei) / 10**18
             text += "; a successor needs a bond" + (f" of at least {price:f}" if price else "")
         if self._me in gone:
@@ -293,12 +291,8 @@ class SeatWaits:
             if spec.id in self._tables
         ]
         key = b""
-        if rules_of(self._setting.rule_set).moves_coins_by_key:
-            key = group_key_of(self._network, self._tables, state.epoch - 1)
-        waits_for_coins = (
-            rules_of(self._setting.rule_set).rotation_waits_for_coins
-            and self._network.has_bitcoin_chain
-        )
+        key = group_key_of(self._network, self._tables, state.epoch - 1)
+        waits_for_coins = self._network.has_bitcoin_chain
         if (
             waits_for_coins
             and self._time(self._tick) < began + COIN_WAIT_S

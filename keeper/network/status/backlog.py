@@ -27,7 +27,6 @@ from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, 
 from keeper.margin.engine import Engine
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.network import ChainSpec
-from keeper.settings.rules import rules_of
 from keeper.snapshot import block_rate
 from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
@@ -171,8 +170,8 @@ def _waiting_accounts(
 
 
 def _full(setting: EpochSetting, snapshot: Snapshot) -> list[tuple[str, ChainId]]:
-    parameters, rules = snapshot.parameters(setting), rules_of(setting.rule_set)
-    return full_queues(setting.network, parameters, rules, snapshot.state.outstanding)
+    parameters = snapshot.parameters(setting)
+    return full_queues(setting.network, parameters, snapshot.state.outstanding)
 
 
 def _queue_condition(setting: EpochSetting, snapshot: Snapshot) -> Condition:
@@ -180,7 +179,7 @@ def _queue_condition(setting: EpochSetting, snapshot: Snapshot) -> Condition:
     for kind, chain in _full(setting, snapshot):
         name, parameter = _QUEUES.get(kind, (f"{kind} decisions", ""))
         clauses.append(f"the queue of {name} on {chain_name(chain)} is full")
-        if parameter and rules_of(setting.rule_set).chain_queues:
+        if parameter:
             remedies.append(_raise(parameter))
     if not clauses:
         return ok("backlog", "decisions")
@@ -212,14 +211,14 @@ def _cause(
             return found
     rates = snapshot.state.rules.get(block_rate.STATE_KEY, b"")
     block_ms = {block.chain: block_rate.block_ms(rates, block) for block in snapshot.header.cut}
-    if now_s and rules_of(setting.rule_set).counts_awards_in_turn:
+    if now_s:
         for chain in sorted(chains_at_sending_limit(state.awards, block_ms, now_s)):
             if any(
                 leg.chain == chain and leg.kind is LegKind.PERP for leg in snapshot.legs[account]
             ):
                 text = f"keepers have won all that they can send on {chain_name(chain)} in a turn"
                 return text, Remedy("If this recurs, the network needs more bidding members.")
-    if full := keepers_at_limit(state.awards, parameters, rules_of(setting.rule_set), now_s):
+    if full := keepers_at_limit(state.awards, parameters, now_s):
         limit = parameters.competition.open_awards
         text = f"{count(len(full), 'keeper')} at the limit of {limit} open awards"
         return text, Remedy("More keepers can liquidate more at once.")
@@ -252,8 +251,7 @@ def _limit(
         return f"the queue of liquidations on {chain_name(leg.chain)} is full", _AUCTIONS
     liquidation, is_slowed = parameters.liquidation, level == BreakerLevel.SLOW
     limit = liquidation.window_value * (parameters.breakers.slow_window_ppm if is_slowed else PPM)
-    follows_views = rules_of(setting.rule_set).window_follows_views
-    current = now_s // liquidation.window_blocks if follows_views else 0
+    current = now_s // liquidation.window_blocks
     for chain, symbol, window, used in decode_awards(snapshot.state.rules["award"]).windows:
         is_current = window >= current and (chain, symbol) == (leg.chain, leg.market)
         if is_current and 10 * used >= 9 * limit // PPM:  # the rest may be too small for a task

@@ -8,7 +8,7 @@ from keeper.common.formatting import chain_name, count, truncated_dollars
 from keeper.common.units import ChainId
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.node.monitoring.node_checks import chain_error_text
-from keeper.settings.rules import rules_of
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.reports.facts import MAX_CONFIRMED, FactKind, agreed_in, max_answers
 from keeper.snapshot.reports.member import least_confirmed_uusd
 from keeper.snapshot.state import SnapshotState
@@ -22,10 +22,9 @@ def head_logs_condition(chain: ChainId, logs: HeadLogs) -> Condition:
 
 def answers_condition(state: SnapshotState, left_out: int) -> Condition:
     """Return whether answers to margin calls have room, given the accounts that a report lacks."""
-    rules = rules_of(state.rule_set)
     answers = sum(key[0] is not FactKind.CONFIRMED for key in agreed_in(state.rules).facts)
     risk = "The smallest accounts can be liquidated although they have answered their margin calls"
-    if answers < max_answers(rules):
+    if answers < max_answers():
         cause = f"the deposits and trades of {count(left_out, 'account')} wait for room in a report"
         step = Remedy("Tell traders near liquidation to answer early, because answers count late.")
         return check("answers_full", "", f"{cause}. {risk}" if left_out else "", step)
@@ -34,17 +33,14 @@ def answers_condition(state: SnapshotState, left_out: int) -> Condition:
         f" {risk}"
     )
     advice = "Tell traders near liquidation to reduce their positions instead of depositing."
-    if not rules.keeps_more_answers:
-        advice += " Ask the governor to adopt the newest rule set, which has a higher limit."
     return bad("answers_full", "", cause, Remedy(advice))
 
 
 def deposits_condition(state: SnapshotState) -> Condition:
     """Return whether the agreed state has room for a further deposit that is not final."""
-    rules = rules_of(state.rule_set)
     taken = sum(key[0] is FactKind.CONFIRMED for key in agreed_in(state.rules).facts)
-    least = least_confirmed_uusd(rules, taken)
-    if least == rules.min_capital_uusd:
+    least = least_confirmed_uusd(taken)
+    if least == MIN_CAPITAL_UUSD:
         return ok("backlog", "deposits")
     which = "further ones" if taken >= MAX_CONFIRMED else f"those below {truncated_dollars(least)}"
     cause = f"{taken:,} deposits are not final yet, so {which} back credit only once they are final"

@@ -26,7 +26,6 @@ from keeper.network.components import NodeComponents
 from keeper.network.status.invariants import ConservationMonitor
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot import governance
 from keeper.snapshot.bitcoin import usual_age_s
 from keeper.snapshot.clearing import breakers
@@ -125,10 +124,8 @@ def tick_of(network: NetworkSpec, initial: Parameters, snapshot: Snapshot) -> Ti
     parameters = governance.in_force(initial, snapshot.state.rules.get(governance.STATE_KEY, b""))
     board = breakers.decode(snapshot.state.rules["breakers"]).board
     usual_ages = {chain.id: usual_age_s(chain) for chain in network.chains if chain.ledger}
-    book, rules = snapshot.book, rules_of(snapshot.state.rule_set)
-    return TickFile(
-        parameters, book.marks, book.positions, board, usual_ages, rules.ignores_cascade_multiplier
-    )
+    book = snapshot.book
+    return TickFile(parameters, book.marks, book.positions, board, usual_ages, True)
 
 
 def gives_same_report(tick: TickFile, other: TickFile) -> bool:

@@ -15,7 +15,6 @@ from keeper.margin.columns import EQUITY, IMR, MMR
 from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
-from keeper.settings.rules import rules_of
 from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
@@ -106,8 +105,8 @@ class SnapshotRoutes:
         """Return an account's state in the latest sealed snapshot."""
         if (sealed := self.sealed) is None or (value := account_of(sealed, account)) is None:
             return None
-        time, rules = self._time_of(sealed), rules_of(sealed.state.rule_set)
-        cover = account_cover(sealed.book, sealed.state.rules, account, time, rules=rules)
+        time = self._time_of(sealed)
+        cover = account_cover(sealed.book, sealed.state.rules, account, time)
         return value | cover | self._changed_parameters(sealed) if cover else value
 
     def full_account(self, account: bytes) -> dict[str, Any] | None:

@@ -36,7 +36,6 @@ from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.transactions.session import Session
 from p2p.types import Member
 
@@ -291,7 +290,7 @@ async def plan_changes(hub: Rpc, plan: NetworkPlan, spec: NetworkSpec) -> list[s
         pairs["timelock_s"] = plan.timelock_s, timelock
     # `set` names the plan's parameter set. Plans before rule set 2 had no `payout_s`.
     # `payout_s` and `reward_ticks` are both the time between two payments of keepers' rewards.
-    if plan.set == "main" and rules_of(spec.rule_set).optional_parameters:
+    if plan.set == "main":
         ticks = Parameters.decode(spec.parameters).competition.reward_ticks
         if ticks != 1000 * plan.payout_s // spec.tick_ms:
             pairs["payout_s"] = plan.payout_s, ticks * spec.tick_ms // 1000

@@ -8,13 +8,12 @@ from collections.abc import Iterator
 
 from keeper.settings.parameters.change_limits import refused_change
 from keeper.settings.parameters.parameter_set import Parameters
-from keeper.settings.rules import rules_of
 
 
-def refused_proposal(old: Parameters, new: Parameters, rule_set: int) -> str | None:
+def refused_proposal(old: Parameters, new: Parameters) -> str | None:
     """Return the reason for which keepers refuse the new set, or None."""
     refusal = refused_change(old, new)
-    if refusal is not None or not rules_of(rule_set).checks_proposals:
+    if refusal is not None:
         return refusal
     return next(_unworkable_values(old, new), None)
 

@@ -101,8 +101,7 @@ def _repriced(
     book, utilization = context.book, utilization_ppm(use.reserved, use.capacity)
     curve = RateCurve.of(context.parameters.clearing)
     rate = target = curve.rate_ppm(utilization)
-    if context.rules.rate_rises_slowly:
-        rate = min(target, max(curve.kink_rate_ppm, index.rate_ppm))
+    rate = min(target, max(curve.kink_rate_ppm, index.rate_ppm))
     notional = _total_notional(book, chain) if rate else 0
     earned = rate * notional // use.value if use.value >= PPM else 0
     return replace(

@@ -103,7 +103,7 @@ class BreakerRule(DecisionRule):
             cuts[chain] = (*earlier_cuts, (block.number, block.hash))[-KEPT_CUTS:]
         for decision in decisions:
             scope, action, level, nonce, _ = fields_of(decision, BreakerChangeFields)
-            if context.rules.tracks_curses and level == BreakerLevel.CURSED:
+            if level == BreakerLevel.CURSED:
                 # A curse that gets no slot must not look like one that governance has lifted.
                 sealed.setdefault((decision.chain, (scope, action)), nonce)
         decisions = _within_slots(context, decisions)
@@ -114,7 +114,7 @@ class BreakerRule(DecisionRule):
 
     def for_later_rules(self, context: Context, state: bytes) -> Context:
         """Return the context with the levels of this view's tripped breakers."""
-        if not context.rules.applies_breakers_at_once or not (board := decode(state).board):
+        if not (board := decode(state).board):
             return context
         levels = {spec.id: _target_levels(context, spec, board) for spec in context.network.chains}
         return replace(context, tripped=levels)
@@ -161,7 +161,7 @@ def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
     of the slots free, so that they delay no trip and no reset of a chain, market or token.
     """
     changes, kind = sorted(changes, key=lambda change: change.order), BREAKER_CHANGE.name
-    if changes and context.rules.reserves_breaker_slots:
+    if changes:
         scopes = {GLOBAL_SCOPE, *context.prices}
         for spec in context.network.chains:
             scopes |= {chain_scope(spec.id), *(outflow.token_scope(t.address) for t in spec.tokens)}
@@ -251,11 +251,7 @@ def _changes(
         if on_chain.level == BreakerLevel.CURSED:
             continue
         signing = chain_levels.get((scope, RestrictedAction.SIGN), UNSET)
-        if (
-            context.rules.tracks_curses
-            and level == signing.level == BreakerLevel.CURSED
-            and not newest
-        ):
+        if level == signing.level == BreakerLevel.CURSED and not newest:
             continue  # governance lifts one action at a time, and has lifted this one
         if key in in_flight:
             pending_level, nonce = in_flight[key]

@@ -16,7 +16,7 @@ from keeper.snapshot.decisions import Context
 def refund_entries(context: Context) -> Iterator[tuple[Key, int]]:
     """Yield the ledger entries for the closes that this view's cut is the first to show."""
     executed = {decision.key for decision in context.executed if decision.kind == "Award"}
-    if not executed or not context.rules.deleverages:
+    if not executed:
         return
     awards = decode(context.previous_states["award"]).awards
     tasks = {at.task.id: at.task for at in awards if at.task.pool and at.task.id in executed}

@@ -82,20 +82,14 @@ def without_exiting_collateral(
     A challenge can come too late: keepers read a successor vault only once its migration begins,
     and an exit there may be ready by then. Rule sets before 3 count that collateral.
     """
-    if not context.rules.discounts_exits or not _has_obligations(context, account, limits):
+    if not _has_obligations(context, account, limits):
         return legs
     exiting = {
         (spec.id, spec.vault)
         for spec, records in context.vaults_at_cut()
         if account in exits(spec, records)
     }
-    # An unsettled result also has the vault's address as its venue.
-    keeps_debts = context.rules.counts_exiting_debts
-    return [
-        leg
-        for leg in legs
-        if (leg.chain, leg.venue) not in exiting or (keeps_debts and leg.quote < 0)
-    ]
+    return [leg for leg in legs if (leg.chain, leg.venue) not in exiting or (leg.quote < 0)]
 
 
 def _rank(context: Context, spec: ChainSpec, account: bytes, ready: int) -> tuple[int, int]:
@@ -103,8 +97,6 @@ def _rank(context: Context, spec: ChainSpec, account: bytes, ready: int) -> tupl
 
     Otherwise more exits of small accounts than keepers can challenge would let a large one pass.
     """
-    if not context.rules.challenges_large_exits_first:
-        return 0, ready
     is_urgent = ready <= clock.now_on(context, spec.id) + clock.duration(context, spec.id, URGENT_S)
     return -collateral_value(context, account, spec.id) if is_urgent else 0, ready
 
@@ -114,7 +106,7 @@ def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, in
     legs = context.legs.get(account, ())
     if any(limits.values()) or any(leg.size for leg in legs if leg.kind is not LegKind.COLLATERAL):
         return True
-    if context.rules.discounts_unpayable_gains and any(leg.quote < 0 for leg in legs):
+    if any(leg.quote < 0 for leg in legs):
         # A profit that may never be paid offsets no loss.
         legs = reliable_legs(context, context.engine, account, legs)
     # A perp leg of size 0 holds unsettled profit or loss in its quote.

@@ -24,7 +24,7 @@ LEAD_S = 300
 def heartbeats(context: Context) -> list[Decision]:
     """Return a heartbeat for each venue that has or can get positions, and needs one."""
     decisions, kind = list[Decision](), HEARTBEAT_LEAF.name
-    for spec, records in context.chains_at_cut() if context.rules.heartbeats else ():
+    for spec, records in context.chains_at_cut():
         awards = spec.contract("Awards")
         takes_heartbeats = context.network.contracts_on(spec.id).takes_heartbeats
         if not takes_heartbeats or awards is None or spec.contract("Perps") is None:

@@ -49,7 +49,7 @@ def advance(context: Context, windows: Windows, now: int) -> dict[Place, Window]
             previous = NetOutflow(token.address, *windows.get(place, (now, total, total)))
             # `left` is the last balance. `flow` adds a change, in a new window if the old ended.
             updated = previous.flow(total - previous.left, now, context.parameters.breakers)
-            if context.rules.releases_fit_outflow and (fall := previous.left - total) > 0:
+            if (fall := previous.left - total) > 0:
                 updated = updated.excusing(min(fall, _released(context, spec, token.address)))
             after[place] = updated.began, updated.before, updated.left
     return after

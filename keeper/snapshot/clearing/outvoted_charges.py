@@ -63,6 +63,6 @@ def _is_far_off(context: Context, chain: ChainId, prices: AwardPrices) -> bool:
 
 def _outvoted_awards(context: Context) -> list[OpenAward]:
     state = context.previous_states.get("award")
-    if not state or not context.rules.reprices_outvoted_awards:
+    if not state:
         return []
     return [award for award in decode(state).awards if award.prices and award.prices.was_outvoted]

@@ -54,11 +54,7 @@ def recovery_entries(context: Context, ledger: LossLedger) -> tuple[tuple[Key, i
     if not moved or venue is None:
         return ()
     venue_address = venue.contract("Perps") or b""
-    entries = (
-        list(_bonus_entries(context, ledger, moved))
-        if context.rules.reverses_forged_payments
-        else []
-    )
+    entries = list(_bonus_entries(context, ledger, moved))
     for spec, records in context.vaults_at_cut():
         for token in spec.tokens:
             place = (spec.id, spec.vault, token.address)
@@ -94,10 +90,7 @@ def _bonus_entries(
         if effect.contract != spec.contract("Awards") or not (perps := spec.contract("Perps")):
             continue
         payee, payer = (spec.id, perps, effect.account), (spec.id, perps, effect.source)
-        if (
-            context.rules.reverses_forged_prices
-            and not context.network.contracts_on(spec.id).binds_awards
-        ):
+        if not context.network.contracts_on(spec.id).binds_awards:
             amount = min(amount, unsettled(payee), -unsettled(payer))
         if amount > 0:
             booked[payee] += amount
@@ -111,7 +104,7 @@ def pot_entries(context: Context, ledger: LossLedger) -> Iterator[tuple[Key, int
     The venue's pot owes them back. Anyone can split the pot with `Perps.distribute`, before or
     after keepers book that debt, and the debt then passes to the accounts that got the shares.
     """
-    for spec, records in context.chains_at_cut() if context.rules.reverses_forged_prices else ():
+    for spec, records in context.chains_at_cut():
         if (venue := spec.contract("Perps")) is None:
             continue
         pot = pot_account(context.network, venue)

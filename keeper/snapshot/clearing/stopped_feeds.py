@@ -36,8 +36,6 @@ def with_stopped_feeds(
     context: Context, spec: ChainSpec, shares: PoolShares, value: int
 ) -> tuple[PoolShares, int]:
     """Return a pool's shares with the markets of a large swing, and the small swings, µUSD."""
-    if not context.rules.waits_for_wind_down:
-        return shares, 0
     now, held_back = context.now_ms // 1000, holdings_at(context)[spec.id].held_back
     stopped, small = {}, 0
     for feed in sorted(spec.feeds, key=lambda feed: feed.market):

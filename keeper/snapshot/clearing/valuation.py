@@ -58,11 +58,10 @@ def covers_in(states: Mapping[str, bytes]) -> Covers:
 
 def with_covers(context: Context) -> Context:
     """Return a view's inputs with the pools' covers, and with the book at their payable shares."""
-    if not (context.rules.counts_payable_gains and context.network.contracts.has_pools):
+    if not (context.network.contracts.has_pools):
         return context
-    if context.rules.stresses_pool_tokens:
-        paid = pool_payments(context.network, context.parameters, context.outstanding)
-        context = replace(context, pool_payments=paid)
+    paid = pool_payments(context.network, context.parameters, context.outstanding)
+    context = replace(context, pool_payments=paid)
     covers, book = _covers(context), context.book
     if (payable := payable_shares(covers)) == book.marks.payable:
         return replace(context, covers=covers)

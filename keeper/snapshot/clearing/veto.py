@@ -72,8 +72,7 @@ class VetoRule(DecisionRule):
         ]
         waiting.update(leaf for _, leaf, _ in queued)
         forged = [row for row in queued if row[1] not in legitimate]
-        if context.rules.tracks_queued_forgeries:
-            forged = largest_first(forged, lambda row: row[2])
+        forged = largest_first(forged, lambda row: row[2])
         for spec, leaf, _ in forged:
             if not queues.has_room(spec.id):
                 continue

@@ -69,7 +69,7 @@ class VolatilePayments:
         A debtor without a position is not liquidated when its tokens fall, so insurance would pay.
         """
         context = self._context
-        if not (context.rules.nets_debtors_gains and self._is_volatile(source)):
+        if not (self._is_volatile(source)):
             return 0
         legs = [leg for leg in context.legs.get(account, ()) if leg.kind is LegKind.PERP]
         if account in self._system_accounts or any(leg.size for leg in legs):
@@ -81,7 +81,7 @@ class VolatilePayments:
     ) -> bool:
         """Return whether tokens may pay µUSD of a gain at a chain's venue, and count them if so."""
         context = self._context
-        if not (context.rules.budgets_volatile_payments and self._is_volatile(source)):
+        if not (self._is_volatile(source)):
             return True
         if account in self._system_accounts:  # a pool's credit is its limit, and needs no margin
             return True

@@ -10,7 +10,7 @@ set 2 on each postpones only its own value, so dust cannot keep a bad debt open.
 from collections import Counter
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.ledger import LossLedger
 from keeper.margin.marks import Unpriced
 from keeper.snapshot.clearing.balances import PAR_E8
@@ -23,7 +23,7 @@ def has_positions(context: Context, account: bytes) -> bool:
     Positions below `dust_value` in total need not: their bonus may not pay a liquidator's gas.
     """
     positions = _positions(context, account)
-    if not positions or not context.rules.writes_off_in_part:
+    if not positions:
         return bool(positions)
     try:
         rows = context.engine.rows(positions)
@@ -45,8 +45,6 @@ def still_payable(context: Context, account: bytes, debt: int) -> int:
     """
     legs = context.legs.get(account, ())
     collateral = [leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.size]
-    if not context.rules.writes_off_in_part:
-        return debt if any(_has_value(context, leg) for leg in collateral) else 0
     if any(context.is_disputed(leg.market) for leg in collateral):
         return debt
     engine = context.engine
@@ -93,15 +91,3 @@ def incoming(ledger: LossLedger) -> Counter[bytes]:
 
 def _positions(context: Context, account: bytes) -> list[Leg]:
     return [leg for leg in context.legs.get(account, ()) if leg.kind is LegKind.PERP and leg.size]
-
-
-def _has_value(context: Context, leg: Leg) -> bool:
-    """Return whether collateral is worth one µUSD after its haircut, or has no price yet."""
-    if leg.market in context.parameters.clearing.settlement_assets:
-        return True
-    mark, asset = context.prices.get(leg.market), context.parameters.margin.asset_of.get(leg.market)
-    if asset is None:
-        return False
-    price = mark.price_e8 if mark is not None else 0
-    unit: int = 10 ** (asset.decimals + 2)
-    return price == 0 or leg.size * price * (PPM - asset.haircut_ppm) >= PPM * unit

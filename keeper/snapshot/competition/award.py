@@ -27,7 +27,6 @@ from keeper.common.units import PPM
 from keeper.contracts.records.positions import system_accounts
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.competition import CompetitionParameters
-from keeper.settings.rules import Rules
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
@@ -51,7 +50,6 @@ from keeper.snapshot.competition.rounds import (
     required_reveals,
 )
 from keeper.snapshot.competition.state import (
-    MAX_CHARGES,
     MAX_MERGED_CHARGES,
     AwardState,
     OpenAward,
@@ -75,10 +73,10 @@ bonus cannot pay it. An award then survives a price fall of a fifth.
 """
 
 
-def auction_parameters(parameters: Parameters, rules: Rules) -> CompetitionParameters:
+def auction_parameters(parameters: Parameters) -> CompetitionParameters:
     """Return the parameters by which a rule set ranks bids."""
     governed = parameters.competition
-    return replace(governed, rival_ppm=0) if rules.share_limit_breaks_ties else governed
+    return replace(governed, rival_ppm=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +117,7 @@ class CompetitionStep:
         # In the first view of an epoch, `carried_over` ends the rounds of the previous committee.
         self.context, self.before = context, carried_over(context, before)
         before = self.before
-        self.rules = auction_parameters(context.parameters, context.rules)
+        self.rules = auction_parameters(context.parameters)
         self.decisions: list[Decision] = []
         self.penalties = Penalties(context, before)
         self.sizer = TaskSizer(context, before)
@@ -148,10 +146,8 @@ class CompetitionStep:
         tasks = self.sizer.tasks(awards, hedges, free_bonds, held)
         tasks, won = self._award(tasks, bids, free_bonds, held)
         awards += won
-        if not self.context.rules.chain_queues:
-            awards.sort(key=lambda award: award.task.id)
         cooling_down = penalties.cooling_down()
-        max_charges = None if self.context.rules.merges_penalties else MAX_CHARGES
+        max_charges = None
         if max_charges is None and len(penalties.due) >= MAX_MERGED_CHARGES:
             free_bonds = FreeBonds({}, free_bonds.largest)
         order_step.auction(bids, free_bonds, cooling_down)
@@ -191,8 +187,7 @@ class CompetitionStep:
     ) -> tuple[list[LiquidationTask], list[OpenAward]]:
         """Return tasks that stay open, and the awards of this view."""
         most = MAX_AWARDS_PER_VIEW
-        if self.context.rules.secures_rebates:  # they count against this rule's share of a view
-            most -= max(0, len(self.decisions) - MAX_VOIDS_PER_VIEW)
+        most -= max(0, len(self.decisions) - MAX_VOIDS_PER_VIEW)
         queues = Queues(self.context, "Award", most)
         won: list[OpenAward] = []
 
@@ -213,8 +208,7 @@ class CompetitionStep:
                 self.sizer.add_to_window(task)
             return remaining
 
-        if self.context.rules.counts_awards_in_turn:
-            tasks = auction(tasks, must_back=True)
+        tasks = auction(tasks, must_back=True)
         return (tasks if held.members_are_busy else auction(tasks, must_back=False)), won
 
     def _auction(
@@ -228,7 +222,7 @@ class CompetitionStep:
     ) -> OpenAward | None:
         chain, limit = task.target.chain, task.value * max_bonus_ppm(self.context, task) // PPM
         standing = range(task.bonus * MIN_STANDING_PPM // PPM, limit + 1)
-        bonus = task.bonus if self.context.rules.scales_bids else None
+        bonus = task.bonus
         rows = bids.for_task(task.target.subject, task.view, task.reserve, standing, bonus)
         if not rows:
             return None
@@ -284,8 +278,6 @@ class CompetitionStep:
 
     def _within_bonds(self, bids: list[EligibleBid], free_bonds: FreeBonds) -> list[EligibleBid]:
         """Lower each bid to what its bond covers, since it may have grown with its task."""
-        if not self.context.rules.scales_bids:
-            return bids
         free, parameters = free_bonds.free, self.context.parameters
         return [
             replace(bid, price=min(bid.price, covered_price(free.get(bid.bidder, 0), parameters)))
@@ -295,7 +287,7 @@ class CompetitionStep:
     def _backers(self, task: LiquidationTask, bids: list[EligibleBid]) -> list[bytes]:
         """Return the members that bid for a task, best first, if they are enough to back it."""
         context, needed = self.context, backers_needed(self.context.faults)
-        if not context.rules.counts_awards_in_turn or self.rules.ranks <= needed:
+        if self.rules.ranks <= needed:
             return []
         members = {
             bid.bidder: (bid.in_cooldown, -bid.price)

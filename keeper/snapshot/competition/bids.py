@@ -17,7 +17,6 @@ from struct import Struct
 
 from keeper.common.codec import Codec
 from keeper.common.hashing import keccak, type_hash
-from keeper.settings.rules import Rules
 from p2p.consensus.signing import domain_separator, recover
 
 MAX_BIDS = 32
@@ -92,10 +91,6 @@ class BidVector:
     def bid_for(self, subject: bytes) -> Bid | None:
         """Return the bid for a subject, or None."""
         return next((bid for bid in self.bids if bid.subject == subject), None)
-
-    def is_valid_under(self, rules: Rules) -> bool:
-        """Return whether a rule set can read its bids."""
-        return rules.scales_bids or not any(bid.bonus for bid in self.bids)
 
 
 def decode_reveal(raw: bytes) -> BidVector | None:

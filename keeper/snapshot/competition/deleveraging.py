@@ -115,7 +115,7 @@ class Deleveraging:
         """Return the closes for the pools, and then for broken hedges. `awards` are open."""
         context, hedges = self._context, dict(hedges)
         excesses = [excess for chain in context.covers for excess in self._excesses(chain)]
-        if not context.rules.deleverages or not (excesses or hedges):
+        if not (excesses or hedges):
             return []
         closes, certain = list[RequiredClose](), dict(self._closing)
         for close in self._for_pools(dict(excesses)):
@@ -148,11 +148,7 @@ class Deleveraging:
         shared = defaultdict[ChainId, dict[Market, Excess]](dict)
         for market, excess in excesses.items():
             chain, _, symbol = market
-            if (
-                self._context.rules.ranks_by_gain_ratio
-                and market in self._markets
-                and self._windows[chain, symbol] >= self._min_value(chain)
-            ):
+            if market in self._markets and self._windows[chain, symbol] >= self._min_value(chain):
                 shared[chain][market] = excess
             else:
                 yield from islice(self._reduce(market, excess), most)
@@ -190,7 +186,7 @@ class Deleveraging:
         """Yield the positions on a market's larger side that can get a task, in their order."""
         context, book, (chain, venue, symbol) = self._context, self._context.book, market
         key, values = (LegKind.PERP, *market), book.columns.legs[LEG_NOTIONAL]
-        queue = deleveraging_queue(book, key, context.rules, is_long=excess.net > 0)
+        queue = deleveraging_queue(book, key, is_long=excess.net > 0)
         queue = queue[values[queue] >= self._min_value(chain)]
         for index, gain_bps in zip(queue, gain_ratios_bps(book, queue), strict=True):
             account = book.accounts[book.positions.owner[index]]
@@ -284,8 +280,6 @@ def is_near(feed_price: int, agreed_price: int) -> bool:
 
 def lagging_markets(context: Context, tasks: Iterable[LiquidationTask]) -> set[FeedKey]:
     """Return the tasks' markets in which more than f members wait for the venue's feed."""
-    if not context.rules.ages_executable_tasks:
-        return set()
     markets = {(task.target.chain, task.target.market) for task in tasks if task.pool}
     return {
         (chain, market)

@@ -179,14 +179,12 @@ class DutyStep:
             for (order_id, payee), total in self.roster.premiums.items()
             if (order := self._book.get(order_id)) and total > order.claimed(payee)[1]
         }
-        if self.context.rules.shares_compensation:
-            self._charge_together(outcomes)
+        self._charge_together(outcomes)
         for duty, outcome in outcomes.items():
             result = DutyResult(duty.order, duty.keeper, duty.start, duty.end, outcome)
             order = self._book.get(duty.order)
             if order and outcome is DutyOutcome.MISSED:
-                if not self.context.rules.shares_compensation:
-                    self._charge_in_order(self._miss(duty, order))
+                pass
             elif order and outcome is DutyOutcome.SERVED:
                 self._record(_with_premium(duty, order, result, premiums))
             else:
@@ -270,21 +268,6 @@ class DutyStep:
             if order.progress.unfilled and now <= order.progress.requested_at + order.terms.window
         )
         return max(min(running, default=now), self._now - DUTY_S)
-
-    def _charge_in_order(self, miss: MissedDuty) -> None:
-        """Charge a miss under rule set 3, where the first owners of a window use up the cap."""
-        duty, context = miss.duty, self.context
-        until, total = self.state.compensated.get(duty.chain, (0, 0))
-        if miss.requested > until:
-            until, total = miss.deadline, 0
-        cap = max_penalty(context.network, duty.chain, context.parameters)
-        shared = min(duty.lock, cap)
-        total += shared
-        pays_owner = total <= cap and miss.owner != duty.keeper  # as `Bonds.vy` has it
-        if pays_owner:
-            compensated = {**self.state.compensated, duty.chain: (until, total)}
-            self.state = replace(self.state, compensated=compensated)
-        self._charge(duty, shared, miss.owner if pays_owner else None)
 
     def _charge(self, duty: DutyAward, shared: int, owner: bytes | None) -> None:
         """Charge a lock in two parts, because `Bonds.vy` gives a beneficiary half of a charge."""

@@ -36,7 +36,7 @@ def carried_over(context: Context, before: AwardState) -> AwardState:
     expiries = {decision.leaf: decision.expiry for decision in context.outstanding}
     awards = []
     for award in before.awards:
-        if context.rules.excuses_epoch_changes and _is_interrupted(context, award):
+        if _is_interrupted(context, award):
             award = replace(award, liable=False)
         if _is_used(context, award):
             awards.append(award)

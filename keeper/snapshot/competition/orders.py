@@ -22,7 +22,6 @@ See docs/explanation/auctions.md.
 
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
-from itertools import chain as concatenate
 from itertools import islice
 
 from keeper.common.abi import word
@@ -163,7 +162,7 @@ class OrderStep:
             return replace(award, liable=liable, last_view_s=self._now)
         if liable and award.lock:
             # Without a beneficiary, the whole penalty goes to the insurance fund.
-            unpaid = award.ranks[0].rebate if self.context.rules.secures_rebates else 0
+            unpaid = award.ranks[0].rebate
             self._missed_turn(Charge(award.id, award.keeper, award.lock, bytes(20)), unpaid)
         for turn in range(award.turn + 1, len(award.ranks)):
             until = self._window_end(award.ranks[turn].keeper, chain)
@@ -294,9 +293,7 @@ class OrderStep:
             if award is not None:
                 free_bonds.free[award.keeper] -= award.lock
                 self.state = replace(self.state, awards=(*self.state.awards, award))
-            elif (
-                self.context.rules.bounds_order_work and self.context.view >= task.view + TASK_VIEWS
-            ):
+            elif self.context.view >= task.view + TASK_VIEWS:
                 passed = (passed + task.order[:PASSED_BYTES])[-MAX_PASSED * PASSED_BYTES :]
             else:
                 remaining.append(task)
@@ -307,9 +304,6 @@ class OrderStep:
         context, passed = self.context, self.state.passed
         book = order_book(context.network, context.tables, context.cut)
         awarded = {award.task.order for award in self.state.awards}
-        if not context.rules.bounds_order_work:  # every order is evaluated, by the time of the view
-            unfilled = (book.largest(at, {}) for at in (OrderStage.WAITING, OrderStage.EXPIRED))
-            return (order for order in concatenate(*unfilled) if order.id not in awarded)
         skipped = {passed[at : at + PASSED_BYTES] for at in range(0, len(passed), PASSED_BYTES)}
         waiting = (
             order
@@ -320,7 +314,7 @@ class OrderStep:
 
     def _tasks(self) -> list[tuple[OrderTask, OpenOrder]]:
         context = self.context
-        if not context.rules.order_auctions or not context.network.contracts.takes_orders:
+        if not context.network.contracts.takes_orders:
             return []
         since = {task.order: task.view for task in self.state.tasks}
         tasks, earliest = [], dict[tuple[ChainId, ChainId], int | None]()
@@ -339,7 +333,7 @@ class OrderStep:
                     min(input_side - output_side, MAX_PRICE - 1),
                 )
                 tasks.append((OrderTask(order.id, view, output_side, spread), order))
-                if context.rules.bounds_order_work and len(tasks) == MAX_TASKS:
+                if len(tasks) == MAX_TASKS:
                     break
         return sorted(tasks, key=lambda row: (-row[0].spread, row[0].order))[:MAX_TASKS]
 

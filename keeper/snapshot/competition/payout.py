@@ -27,7 +27,6 @@ from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, balance, queued_leaves
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
-from keeper.settings.rules import Rules
 from keeper.snapshot.bitcoin import fee_reserve, stranded_balance
 from keeper.snapshot.bounds import Queues, shuffled
 from keeper.snapshot.clearing.balances import VaultBalance, available_balances
@@ -44,7 +43,6 @@ from keeper.snapshot.competition.reward_shares import (
     RewardFunds,
     RewardShare,
 )
-from keeper.snapshot.competition.single_view_payouts import pay_in_one_view
 from keeper.snapshot.competition.track_records import add_executions, add_relaying
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -59,7 +57,7 @@ RESERVED_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 4
 
 
 def expected_shares(
-    state: bytes, funds: RewardFunds, rules: Rules, members: Sequence[bytes]
+    state: bytes, funds: RewardFunds, members: Sequence[bytes]
 ) -> list[RewardShare]:
     """Return the shares that wait for a transfer, and those that a payout of the rest would add.
 
@@ -68,8 +66,6 @@ def expected_shares(
     payouts = decode_payouts(state)
     earnings = entitlements(payouts, payouts.track_records)
     earnings = replace(earnings, views=_views(payouts, members))
-    if not rules.pays_all_rewards:  # only settlement assets pay, and no surplus
-        funds, earnings = replace(funds, prices={}), replace(earnings, reserve=2**256)
     kept, new = _divide_rest(funds, earnings, payouts.waiting)
     return [*kept, *new]
 
@@ -101,13 +97,9 @@ class PayoutRule(DecisionRule):
         """Return the counts after this view, and the payments when their time has come."""
         before = decode_payouts(state)
         track_records = add_executions(context, before.track_records, pruning_chains=True)
-        if context.rules.refunds_relaying:
-            add_relaying(context, track_records)
+        add_relaying(context, track_records)
         period = context.tick // context.parameters.competition.reward_ticks
         after = replace(before, track_records=track_records)
-        if not context.rules.pays_all_rewards:
-            after, transfers = pay_in_one_view(context, after, period, MAX_PER_VIEW)
-            return after.encode(), transfers
         after = _with_failed(context, _count_view(context, after))
         if period > before.window:
             after = _fix_shares(context, replace(after, window=period))
@@ -116,8 +108,6 @@ class PayoutRule(DecisionRule):
 
     def after_failure(self, context: Context, state: bytes) -> bytes:
         """Return the state without the shares that arrived, so that none is paid twice."""
-        if not context.rules.pays_all_rewards:
-            return state
         return _with_failed(context, decode_payouts(state)).encode()
 
 

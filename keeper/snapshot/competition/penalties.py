@@ -66,7 +66,7 @@ class Penalties:
 
     def _add(self, charge: Charge) -> None:
         """Queue a charge. One that must wait joins another between the same two parties."""
-        if self.context.rules.merges_penalties and len(self.due) >= MAX_PENALTIES_PER_VIEW:
+        if len(self.due) >= MAX_PENALTIES_PER_VIEW:
             for at, other in enumerate(self.due):
                 if (other.keeper, other.beneficiary) == (charge.keeper, charge.beneficiary):
                     self.due[at] = replace(other, amount=other.amount + charge.amount)

@@ -30,8 +30,6 @@ def pending_tasks(
     """
     newest = {award.task.target.position: award for award in awards}
     tasks = {position: award.task for position, award in newest.items()}
-    if not context.rules.repeats_failed_awards:
-        return tasks
     reported = {account for _, _, account, _, _ in context.unfinalized.facts}
     return {
         position: award.task

@@ -91,7 +91,7 @@ class RevealedBids:
             for vector, bid, price, _ in rows
             if price >= reserve and (vector.view >= listed or min(bid.price, price) in standing)
         )
-        takes_all = not self._context.rules.timed_rounds or has_honest_member(self._context, rivals)
+        takes_all = has_honest_member(self._context, rivals)
         # Members can close a round with bids that they chose before they saw the task.
         return [
             (vector, price)
@@ -128,10 +128,8 @@ class RoundStep:
 
     def _would_overtake(self, round_: Round, incomplete: Iterable[Round]) -> bool:
         """Return whether a round might win a task only because its rivals' reveals are awaited."""
-        return (
-            self.context.rules.timed_rounds
-            and any(other.closed <= round_.closed for other in incomplete)
-            and not has_honest_member(self.context, dict(round_.frozen))
+        return any(other.closed <= round_.closed for other in incomplete) and not has_honest_member(
+            self.context, dict(round_.frozen)
         )
 
     def _with_reveals(self, round_: Round) -> Round:
@@ -153,11 +151,7 @@ class RoundStep:
         vectors = []
         for bidder, commitment in round_.frozen:
             vector = decode_reveal(bodies.get(bidder, b""))
-            if (
-                vector is not None
-                and (vector.view, vector.bidder) == (round_.view, bidder)
-                and vector.is_valid_under(self.context.rules)
-            ):
+            if vector is not None and (vector.view, vector.bidder) == (round_.view, bidder):
                 vectors.append(vector)
             else:
                 self._fine(bidder, commitment, round_.view)
@@ -166,25 +160,22 @@ class RoundStep:
     def freeze(self, free_bonds: FreeBonds, revealing: list[Round]) -> tuple[int, ...]:
         """Append the rounds that close to `revealing`, and return the next state's `late`."""
         context, views = self.context, (*self.before.late, self.before.collecting)
-        is_timed, waiting = context.rules.timed_rounds, list[int]()
+        waiting = list[int]()
         for at, view in enumerate(views):
             if view == 0:
                 continue
             frozen = freeze(context.observed, view, context.faults, free_bonds.eligible())
-            if is_timed:
-                is_last_view = len(views) - at >= COMMIT_VIEWS
-                closes = is_last_view or has_honest_member(context, dict(frozen.commitments))
-            else:
-                closes = bool(frozen.commitments or frozen.equivocations)
+            is_last_view = len(views) - at >= COMMIT_VIEWS
+            closes = is_last_view or has_honest_member(context, dict(frozen.commitments))
             if not closes:
                 waiting.append(view)
                 continue
             for bidder, commitment in frozen.equivocations:
                 self._fine(bidder, commitment, view)
             if frozen.commitments:
-                closed = context.view if is_timed else 0
+                closed = context.view
                 revealing.append(Round(view, frozen.commitments, closed=closed))
-        if is_timed and waiting:
+        if waiting:
             # Only final views count, because a silent leader makes view numbers advance at once.
             return tuple(
                 view if view in waiting else 0 for view in views[views.index(waiting[0]) :]
@@ -198,7 +189,6 @@ class RoundStep:
         bidder that commits to the id of a larger penalty pays only the fine.
         """
         offence = commitment
-        if self.context.rules.derives_penalty_ids:
-            offence = keccak(b"fine" + self.context.epoch.to_bytes(4) + view.to_bytes(8))
+        offence = keccak(b"fine" + self.context.epoch.to_bytes(4) + view.to_bytes(8))
         amount = self.rules.no_reveal_penalty * self.rules.bond_per_unit
         self._charge_turn(Charge(offence, bidder, amount, bytes(20)))

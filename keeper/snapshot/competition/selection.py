@@ -44,7 +44,6 @@ from keeper.snapshot.competition.task import (
     is_closable,
     target_of,
 )
-from keeper.snapshot.competition.unplanned_closes import unplanned_closes
 from keeper.snapshot.decisions import Context
 
 Capacity = dict[tuple[ChainId, bytes], int]
@@ -150,8 +149,7 @@ class _Selection:
         self._with_capacity = {
             place for place in self.markets if self.windows.get((place[0], place[2]), 1) > 0
         }
-        if self.context.rules.tasks_for_largest_accounts:
-            self._with_award = {position[1] for position in self.awarded}
+        self._with_award = {position[1] for position in self.awarded}
 
     def largest_accounts(self, liquidatable: Bools) -> list[bytes]:
         """Return the largest accounts that need a task, as far as their tasks fit the list."""
@@ -161,21 +159,18 @@ class _Selection:
         )
         in_turn = (account for row in zip_longest(*queues) for account in row if account)
         largest = list(dict.fromkeys(in_turn))[:MAX_TASKS]
-        if context.rules.tasks_for_largest_accounts:
-            # Small accounts with several positions each could otherwise fill the list first.
-            counts = (
-                sum(is_closable(leg, self.markets) for leg in context.legs[account])
-                for account in largest
-            )
-            totals = list(accumulate(min(count, MAX_LEGS) for count in counts))
-            del largest[bisect_right(totals, MAX_TASKS) :]
+        # Small accounts with several positions each could otherwise fill the list first.
+        counts = (
+            sum(is_closable(leg, self.markets) for leg in context.legs[account])
+            for account in largest
+        )
+        totals = list(accumulate(min(count, MAX_LEGS) for count in counts))
+        del largest[bisect_right(totals, MAX_TASKS) :]
         return largest
 
     def _turns(self) -> list[set[Market]]:
         """Return the groups of markets that choose their accounts in turn."""
         places = self._with_capacity
-        if not self.context.rules.shares_tasks_among_chains:
-            return [places]
         chains = sorted({chain for chain, _, _ in places})
         return [{place for place in places if place[0] == chain} for chain in chains]
 
@@ -200,8 +195,7 @@ class _Selection:
 
     def _needs_task(self, account: bytes) -> bool:
         legs = self.context.legs[account]
-        skips_blocked = self.context.rules.skips_blocked_hedges
-        if skips_blocked and _is_blocked_hedge(legs, self._with_capacity):
+        if _is_blocked_hedge(legs, self._with_capacity):
             self._blocked_hedges.add(account)
             if len(self._blocked_hedges) > MAX_TASKS:  # each needs a plan, so the smaller ones wait
                 return False
@@ -212,12 +206,7 @@ class _Selection:
 
     def closes_of(self, account: bytes, capacity_left: Capacity) -> Iterator[RequiredClose]:
         """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
-        if self.context.rules.plans_closes:
-            return self._planned_closes(account, capacity_left)
-        return unplanned_closes(
-            self.context, self.engine, account, self.markets, capacity_left, self.awarded,
-            self.max_value,
-        )  # fmt: skip
+        return self._planned_closes(account, capacity_left)
 
     def _planned_closes(self, account: bytes, capacity_left: Capacity) -> Iterator[RequiredClose]:
         context = self.context
@@ -258,7 +247,7 @@ class _Selection:
             context.margins[account],
             pending,
             caps_bonus=context.network.contracts.award_names_bonus,
-            within_equity=context.rules.caps_bonus_at_equity,
+            within_equity=True,
             gas_doublings=self.gas_doublings.get(account, 0),
             awarded_rates=awarded_rates,
         )

@@ -22,8 +22,6 @@ from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
 from keeper.snapshot.competition.outvoted import AwardPrices
 from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
 
-MAX_CHARGES = 1024
-"""Penalties that may wait for a place in a view: 31 keepers failing for half a minute."""
 MAX_MERGED_CHARGES = 8_192
 """Rules that merge penalties drop none. While this many wait, twice the most duties, they award no
 order or duty, since only those add a penalty for a further beneficiary."""

@@ -203,8 +203,7 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
     includes_bonus = context.network.contracts.award_names_bonus
     bonus = value * part.bonus_ppm // PPM if includes_bonus else min_bonus
-    if context.rules.plans_closes:  # the bonus for a hedge can be below the usual minimum
-        min_bonus = min(min_bonus, bonus)
+    min_bonus = min(min_bonus, bonus)
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     names_position = context.network.contracts_on(target.chain).award_names_position
     return LiquidationTask(

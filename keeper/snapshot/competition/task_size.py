@@ -104,7 +104,7 @@ class TaskSizer:
         """
         awarded = {award.task.target.position: award.task for award in awards}
         previous = {task.target: task for task in self.before.tasks}
-        ages = self.context.rules.ages_tasks and bool(previous) and not self._is_saturated(held)
+        ages = bool(previous) and not self._is_saturated(held)
         gas_doublings = {  # an account's oldest task decides
             task.target.account: min(task.age // HALVING_VIEWS, MAX_HALVINGS)
             for task in sorted(self.before.tasks, key=lambda task: task.age)
@@ -146,7 +146,7 @@ class TaskSizer:
         counts = {
             task.target.market: self.before.stale_views.get(task.target.market, 0) + 1
             for task in self.before.tasks
-            if context.rules.ages_tasks and context.prices[task.target.market].stale
+            if context.prices[task.target.market].stale
         }
         most = context.faults + SPARE_STALE_VIEWS
         return {market: count for market, count in counts.items() if count <= most}
@@ -157,7 +157,7 @@ class TaskSizer:
         A winner could otherwise raise the next bonus by closing only half of one side.
         """
         context = self.context
-        if not context.rules.plans_closes or not context.network.contracts.award_names_bonus:
+        if not context.network.contracts.award_names_bonus:
             return {}
         rates, book = dict(self.before.rates), context.book
         hedged = self._with_both_sides() if awards else set[bytes]()
@@ -215,7 +215,7 @@ class TaskSizer:
     def _window_number(self, chain: ChainId) -> int:
         blocks = self.context.parameters.liquidation.window_blocks
         # A chain that finalizes nothing still executes awards, so the limit must refill meanwhile.
-        time_on = clock.now_on if self.context.rules.window_follows_views else clock.at_cut
+        time_on = clock.now_on
         return time_on(self.context, chain) // blocks
 
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
@@ -248,7 +248,7 @@ class TaskSizer:
 
         An owner could otherwise use up the limit by having one award after another voided.
         """
-        if not self.context.rules.repeats_failed_awards or not task.seen_size:
+        if not task.seen_size:
             return 0
         last = self._last_awards.get(task.target.position)
         blocks = self.context.parameters.liquidation.window_blocks

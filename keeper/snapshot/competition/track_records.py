@@ -36,17 +36,14 @@ def add_executions(
 ) -> dict[bytes, TrackRecord]:
     """Add executions and no-shows of the chains that prune old events, or of the others."""
     rules, after = context.parameters.competition, dict(track_records)
-    by_bonus = context.rules.weighs_rewards_by_bonus
     for spec, records in context.chains_at_cut():
         if spec.folds != pruning_chains:  # a chain "folds" if its index drops old events
             continue
-        if context.rules.ignores_forged_events and context.forgery.is_new_at(
-            spec.id, spec.contract("Awards")
-        ):
+        if context.forgery.is_new_at(spec.id, spec.contract("Awards")):
             continue  # the thief chose the keepers that these events reward and blame
         weights: dict[bytes, int] = {}  # a no-show is logged with its task's execution
         for execution in executions(spec, records):
-            weight = weights[execution.task] = min(execution.bonus, MAX_WEIGHT) if by_bonus else 1
+            weight = weights[execution.task] = min(execution.bonus, MAX_WEIGHT)
             if execution.rank == 0:
                 spent = execution.spent // rules.bond_per_unit  # wei to µUSD
                 # `gas_allowance` is the gas cost allowed for one execution, and the rest of it

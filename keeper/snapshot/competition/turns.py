@@ -20,7 +20,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from keeper.common.units import ChainId
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.checks import MAX_RANKS
-from keeper.settings.rules import Rules
 from keeper.snapshot import block_rate, clock
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.decisions import Context
@@ -69,7 +68,7 @@ class HeldAwards:
 
     def __init__(self, context: Context, awards: Iterable[OpenAward]) -> None:
         self._limit = context.parameters.competition.open_awards
-        self._by_turn = context.rules.counts_awards_in_turn
+        self._by_turn = True
         self._now = {chain: clock.now_on(context, chain) for chain in context.cut if self._by_turn}
         self._held, self._unbacked = Counter[bytes](), Counter[tuple[ChainId, bytes]]()
         self._unbacked_on, self._backed = Counter[ChainId](), 0
@@ -119,12 +118,9 @@ class HeldAwards:
         )
 
 
-def keepers_at_limit(
-    awards: Collection[OpenAward], parameters: Parameters, rules: Rules, now: int
-) -> set[bytes]:
+def keepers_at_limit(awards: Collection[OpenAward], parameters: Parameters, now: int) -> set[bytes]:
     """Return the keepers that `open_awards` keeps from winning, at a time on the awards' clock."""
-    by_turn = rules.counts_awards_in_turn
-    held = Counter(award.ranks[0] for award in awards if not by_turn or now < award.turn_end)
+    held = Counter(award.ranks[0] for award in awards if now < award.turn_end)
     unbacked = Counter(
         (award.task.target.chain, award.ranks[0]) for award in awards if not award.is_backed
     )

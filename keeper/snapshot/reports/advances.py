@@ -17,6 +17,7 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records import perps
 from keeper.contracts.records.perps import CreditRequest
 from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.clearing.outstanding import is_fresh
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.answers import deposit_leg, final_deposits, is_priced
@@ -61,7 +62,7 @@ def next_advances(
         held = _value(context, key, old) if old else 0
         room = min(_allowance(context, chain) - used[chain], fund // 2 - used.total())
         new = _largest_advance(context, key, agreed.facts[key].level, held + room, old)
-        if new and (added := _value(context, key, new) - held) >= context.rules.min_capital_uusd:
+        if new and (added := _value(context, key, new) - held) >= MIN_CAPITAL_UUSD:
             advances[key] = new
             used[chain] += added
     return advances

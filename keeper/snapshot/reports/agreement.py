@@ -17,7 +17,6 @@ from keeper.contracts.records import perps
 from keeper.contracts.records.perps import CreditRequest
 from keeper.margin.book import Book
 from keeper.settings.network import NetworkSpec
-from keeper.settings.rules import Rules
 from keeper.snapshot.clearing.breakers import is_cursed
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.advances import next_advances, with_advances
@@ -49,12 +48,12 @@ ENDANGERED_PPM = 1_500_000
 below it, so after a larger price jump an auction takes longer than a report."""
 
 
-def reported_chains(network: NetworkSpec, rules: Rules) -> list[ChainId]:
+def reported_chains(network: NetworkSpec) -> list[ChainId]:
     """Return the chains whose unfinalized events count. That is unsafe on older contracts."""
     return [
         spec.id
         for spec in network.chains
-        if rules.counts_reports and not spec.ledger
+        if not spec.ledger
         for contracts in (network.contracts_on(spec.id),)
         if contracts.credit_names_losses and contracts.award_names_position
     ]
@@ -78,7 +77,7 @@ def with_reports(context: Context) -> tuple[Context, bytes]:
         return context, b""
     chains = {
         chain
-        for chain in reported_chains(context.network, context.rules)
+        for chain in reported_chains(context.network)
         if chain in context.cut and not is_cursed(states, chain)
     }
     before, requests = agreed_in(states), _agreed_requests(context, reports, chains)
@@ -164,7 +163,7 @@ def _beyond_limits(context: Context, facts: Facts, before: AgreedReports) -> lis
     """Return the least urgent answers and the newest confirmed deposits, if there are too many."""
     confirmed = [key for key in facts if key[0] is FactKind.CONFIRMED]
     confirmed.sort(key=lambda key: (key not in before.advances, key not in before.facts, key))
-    places = max_answers(context.rules)
+    places = max_answers()
     if len(facts) - len(confirmed) <= places:
         return confirmed[MAX_CONFIRMED:]
     ranks = {account: rank for rank, account in enumerate(endangered(context.book))}

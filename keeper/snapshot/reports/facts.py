@@ -9,7 +9,6 @@ from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.records.perps import CreditRequest
-from keeper.settings.rules import Rules
 
 STATE_KEY = "reports"
 """The key of the agreed reports among a snapshot's rule states."""
@@ -19,11 +18,6 @@ MAX_ANSWERS = 16_384
 Flood: each endangered account with $100 can add two. The smallest accounts' answers are dropped,
 and members raise `answers_full`.
 """
-EARLIER_MAX_ANSWERS = 2_048
-"""The same limit under rule set 5.
-
-Flood: see `MAX_ANSWERS`.
-"""
 MAX_CONFIRMED = 512
 """Agreed confirmed deposits, and advances. Further deposits wait for a place or for finality.
 
@@ -32,9 +26,9 @@ larger deposits, and raise `backlog` when they turn a small one away.
 """
 
 
-def max_answers(rules: Rules) -> int:
+def max_answers() -> int:
     """Return how many facts of endangered accounts the agreed state holds."""
-    return MAX_ANSWERS if rules.keeps_more_answers else EARLIER_MAX_ANSWERS
+    return MAX_ANSWERS
 
 
 class FactKind(IntEnum):

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.settings.rules import Rules, rules_of
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot import dust
 from keeper.snapshot.clearing.credit import credits_in_flight, is_answerable
 from keeper.snapshot.decision_fields import AwardFields, fields_of
@@ -74,7 +74,7 @@ def member_report(
         tick: the observation's tick.
     """
     cut, chains = snapshot.cut, {}
-    reported = reported_chains(setting.network, rules_of(setting.rule_set))
+    reported = reported_chains(setting.network)
     for recent in events:
         if recent.chain in reported and recent.chain in cut:
             recent.prune(cut[recent.chain].number)
@@ -88,7 +88,7 @@ def member_report(
     confirmed = _confirmed(setting, snapshot, chains, amounts)
     values = {key: _value_uusd(setting, snapshot, key, fact) for key, fact in confirmed.items()}
     deposited = {key[2]: values[key] for key in sorted(values, key=values.__getitem__)}
-    waiting = _open_requests(setting, snapshot, chains, deposited)
+    waiting = _open_requests(snapshot, chains, deposited)
     requests = _chosen_requests(waiting, limit // BYTES_PER_REQUEST, tick)
     is_dust, stake = _dust_test(snapshot, amounts), stakes_in(snapshot)
     corrections = sorted(
@@ -96,9 +96,9 @@ def member_report(
         key=lambda entry: (entry[1].follows(agreed[entry[0]]), -stake(entry[0][2]), entry),
     )
     asking = {account for _, account, _, _ in waiting}
-    deposits = _new_deposits(rules_of(setting.rule_set), agreed, values, asking)
+    deposits = _new_deposits(agreed, values, asking)
     # Corrections alternate with new answers, because anyone can cause either with small deposits.
-    turns = zip_longest(corrections, _new_answers(setting, snapshot, chains, is_dust))
+    turns = zip_longest(corrections, _new_answers(snapshot, chains, is_dust))
     answers = [entry for turn in turns for entry in turn if entry]
     entries = answers.copy()
     for at, key in enumerate(deposits):  # the largest newcomer does not wait for small answers
@@ -150,34 +150,34 @@ def _value_uusd(setting: EpochSetting, snapshot: Snapshot, key: FactKey, fact: F
     return int(fact.level * price.price_e8 // 10 ** (token.decimals + 2)) if price else 0
 
 
-def least_confirmed_uusd(rules: Rules, taken: int) -> int:
+def least_confirmed_uusd(taken: int) -> int:
     """Return the least deposit that members report while so many places of them are taken.
 
     It doubles seven times over the second half of the places, so small deposits cannot take all.
     """
-    return rules.min_capital_uusd << max(0, 16 * taken // MAX_CONFIRMED - 8)
+    return MIN_CAPITAL_UUSD << max(0, 16 * taken // MAX_CONFIRMED - 8)
 
 
 def _new_deposits(
-    rules: Rules, agreed: Facts, values: Mapping[FactKey, int], asking: Container[bytes]
+    agreed: Facts, values: Mapping[FactKey, int], asking: Container[bytes]
 ) -> Iterator[FactKey]:
     """Yield the confirmed deposits that get a place: those with a request, and then the largest."""
     taken = sum(key[0] is FactKind.CONFIRMED for key in agreed)
     for key in sorted(values, key=lambda key: (key[2] not in asking, -values[key], key)):
-        has_place = taken < MAX_CONFIRMED and values[key] >= least_confirmed_uusd(rules, taken)
+        has_place = taken < MAX_CONFIRMED and values[key] >= least_confirmed_uusd(taken)
         if has_place and key not in agreed:
             taken += 1
             yield key
 
 
 def _open_requests(
-    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, deposited: Mapping[bytes, int]
+    snapshot: Snapshot, chains: _Chains, deposited: Mapping[bytes, int]
 ) -> dict[SeenRequest, int]:
     """Return the unanswered requests of funded accounts, each chain's newest first.
 
     Each has its stake: the credit, as far as the account's funds could cover it.
     """
-    least, by_chain, stakes = rules_of(setting.rule_set).min_capital_uusd, [], {}
+    least, by_chain, stakes = MIN_CAPITAL_UUSD, [], {}
     for chain, recent in sorted(chains.items()):
         requests = recent.requests(lambda at: at in deposited or at in snapshot.legs)
         in_flight = credits_in_flight(snapshot.state.outstanding if requests else (), chain)
@@ -231,9 +231,7 @@ def _dust_test(snapshot: Snapshot, amounts: _DustAmounts) -> _DustTest:
     return is_dust
 
 
-def _new_answers(
-    setting: EpochSetting, snapshot: Snapshot, chains: _Chains, is_dust: _DustTest
-) -> _Entries:
+def _new_answers(snapshot: Snapshot, chains: _Chains, is_dust: _DustTest) -> _Entries:
     """Return the endangered accounts' facts that are not agreed yet, the most urgent first."""
     ranked = endangered(snapshot.book)
     active = set[bytes]().union(*(recent.by_account.keys() & ranked for recent in chains.values()))
@@ -245,7 +243,7 @@ def _new_answers(
     )
     agreed = agreed_in(snapshot.state.rules).facts
     answers = (entry for entry in seen if entry[0] in agreed or not is_dust(*entry))
-    places = max_answers(rules_of(setting.rule_set))
+    places = max_answers()
     new = [(key, fact) for key, fact in islice(answers, places) if key not in agreed]
     # In a crash, most trades are executed awards, which the rules count already.
     awarded = {

@@ -30,7 +30,7 @@ from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import OpenOrder
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import Queues, shuffled
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import usable_chains
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -73,10 +73,6 @@ def _due(context: Context, queues: Mapping[str, Queues]) -> Iterator[Decision]:
     """Yield the attestations of open orders that have an outcome, the most urgent first."""
     book = order_book(context.network, context.tables, context.cut)
     unusable = {spec.id for spec in context.network.chains} - usable_chains(context)
-    if not context.rules.bounds_order_work:
-        due = [o for at in _KINDS.values() for o in book.largest(at, {}, without=unusable)]
-        yield from (_attestation(context, o) for o in shuffled(context, due, lambda o: o.id))
-        return
     attested = {decision.key for decision in context.outstanding if decision.kind in _KINDS}
     for kind, status in _KINDS.items():
         full = set(filter(queues[kind].is_full, context.cut))
@@ -110,7 +106,7 @@ def _attestation(context: Context, order: OpenOrder) -> Decision:
 def pays_rebates(context: Context, order: OpenOrder) -> bool:
     """Return whether the order's rebate is taken from its input, and not from the winner."""
     contracts = context.network.contracts_on(order.origin)
-    return context.rules.secures_rebates and contracts.pays_rebates_from_input
+    return contracts.pays_rebates_from_input
 
 
 def _decision(

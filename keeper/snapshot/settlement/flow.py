@@ -140,7 +140,7 @@ def pending_flows(context: Context, included: Iterable[bytes]) -> dict[bytes, Fl
 
 def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowRow | None:
     """Return the outcome of a flow that has none here, or None while it waits."""
-    if context.rules.ignores_forged_events and any(
+    if any(
         context.forgery.is_new_at(chain, context.network.chain(chain).contract("Escrow"))
         for chain in records.settled
     ):
@@ -153,8 +153,7 @@ def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowR
     has_all_legs = records.has_all_legs(context.network.id, flow)
     if has_all_legs and not missing:
         is_recent = terms.epoch in (context.epoch, context.epoch - 1)
-        if context.rules.commits_expire:
-            is_recent = is_recent and context.now_ms <= (terms.lock_by + COMMIT_WITHIN_S) * 1000
+        is_recent = is_recent and context.now_ms <= (terms.lock_by + COMMIT_WITHIN_S) * 1000
         intact = is_recent and not any(leg.paid_out for leg in records.legs.values())
         can_commit = intact and is_tradable(context, records.known_legs)
         return FlowRow(flow, COMMIT if can_commit else ABORT)
@@ -205,7 +204,7 @@ def _liquidated_legs(
     context: Context, waiting: Mapping[bytes, FlowRecords]
 ) -> Iterator[tuple[bytes, int]]:
     """Yield the pledged closes whose position an award in this view's cut has left too small."""
-    awards = context.executed if waiting and context.rules.excuses_blocked_payers else ()
+    awards = context.executed if waiting else ()
     closed = {
         (decision.chain, award.account, award.market)
         for decision in awards
@@ -222,7 +221,7 @@ def _excused(
     context: Context, row: FlowRow, records: FlowRecords, liquidated: Container[tuple[bytes, int]]
 ) -> FlowRow:
     """Return an outcome in which no leg is late that the venue would not let its payer lock."""
-    if not row.late or records.settled or not context.rules.excuses_blocked_payers:
+    if not row.late or records.settled:
         return row
     blocked = sum(
         1 << leg.index
@@ -267,7 +266,7 @@ class FlowRule(DecisionRule):
         aborts = sum(row.outcome == ABORT for row in rows)
         for row in _by_priority(context, list(filter(None, outcomes_now)), largest):
             # Before rule set 3, commits also count against the places for aborts.
-            taken = aborts if context.rules.bounds_flow_work else len(rows)
+            taken = aborts
             fits = len(rows) < MAX_FLOWS and (row.outcome == COMMIT or taken < MAX_FLOWS // 2)
             if fits and (
                 allowed := apply_limits(context, row, waiting[row.flow], windows, openings)
@@ -302,8 +301,6 @@ def _by_priority(
     of one kind takes all places. Before, commits come first.
     """
     commits, aborts = ([row for row in rows if row.outcome == at] for at in (COMMIT, ABORT))
-    if not context.rules.bounds_flow_work:
-        return commits + aborts
     by_flow = {row.flow: row for row in rows}
     large = [by_flow[flow] for flow in largest if flow in by_flow]
     return dict.fromkeys(in_turns(context, [large, commits, aborts]))

@@ -69,7 +69,7 @@ def largest_flows(context: Context, decided: Collection[bytes]) -> list[bytes]:
     pieces = (
         large
         for spec, table in context.chains_at_cut()
-        if context.rules.bounds_flow_work and spec.folds and (legs := _open_legs(spec, table))
+        if spec.folds and (legs := _open_legs(spec, table))
         for _, large in _classified(spec, _minimums(context, spec))(legs)
         if large
     )
@@ -87,9 +87,7 @@ def sampled(context: Context, included: Iterable[bytes]) -> list[tuple[ChainSpec
     chains = list(context.chains_at_cut())
     open_legs = [(spec, _open_legs(spec, table)) for spec, table in chains]
     # A table that does not fold keeps the legs of settled flows, which would fill the sample.
-    can_sample = context.rules.bounds_flow_work and all(
-        spec.folds for spec, legs in open_legs if legs
-    )
+    can_sample = all(spec.folds for spec, legs in open_legs if legs)
     if not can_sample or all(sum(map(len, legs)) <= SAMPLE for _, legs in open_legs):
         return list(chains)
     flows = set(included)

@@ -68,7 +68,7 @@ class Openings:
     def hold(self, flow: bytes, legs: Iterable[FlowLeg]) -> Sequence[FlowOpening] | None:
         """Hold and return a flow's openings, or return None if one would be refused as an order."""
         context = self._context
-        legs = [leg for leg in legs if context.rules.checks_flow_trades and opens(context, leg)]
+        legs = [leg for leg in legs if opens(context, leg)]
         if any(is_blocked(context, leg) for leg in legs):
             return None
         own = [self._opening(flow, leg) for leg in legs]

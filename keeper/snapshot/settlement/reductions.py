@@ -41,7 +41,7 @@ def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
             return False
         if opens(context, leg):
             account = trading_account(context, leg)
-            if context.rules.ignores_forged_events and account in context.forgery.recipients:
+            if account in context.forgery.recipients:
                 return False  # the credit that the leg reserved may be forged
             margin = context.margins.get(account)
             if margin is not None and not margin.healthy:
@@ -121,8 +121,7 @@ class Windows:
     def reserve(self, legs: Iterable[FlowLeg]) -> bool:
         """Return whether the legs' trades fit in the windows, and reserve the capacity if so."""
         context, closes = self._context, dict(self._closes)
-        if context.rules.counts_closes_once:
-            legs = [self._uncounted(leg, closes) for leg in legs]
+        legs = [self._uncounted(leg, closes) for leg in legs]
         values = traded_values(context, legs)
         if values is None:
             return False

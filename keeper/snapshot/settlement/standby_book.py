@@ -254,6 +254,4 @@ def standby_book(context: Context) -> StandbyBook:
 
 def has_standby(context: Context) -> bool:
     """Return whether the network's contracts and rules serve standby orders."""
-    return context.rules.standby_orders and any(
-        at.contract("Standby") for at in context.network.chains
-    )
+    return any(at.contract("Standby") for at in context.network.chains)

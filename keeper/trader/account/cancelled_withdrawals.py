@@ -13,10 +13,9 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol_text
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
-from keeper.flows.vault_limits import amount_text, delay_s
+from keeper.flows.vault_limits import amount_text
 from keeper.settings.network import Token
 from keeper.settings.waits import DECISION_S, wait_text
-from keeper.snapshot.clock import MIN_LIFETIME_S
 from keeper.snapshot.outcomes import RequestState
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.figures import Statement
@@ -35,7 +34,7 @@ class _EndedRequest(NamedTuple):
 
 def cancelled_withdrawals(connection: Connection, statement: Statement) -> tuple[Statement, str]:
     """Return the statement without those tokens, and a warning if there are any."""
-    if not (statement.rules.deducts_releases and statement.state.positions):
+    if not (statement.state.positions):
         return statement, ""
     after, amounts, longest_s = statement, [], 0
     for leg in statement.newest.legs:
@@ -64,7 +63,7 @@ def _deduction(
     """Return the most that keepers can deduct from one balance, and for how many seconds."""
     deducted = longest_s = 0
     for ended in _ended_requests(statement, balance, token):
-        amount = ended.amount + (0 if statement.rules.drops_ended_releases else deducted)
+        amount = ended.amount + (0)
         left_s = _left_s(connection, statement, balance, ended.block)
         if left_s <= 0 or amount > balance.size:
             continue
@@ -82,7 +81,7 @@ def _ended_requests(statement: Statement, balance: Leg, token: Token) -> Iterato
     for request in sealed.requests or ():
         if (request.chain, request.vault, request.token) == place:
             amount, may_be_granted = request.amount, request.state is RequestState.ACCEPTED
-    for leg in () if statement.rules.drops_ended_releases else sealed.legs:
+    for leg in ():
         if leg.key == balance.key:  # keepers list no ended request, but their balance lacks it
             lacking = sealed.balances.get(balance_key(leg), 0) - leg.size
             if (earlier := lacking - (amount if may_be_granted else 0)) > 0:
@@ -101,14 +100,11 @@ def _left_s(connection: Connection, statement: Statement, balance: Leg, block: i
     """Return how long keepers can deduct a request that has ended in a block."""
     chain, sealed = connection.chain(balance.chain), statement.sealed
     blocks = block - sealed.cut[chain.id]
-    if blocks <= 0 and statement.rules.drops_ended_releases:
+    if blocks <= 0:
         return 0
     waits = waits_on(connection, chain.id)
     depth, head = max(1, chain.finality_depth), statement.heads[chain.id].number
     age_s = (head - block) * waits.final_s // depth
     # The second time is longer while finality lags.
     left_s = max(waits.longest_final_s - age_s, blocks * waits.final_s // depth) + DECISION_S
-    if statement.rules.drops_ended_releases:
-        return left_s
-    lifetime_s = delay_s(connection.spec, chain, waits, sealed.parameters.clearing.release_blocks)
-    return left_s + max(lifetime_s, MIN_LIFETIME_S) + waits.longest_final_s
+    return left_s

@@ -30,7 +30,7 @@ def discount_ppm(statement: Statement, asset: bytes) -> int:
     terms = parameters.margin.asset_of.get(asset)
     if terms is None or asset in parameters.clearing.settlement_assets:
         return 0
-    return payment_discount(terms, statement.rules)
+    return payment_discount(terms)
 
 
 def discount_on(statement: Statement, owed_uusd: int) -> int:

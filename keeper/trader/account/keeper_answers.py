@@ -56,8 +56,6 @@ RETRY_S = 30
 """The pause before a keeper that has timed out is asked again."""
 MAX_ANSWER_BYTES = 1 << 18
 """An account has a few legs and requests on each chain, and parameters take some kilobytes."""
-REQUIREMENT_TOLERANCE_PPM = 20_000
-"""How far prices may have moved a margin requirement since a fresh snapshot."""
 NO_KEEPER = 'network.json lists no keeper under "api"; name one with --api URL'
 _MAX_HASHES = 64
 """Remembered hashes of blocks. Each chain's cut has one or two at a time."""
@@ -200,8 +198,6 @@ def sealed_by(
         engine = Engine(_marks(newest, sealed))
         held = {leg.market for leg in newest.legs}
         engine.rows(leg for leg in sealed.legs if leg.market not in held - newest.prices.keys())
-        if not (answer.network or answer.parameters or newest.rules.compares_feeds):
-            sealed = _without_proof_of_margins(sealed, engine, answer.requirement_uusd)
     except (ValueError, LookupError, ArithmeticError, FlowkeeperError) as error:
         return f"the answer of {origin} is unusable: {error}"
     return sealed
@@ -209,7 +205,7 @@ def sealed_by(
 
 def _marks(newest: Newest, sealed: SealedState) -> Marks:
     ages = {**sealed.ages, **newest.ages}
-    return Marks(newest.prices, {}, sealed.parameters.margin, ages, newest.rules.fixed_latency)
+    return Marks(newest.prices, {}, sealed.parameters.margin, ages, True)
 
 
 def _common_part(connection: Connection, origin: str, answer: _Answer) -> SealedState:
@@ -328,12 +324,3 @@ def _at_final_blocks(sealed: SealedState, final: SealedState) -> SealedState:
     return replace(
         sealed, cut=final.cut, realised=final.realised, credits=final.credits, unknown=unknown
     )
-
-
-def _without_proof_of_margins(sealed: SealedState, engine: Engine, requirement: int) -> SealedState:
-    """Doubt the margins unless they give the keeper's requirement. 0.4.0 reports no change."""
-    own = engine.margin(engine.rows(sealed.legs)).requirement
-    if abs(own - requirement) * PPM <= own * REQUIREMENT_TOLERANCE_PPM:
-        return sealed
-    cause = f"the founding margins do not give the requirement that {sealed.keeper} reports"
-    return replace(sealed, unknown={**sealed.unknown, Missing.PARAMETERS: cause})

@@ -19,7 +19,6 @@ from keeper.contracts.standby import DAY_S
 from keeper.margin.borrowing import YEAR_S, RateCurve, borrowing_fee, utilization_ppm
 from keeper.margin.cover import is_notable
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import PoolStatus
 from keeper.trader.account.keeper_answers import MAX_KEEPERS, STALE_S
 from keeper.trader.account.markets import Market
@@ -182,6 +181,4 @@ def _borrowing(
     account = pool_account(connection.spec, chain.id)
     ((credit, *_),) = read_venue(connection, chain, "credit", account)
     note = f"the borrowing rate is an estimate ({cause})"
-    if not rules_of(connection.spec.rule_set).borrowing_fee:
-        note += ", and applies only if the network has adopted rule set 4"
     return curve.rate_ppm(utilization_ppm(reserved, credit)), curve.max_rate_ppm, note

@@ -155,7 +155,7 @@ def _settled_value(newest: Newest, sealed: SealedState, asset: bytes, amount: in
     share_ppm = PPM
     if asset not in sealed.parameters.clearing.settlement_assets:
         price_e8 = newest.prices.get(asset, 0)
-        share_ppm -= payment_discount(terms, newest.rules) if amount < 0 else 0
+        share_ppm -= payment_discount(terms) if amount < 0 else 0
     divisor: int = 10 ** (terms.decimals + PRICE_DECIMALS - QUOTE_DECIMALS) * PPM
     return amount * price_e8 * share_ppm // divisor
 

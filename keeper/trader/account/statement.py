@@ -111,7 +111,7 @@ def _without_keepers(
 ) -> SealedState:
     """Return the chains' reading with the parts that only keepers know."""
     parts = [Missing.COINS] if may_hold_coins(logs, newest) else []
-    parts += [Missing.COVER] if newest.traded and newest.rules.counts_payable_gains else []
+    parts += [Missing.COVER] if newest.traded else []
     parts += [Missing.PARAMETERS, Missing.DEBTS, Missing.REQUESTS]
     return replace(final, unknown={**final.unknown, **dict.fromkeys(parts, cause)})
 
@@ -183,7 +183,7 @@ def continued(
         results[charge.chain] -= charge.amount_uusd * charge.is_counted
     for chain, result in unpaid.items():
         legs = list(with_result(engine, legs, newest.vaults, chain, result))
-    reported = reported_chains(connection.spec, newest.rules)
+    reported = reported_chains(connection.spec)
     trades = [
         change
         for chain, result in results.items()
@@ -242,7 +242,7 @@ def _marks(newest: Newest, sealed: SealedState) -> Marks:
         {**funding, **newest.funding},
         sealed.parameters.margin,
         {**sealed.ages, **newest.ages},
-        newest.rules.fixed_latency,
+        True,
         sealed.payable,
     )
 

@@ -17,7 +17,7 @@ MIN_NAMED_GAIN = 10_000
 def smallest_transfer(statement: Statement) -> int:
     """Return the µUSD from which keepers make a transfer on every chain."""
     parameters = statement.sealed.parameters
-    chains = parameters.margin.chains if statement.rules.chain_transfer_minimums else ()
+    chains = parameters.margin.chains
     return max([parameters.clearing.transfer_minimum, *(at.transfer_minimum for at in chains)])
 
 

@@ -1,6 +1,5 @@
 """Read all feeds, and compute each asset's price with the keepers' function."""
 
-from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 
@@ -14,12 +13,9 @@ from keeper.margin.feeds import (
     feeds_by_asset,
     halted_chains,
 )
-from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot.prices import is_recent
 from keeper.trader.connection.errors import RefusedError
-from keeper.trader.connection.rule_set import rule_set_in_force
 from keeper.trader.connection.session import Connection
 
 
@@ -36,9 +32,6 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
     for key in dict.fromkeys((chain, feed.address) for chain, feed in listed):
         with suppress(RefusedError):
             rounds[key] = connection.feed_round(*key)
-
-    if not rules_of(rule_set_in_force(connection)).compares_feeds:
-        return _newest_answers(listed, rounds)
 
     @cache
     def block_times() -> dict[ChainId, int]:
@@ -70,16 +63,3 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
         if answers:
             prices[market] = compare(counted or list(answers))
     return prices
-
-
-def _newest_answers(
-    listed: Iterable[tuple[ChainId, Feed]], rounds: Mapping[tuple[ChainId, bytes], tuple[int, int]]
-) -> dict[bytes, FeedComparison]:
-    """Return each market's newest answer. Of equally new ones the first counts, as for keepers."""
-    newest: dict[bytes, FeedAnswer] = {}
-    for chain, feed in listed:
-        if (latest := rounds.get((chain, feed.address))) and latest[0] > 0:
-            answer = FeedAnswer(*latest, chain, feed.threshold_ppm)
-            if feed.market not in newest or answer.published_at > newest[feed.market].published_at:
-                newest[feed.market] = answer
-    return {market: compare([answer]) for market, answer in newest.items()}

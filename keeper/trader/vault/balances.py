@@ -121,7 +121,7 @@ def whole_balance(connection: Connection, chain: ChainSpec, token: Token) -> int
 
 def holds_only_dust(statement: Statement) -> bool:
     """Return whether the rules ignore the account, because each of its balances is too small."""
-    if not statement.rules.omits_dust or Missing.COINS in statement.unknown:
+    if Missing.COINS in statement.unknown:
         return False
     values = [balance.value_uusd for balance in statement.state.balances if balance.deposited]
     has_only_balances = len(values) == len(statement.legs) > 0

@@ -12,7 +12,6 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import queue_size
-from keeper.settings.rules import RULE_SETS, rules_of
 from keeper.snapshot.clearing.outstanding import free_collateral
 
 CHAINS, ETH, USDC, VENUE = (1, 2), symbol("ETH-USD"), symbol("USDC"), bytes(20)
@@ -53,7 +52,7 @@ def test_every_trader_gets_credit_and_the_fall_makes_the_same_ones_unhealthy(fin
         for trader in make_traders(cluster, 1, 100, 3_000 * 10**8):
             funds = Leg(1, VENUE, USDC, LegKind.COLLATERAL, trader.on_hub + trader.on_venue)
             limits = {(2, VENUE): trader.credit}
-            assert free_collateral(before, [funds], limits, rules=rules_of(RULE_SETS[-1])) > 0
+            assert free_collateral(before, [funds], limits) > 0
             position = Leg(2, VENUE, ETH, LegKind.PERP, trader.size, -30 * trader.size)
             yield not after.margin(after.rows([funds, position])).healthy
 

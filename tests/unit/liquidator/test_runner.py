@@ -25,7 +25,6 @@ from keeper.network.runners.auction.market_view import desired_bids_of
 from keeper.policy_runtime.reload import non_updatable_changes
 from keeper.settings import config as configs
 from keeper.settings import template
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.venues.aave_v3.section import AaveSpec
@@ -155,7 +154,7 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
         Skip(b"t" * 32, ""),
         bid(4, b"s" * 32),
     ]
-    desired = desired_bids_of(decisions, tasks, {b"s" * 32}, rules=rules_of(NEWEST_RULE_SET))
+    desired = desired_bids_of(decisions, tasks, {b"s" * 32})
     assert [(offer.price, offer.standing) for offer in desired] == [
         (20, False),
         (50, False),

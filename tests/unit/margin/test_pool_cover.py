@@ -10,7 +10,6 @@ from keeper.common.units import PPM
 from keeper.margin import cover
 from keeper.margin.cover import CoverLevel, PoolCover
 from keeper.settings.network import ChainSpec
-from keeper.settings.rules import rules_of
 from tests.support.round_margins import (
     DEVNET,
     ETH,
@@ -147,13 +146,11 @@ def test_rule_set_5_ranks_by_gain_per_dollar_and_rule_set_4_by_gain(rule_set, is
         [position(1), position(1, chain=C)],
     )
     key = LegKind.PERP, B, VENUE, ETH
-    assert (
-        cover.deleveraging_queue(book, key, rules_of(rule_set), is_long=is_long).tolist() == queue
-    )
+    assert cover.deleveraging_queue(book, key, is_long=is_long).tolist() == queue
 
 
 def test_venues_with_one_address_on_two_chains_have_their_own_queues():
     book = book_of([position(1, 5)], [position(1, 5, chain=B)])
     keys = [(LegKind.PERP, chain, VENUE, ETH) for chain in (A, B)]
-    queues = [cover.deleveraging_queue(book, key, rules_of(5), is_long=True) for key in keys]
+    queues = [cover.deleveraging_queue(book, key, is_long=True) for key in keys]
     assert [queue.tolist() for queue in queues] == [[0], [1]]

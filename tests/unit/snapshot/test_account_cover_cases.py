@@ -32,7 +32,7 @@ COVERED = PoolCover(200, 100)
 def report(scene, cover=COVERED):
     scene.states[COVER_KEY] = encode_covers({scene.here: cover, scene.other: COVERED})
     context = scene.context()
-    return account_cover(context.book, context.previous_states, ALICE, NOW, rules=context.rules)
+    return account_cover(context.book, context.previous_states, ALICE, NOW)
 
 
 @pytest.mark.parametrize(

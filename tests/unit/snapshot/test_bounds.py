@@ -73,9 +73,7 @@ def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind, rule_s
     for _ in range(8):
         network.step()
     state = network.snapshot.state
-    assert (kind, A) in full_queues(
-        network.network, network.parameters, RULES[rule_set], state.outstanding
-    )
+    assert (kind, A) in full_queues(network.network, network.parameters, state.outstanding)
     _cause(network, kind, B, range(300, 302))
     network.step(31)
     network.fall(12 * (kind == "Award"))

@@ -137,6 +137,4 @@ def test_a_stall_needs_a_known_block_rate(blocks, stalled):
     ("now_ms", "age_s"), [(0, 0), (5_000, 0), (5_001, 1), (6_000, 1), (6_001, 2)]
 )
 def test_the_age_of_a_cut_is_rounded_up_and_never_negative(now_ms, age_s):
-    assert marks_of(SPEC, PARAMETERS.margin, {}, {}, cut_at(1, 5), now_ms, True).ages == {
-        CHAIN: age_s
-    }
+    assert marks_of(SPEC, PARAMETERS.margin, {}, {}, cut_at(1, 5), now_ms).ages == {CHAIN: age_s}

@@ -79,7 +79,7 @@ def test_a_small_account_has_fewer_than_50_thresholds_and_no_result(legs, is_kep
 def test_a_threshold_is_set_again_when_the_price_has_halved_or_doubled(before, after):
     scene = Scene()
     scene.price(WBTC, 30_000 * E8)
-    tokens = advance(DustFilter({WBTC: before}, 0).encode(), FLAT, scene.prices, 2).tokens
+    tokens = advance(DustFilter({WBTC: before}, 0).encode(), FLAT, scene.prices).tokens
     assert tokens == {USDC: USD, WETH: ETHER // 2_000, WBTC: after}
 
 
@@ -87,7 +87,7 @@ def test_a_threshold_is_set_again_when_the_price_has_halved_or_doubled(before, a
 def test_a_profit_is_dust_below_the_highest_minimum_of_a_chain(rule_set, profit):
     scene = Scene()
     scene.tune_chain(transfer_minimum=USD)
-    assert advance(b"", scene.parameters, {}, rule_set) == DustFilter({}, 10_000, profit, False)
+    assert advance(b"", scene.parameters, {}) == DustFilter({}, 10_000, profit, False)
 
 
 @pytest.mark.parametrize(
@@ -97,12 +97,12 @@ def test_small_accounts_are_omitted_once_there_are_more_than_64(rule_set, count,
     legs = {number.to_bytes(32): (held(USD),) for number in range(count)} | {
         ALICE: (held(50 * USD),)
     }
-    small = small_accounts(FILTER, rule_set, legs, None, frozenset())
-    assert small_accounts(FILTER, rule_set, legs, {ALICE, BOB}, small) == small
+    small = small_accounts(FILTER, legs, None, frozenset())
+    assert small_accounts(FILTER, legs, {ALICE, BOB}, small) == small
     assert decode(next_state(FILTER, small)).omits_small == omits
 
 
 @pytest.mark.parametrize(("before", "after"), [(None, {ALICE, BOB}), (frozenset(), {BOB})])
 def test_unchanged_accounts_are_counted_only_without_the_parents_result(before, after):
     legs = dict.fromkeys((ALICE, BOB), (held(USD),))
-    assert small_accounts(FILTER, 3, legs, {BOB}, before) == after
+    assert small_accounts(FILTER, legs, {BOB}, before) == after

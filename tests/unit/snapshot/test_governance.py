@@ -14,7 +14,7 @@ CHANGED = tuned("competition", lock_minimum=11 * USD)
 
 def advance(raw, age=0, state=b""):
     event = log(A, "Breaker", [PROPOSED_TOPIC], abi_encode(["uint64", "bytes"], [NOW, raw]))
-    return governance.advance(state, CURRENT, context(event).tables, NOW + age, PARAMETERS, 5)
+    return governance.advance(state, CURRENT, context(event).tables, NOW + age, PARAMETERS)
 
 
 @pytest.mark.parametrize(

@@ -75,7 +75,7 @@ def test_a_rule_that_reserves_nothing_gets_the_last_place():
 )
 def test_a_queue_is_reported_as_full_from_its_last_place_on(rule_set, kind, chain, size):
     reported = [
-        full_queues(NETWORK, DEVNET, rules_of(rule_set), decisions(count, kind, chain))
+        full_queues(NETWORK, DEVNET, decisions(count, kind, chain))
         for count in (size - 1, size, size + 1)
     ]
     assert reported == [[], [(kind, chain)], [(kind, chain)]]

@@ -43,7 +43,7 @@ def test_the_updated_registry_and_tree_equal_the_defined_ones(accounts, drops_fr
         if turn % 9 == 8:  # the state came from a peer
             registry, tree, changed = Registry.decode(registry.encode()), None, None
         before, parent = dict(registry), tree
-        registry, tree = register(registry, tree, legs, changed, drops_empty=turn >= drops_from)
+        registry, tree = register(registry, tree, legs, changed)
         expected = defined(before, legs, turn >= drops_from)
         assert list(registry.items()) == list(expected.items())
         assert tree.tree.root == build_tree(expected).tree.root

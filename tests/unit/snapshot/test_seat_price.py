@@ -10,7 +10,7 @@ from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
     [([], 5, 0), ([10, 31, 20, 99], 5, 15), ([10, 31, 20], 5, 10), ([10, 31, 20], 1, 0)],
 )
 def test_a_seat_costs_half_of_the_upper_median_bond(bonds, rule_set, price):
-    assert seat_price(bonds, rule_set) == price
+    assert seat_price(bonds) == price
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ def test_a_seat_costs_half_of_the_upper_median_bond(bonds, rule_set, price):
     ],
 )
 def test_an_outsider_takes_free_seats_and_then_the_cheapest(bonds, seats, cost):
-    assert takeover_cost(bonds, seats, min_bond=3, rule_set=5) == cost
+    assert takeover_cost(bonds, seats, min_bond=3) == cost
 
 
 def test_the_cost_is_described_in_whole_tokens():

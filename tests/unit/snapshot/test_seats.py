@@ -38,18 +38,18 @@ def test_a_newcomer_needs_half_of_the_median_bond(rule_set, bond, seats):
 
 
 def test_one_member_of_four_can_neither_raise_nor_lower_the_price():
-    assert seat_price([100, 100, 100, 10**9], 2) == seat_price([100, 100, 100, 0], 2) == 50
+    assert seat_price([100, 100, 100, 10**9]) == seat_price([100, 100, 100, 0]) == 50
 
 
 @pytest.mark.parametrize("members", [4, 7, 16, 31])
 def test_a_third_of_the_seats_costs_at_least_a_quarter_of_the_members_bonds(members):
-    assert takeover_cost([10_000] * members, 31, 1, 2) >= 10_000 * members // 4
+    assert takeover_cost([10_000] * members, 31, 1) >= 10_000 * members // 4
 
 
 def test_takeover_cost_by_rule_set_and_free_seats():
-    assert takeover_cost([10_000] * 4, 31, 1, 1) == 2
-    assert takeover_cost([10_000] * 4, 31, 1, 2) == 10_000
-    assert takeover_cost([10_000] * 4, 4, 1, 1) == 20_002
+    assert takeover_cost([10_000] * 4, 31, 1) == 2
+    assert takeover_cost([10_000] * 4, 31, 1) == 10_000
+    assert takeover_cost([10_000] * 4, 4, 1) == 20_002
 
 
 def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
@@ -62,8 +62,8 @@ def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
 
 
 def test_the_cost_of_a_quorum():
-    assert takeover_cost([100] * 4, 31, 1, 4, of_quorum=True) == 5 * 50 + 3 * 25
-    assert takeover_cost([100] * 4, 4, 1, 4, of_quorum=True) == 3 * 101
+    assert takeover_cost([100] * 4, 31, 1, of_quorum=True) == 5 * 50 + 3 * 25
+    assert takeover_cost([100] * 4, 4, 1, of_quorum=True) == 3 * 101
 
 
 BONDS = dict.fromkeys(FOUNDERS, (100, 1)) | dict.fromkeys(OUTSIDERS, (10**6, 1))
@@ -130,6 +130,6 @@ def test_governance_changes_the_list(rule_set, old, new, why):
     )
     data = encode(("uint64", "bytes"), (0, listing(new).encode()))
     tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}
-    state = governance.advance(b"", network, tables, before.breakers.step_delay_s, before, rule_set)
+    state = governance.advance(b"", network, tables, before.breakers.step_delay_s, before)
     assert why in governance.decode(state).why
     assert parse(to_json(governance.in_force(before, state))) == listing(old if why else new)

@@ -218,7 +218,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         ],
     }
     if margin is not None:
-        value |= margin_facts(state.engine(), legs, margin, rules=state.rules)
+        value |= margin_facts(state.engine(), legs, margin)
         value |= state.cover_of(account) or {}
     if as_json:
         print_json(value)

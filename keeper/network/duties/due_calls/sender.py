@@ -30,7 +30,6 @@ from keeper.network.duties.due_calls.wind_down import WindDowns
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.objects import TriggerRow
 from keeper.settings.network import ChainSpec
-from keeper.settings.rules import rules_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.reports.agreement import reported_chains
 from keeper.snapshot.reports.events import Stake
@@ -182,7 +181,7 @@ class DueCallSender:
     async def run(self) -> None:
         """Send due calls until cancelled."""
         me, size = self._me, len(self._setting.members)
-        reported = reported_chains(self._setting.network, rules_of(self._setting.rule_set))
+        reported = reported_chains(self._setting.network)
         async with trio.open_nursery() as nursery:
             for spec in self._setting.network.chains:
                 if spec.ledger:  # a Bitcoin-family chain has no contracts

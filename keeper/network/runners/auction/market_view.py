@@ -31,7 +31,6 @@ from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR, REQUIREMENT
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.settings.network import NetworkSpec
-from keeper.settings.rules import Rules
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -233,8 +232,6 @@ def desired_bids_of(
     decisions: Iterable[api.Decision],
     tasks: Mapping[bytes, LiquidationTask],
     standing: Collection[bytes] = (),
-    *,
-    rules: Rules,
 ) -> list[DesiredBid]:
     """Convert a policy's acts into bids for existing tasks, priced from 0 to the agreed bonus.
 
@@ -246,7 +243,7 @@ def desired_bids_of(
     for act in decisions:
         task = tasks.get(act.task) if isinstance(act, api.Act) else None
         if isinstance(act, api.Act) and task is not None and act.price >= 0:
-            bid = sent_bid(act.price, task.bonus, is_fixed=bool(act.fixed) or not rules.scales_bids)
+            bid = sent_bid(act.price, task.bonus, is_fixed=bool(act.fixed))
             near = act.task in standing
             bids.append(DesiredBid(act.task, bid.price, task.value, act.profit, near, sent=bid))
     return bids

@@ -14,7 +14,6 @@ from keeper.network.deploy.deployment import plan_digest
 from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULES
 from keeper.settings.venue_gaps import gap_ppm
 
 FEED = b"\2" * 20
@@ -264,7 +263,7 @@ def test_the_plan_prints_each_chains_capacity(tmp_path):
     rows = plan_capacity.describe(plan, slow(), numbers)
     assert rows["capacity of chain 1"] == "41,450 withdrawals an hour under rule set 7"
     assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
-    earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, RULES[3], POLYGON)
+    earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, POLYGON)
     assert earlier == {"Award": 957, "Credit": 1_674, "Release": 1_914}
 
 

@@ -38,7 +38,7 @@ def planned(tmp_path):
 
 def test_a_plan_without_the_key_has_the_digest_and_parameters_of_release_0_6_0(planned):
     plan, timings, parameters = planned()
-    released = plan_parameters.parameters(plan, timings, rule_set=6)
+    released = plan_parameters.parameters(plan, timings)
     assert plan_digest(plan, 6).startswith("02f9b10bf4fbd367")
     assert keccak(released.encode()).hex().startswith("5024516af60d292a")
     assert (parameters.competition, parameters.clearing) == (
@@ -78,7 +78,7 @@ def test_every_accepted_rate_is_within_the_capacity(planned, members, tick_ms):
         raised = plan_parameters.parameters(asking, timings)
         plan_capacity.validate_rate(asking, timings, raised)
         rules = rules_of(NEWEST_RULE_SET)
-        hourly = plan_capacity.per_hour(asking, timings[ARBITRUM], raised, rules, ARBITRUM)
+        hourly = plan_capacity.per_hour(asking, timings[ARBITRUM], raised, ARBITRUM)
         assert hourly["Award"] >= 3_600 * rate
         assert rate * raised.clearing.netting_ticks * tick_ms <= 96_000
 

@@ -16,7 +16,6 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.parameter_set import unknown_to
 from keeper.settings.parameters.proposals import refused_proposal
-from keeper.settings.rules import RULES
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
 from keeper.snapshot.clearing.outstanding import worst_requirement
 
@@ -36,7 +35,7 @@ def planned(folder, venue, final_s, rule_set=5, hub=""):
     )
     plan = network_plan.read(folder / "plan")
     timings = dict.fromkeys((1, venue), BlockTiming(2_000, final_s, prices_e8={FEED: PRICES[ETH]}))
-    return plan, timings, plan_parameters.parameters(plan, timings, rule_set)
+    return plan, timings, plan_parameters.parameters(plan, timings)
 
 
 def with_ratio(parameters, ratio_ppm):
@@ -92,7 +91,7 @@ def test_a_fill_waits_for_the_plans_order_delay(tmp_path):
 def test_an_older_network_keeps_its_terms_and_is_told_what_it_lacks(tmp_path):
     plan, timings, old = planned(tmp_path, BASE, 960, rule_set=4)
     assert {chain.bridge_p95_s for chain in old.margin.chains} == {1_440}
-    assert not unknown_to(RULES[4], old.encode())
+    assert not unknown_to(old.encode())
     assert plan_parameters.unplanned(plan, planned(tmp_path, BASE, 800, 4)[2], old) == []
     chains = tuple(ChainSpec(chain, (), (), (), version=4) for chain in timings)
     spec = NetworkSpec(bytes(32), 0, 1_000, 1, chains, old.encode(), 4, rule_set=4)
@@ -128,8 +127,8 @@ def test_a_credit_needs_the_margin_of_its_largest_position_and_at_least_its_limi
 @pytest.mark.parametrize(("old", "new"), [(0, 200_000), (0, 50_000), (200_000, 201_000)])
 def test_governance_cannot_claim_a_higher_ratio_than_the_venues_have(old, new):
     before, after = (with_ratio(Parameters.devnet(), ratio) for ratio in (old, new))
-    assert "fixed with the venues" in refused_proposal(before, after, 5)
-    assert unknown_to(RULES[4], after.encode()) == ["venue_initial_ppm"]
+    assert "fixed with the venues" in refused_proposal(before, after)
+    assert unknown_to(after.encode()) == ["venue_initial_ppm"]
 
 
 def test_verify_states_the_most_that_an_allowance_can_cost(tmp_path):
@@ -138,7 +137,7 @@ def test_verify_states_the_most_that_an_allowance_can_cost(tmp_path):
     row = terms_rows(*inputs, parameters)["allowance on chain 1"]
     assert "after 5 confirmations" in row
     assert "can cost insurance $50,000" in row
-    assert {"confirmations", "allowance"} <= set(unknown_to(RULES[4], parameters.encode()))
+    assert {"confirmations", "allowance"} <= set(unknown_to(parameters.encode()))
     assert Parameters.decode(parameters.encode()) == parameters
 
 

@@ -162,11 +162,11 @@ def test_identifiers_and_fixed_tables_cannot_change(other: Parameters) -> None:
 def test_only_a_dollar_token_can_become_a_settlement_asset() -> None:
     usdc, usdt = BASE.margin.assets[0], symbol("USDT")
     ether = changed("clearing", settlement_assets=(usdc.symbol, symbol("WETH")))
-    assert "settlement_assets" in (refused_proposal(BASE, ether, 3) or "")
-    assert refused_proposal(BASE, ether, 2) is None, "a released rule set must not change"
+    assert "settlement_assets" in (refused_proposal(BASE, ether) or "")
+    assert refused_proposal(BASE, ether) is None, "a released rule set must not change"
     listed = changed("margin", assets=(*BASE.margin.assets, replace(usdc, symbol=usdt)))
     clearing = replace(BASE.clearing, settlement_assets=(usdc.symbol, usdt))
-    assert refused_proposal(BASE, replace(listed, clearing=clearing), 3) is None
+    assert refused_proposal(BASE, replace(listed, clearing=clearing)) is None
 
 
 @pytest.mark.parametrize(
@@ -180,8 +180,8 @@ def test_only_a_dollar_token_can_become_a_settlement_asset() -> None:
     ],
 )
 def test_the_governor_cannot_escape_the_step_limit(other: Parameters, cause: str) -> None:
-    assert cause in (refused_proposal(BASE, other, 3) or "")
-    assert refused_proposal(BASE, other, 2) is None, "a released rule set must not change"
+    assert cause in (refused_proposal(BASE, other) or "")
+    assert refused_proposal(BASE, other) is None, "a released rule set must not change"
 
 
 def test_a_market_may_be_listed() -> None:
@@ -199,7 +199,7 @@ def test_a_market_may_be_listed() -> None:
         ),
     )
     assert Parameters.decode(more.encode()) == more
-    assert refused_proposal(BASE, more, 3) is None
+    assert refused_proposal(BASE, more) is None
 
 
 @pytest.mark.parametrize(

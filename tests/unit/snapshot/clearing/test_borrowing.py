@@ -9,7 +9,7 @@ from keeper.margin.borrowing import RateCurve
 from keeper.network.status.pools import pool_status
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.parameter_set import unknown_to
-from keeper.settings.rules import NEWEST_RULE_SET, RULES
+from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.clearing import borrowing
 from keeper.snapshot.clearing.conservation import imbalances
@@ -163,7 +163,7 @@ def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
 )
 def test_the_parameters_need_rule_set_4_and_possible_values(name, value):
     raw = replace(BASE, clearing=replace(BASE.clearing, **{name: value})).encode()
-    assert (unknown_to(RULES[3], raw), unknown_to(RULES[4], raw)) == ([name], [])
+    assert (unknown_to(raw), unknown_to(raw)) == ([name], [])
     with pytest.raises(ValueError, match=name):
         Parameters.decode(raw)
 
@@ -183,7 +183,7 @@ def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once():
         pool = pool_status(B, ledger(env), BASE, None, {})
         assert (pool.borrowing_rate_ppm // 10_000, pool.target_rate_ppm) == (percent, target)
         book, states = env.snapshot.book, env.snapshot.state.rules
-        warnings = account_cover(book, states, ALICE, 0, rules=RULES[5])["warnings"]
+        warnings = account_cover(book, states, ALICE, 0)["warnings"]
         assert ("to 60.00 % a year within 12 hours" in str(warnings)) == bool(target)
     env.deposit(HOUSE, A, 17_778 * USD - paid(env))
     run(env, views=4)

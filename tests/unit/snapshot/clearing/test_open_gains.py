@@ -4,7 +4,6 @@ import pytest
 
 from keeper.common.legs import LegKind
 from keeper.margin.engine import Engine
-from keeper.settings.rules import RULES
 from keeper.snapshot.clearing.outstanding import free_collateral
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 
@@ -18,7 +17,7 @@ def free_dollars(rule_set, gain, chain, limit):
     legs = env.snapshot.legs[account]
     (venue,) = (leg.venue for leg in legs if leg.kind is LegKind.PERP)
     engine, limits = Engine(env.snapshot.book.marks), {(chain, venue): limit * USD}
-    return free_collateral(engine, legs, limits, rules=RULES[rule_set]) // USD
+    return free_collateral(engine, legs, limits) // USD
 
 
 @pytest.mark.parametrize(

@@ -47,10 +47,7 @@ def free(scene, *limits):
     context = scene.context()
     places = [(chain, address(chain, "Perps")) for chain in (scene.here, scene.other)]
     return free_collateral(
-        context.engine,
-        context.legs[ALICE],
-        dict(zip(places, limits, strict=False)),
-        rules=context.rules,
+        context.engine, context.legs[ALICE], dict(zip(places, limits, strict=False))
     )
 
 
@@ -158,7 +155,7 @@ def test_a_gain_includes_funding_from_rule_set_3_on(scene, rule_set, quote, afte
     leg = Leg(
         scene.here, scene.venue, ETH, LegKind.PERP, 3, quote, 10**12
     )  # 61.5 µUSD, and 3 of funding
-    assert without_gain(context.rules, context.engine, leg).quote == after
+    assert without_gain(context.engine, leg).quote == after
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULES
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.competition.deleveraging import MAX_TASKS
 from tests.support.clearing_model import BTC, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
@@ -100,7 +99,7 @@ def test_closes_and_forecast_places_follow_one_order(
     values = {task.target.account: round(task.value / USD) for task in env.competition.tasks}
     assert [values.get(account, 0) for account in accounts] == closed
     book, states = env.snapshot.book, env.snapshot.state.rules
-    covers = [account_cover(book, states, at, 0, rules=RULES[rule_set]) for at in accounts]
+    covers = [account_cover(book, states, at, 0) for at in accounts]
     assert [cover["deleveraging"][0]["place"] for cover in covers] == places
 
 

@@ -90,7 +90,7 @@ def test_rule_set_4_fines_a_bid_that_names_a_bonus_like_any_malformed_one():
 
 @pytest.mark.parametrize(("rule_set", "shading_pays"), [(4, True), (NEWEST_RULE_SET, False)])
 def test_no_bid_earns_more_than_the_true_value(rule_set, shading_pays):
-    rules = auction_parameters(Parameters.devnet([A, B]), rules_of(rule_set))
+    rules = auction_parameters(Parameters.devnet([A, B]))
 
     def profit(bid, value, rivals, recent):
         outcome = settle(b"task", [EligibleBid(b"me", bid), *rivals], 5, recent, rules)

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.settings.rules import RULES
 from keeper.snapshot import block_rate
 from keeper.snapshot.competition import turns
 from keeper.snapshot.competition.turns import (
@@ -84,7 +83,7 @@ def test_an_award_counts_in_its_turn_and_an_unbacked_one_until_final(
         tuple(held.may_win(WINNER, chain, is_backed=backed) for chain, backed in kinds) == may_win
     )
     assert held.is_at_limit(WINNER) is not may_win[0]
-    at_limit = keepers_at_limit(awards, parameters, RULES[rule_set], NOW)
+    at_limit = keepers_at_limit(awards, parameters, NOW)
     assert at_limit == (set() if all(may_win) else {WINNER})
 
 

@@ -12,7 +12,6 @@ from keeper.contracts.records.perps import (
     REALISED_TOPIC,
 )
 from keeper.contracts.records.vault import DEPOSITED_TOPIC
-from keeper.settings.rules import rules_of
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.reports import agreement
 from keeper.snapshot.reports.agreement import endangered, reported_chains, with_reports
@@ -80,7 +79,7 @@ def agree(reports, *logs, before=None, **view):
 )
 def test_reports_need_the_fifth_rules_and_contracts(changes, rule_set, chains):
     network = replace(CURRENT, chains=(CURRENT.chain(A), replace(CURRENT.chain(B), **changes)))
-    assert reported_chains(network, rules_of(rule_set)) == chains
+    assert reported_chains(network) == chains
 
 
 @pytest.mark.parametrize(
