@@ -18,6 +18,7 @@ from collections.abc import Sequence
 
 from policies.api import (
     PPM,
+    USD,
     Bond,
     Decision,
     LiquidationPolicy,
@@ -33,7 +34,7 @@ class Pacing(LiquidationPolicy):
     """Bids nearly its profit while bonds are ample, and less as they run out."""
 
     bid_share_ppm = setting(950_000, "Share of the profit above min_profit to bid.", ge=0, le=PPM)
-    min_profit = setting(0, "Minimum profit after the bid, µUSD.", ge=0)
+    min_profit = setting(USD, "Minimum profit after the bid, µUSD.", ge=0)
     forecast_ppm = setting(80_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
     step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 

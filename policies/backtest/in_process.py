@@ -5,9 +5,11 @@ process's rights and no time limit, and its exceptions propagate unchanged.
 """
 
 import sys
-from collections.abc import Callable
-from contextlib import closing
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import msgspec
@@ -26,6 +28,8 @@ class LocalPolicies:
 
     def __init__(self) -> None:
         self._classes: dict[str, type[Any]] = {}
+        self._modules = defaultdict[str, dict[str, ModuleType]](dict)
+        """By a policy's file: the modules that it has imported from its folder."""
 
     def __contains__(self, spec: PolicySpec) -> bool:
         return spec.target in self._classes
@@ -37,16 +41,38 @@ class LocalPolicies:
         return PolicySpec(policy_class.__name__.lower(), target)
 
     def import_spec(self, spec: PolicySpec) -> None:
-        """Import a named policy. The folder of a file stays on the import path."""
-        location = spec.target.rpartition(":")[0]
-        if location.endswith(".py") and (folder := str(Path(location).parent)) not in sys.path:
-            sys.path.insert(0, folder)
+        """Import a named policy."""
         if spec not in self:
-            self._classes[spec.target] = worker.import_class(spec.target)
+            with self.imports_of(spec):
+                self._classes[spec.target] = worker.import_class(spec.target)
+
+    @contextmanager
+    def imports_of(self, spec: PolicySpec) -> Iterator[None]:
+        """Offer the modules beside a policy's file, and hide them again from other policies.
+
+        Two versions of a policy have modules of the same names, and Python keeps only one of each.
+        """
+        file = spec.target.rpartition(":")[0]
+        if not file.endswith(".py"):
+            yield
+            return
+        folder, own = Path(file).parent, self._modules[file]
+        shared = sys.modules.keys() - {worker.FILE_MODULE}
+        sys.path.insert(0, str(folder))
+        sys.modules.update(own)
+        try:
+            yield
+        finally:
+            sys.path.remove(str(folder))
+            names = {worker.FILE_MODULE}
+            names.update(name for name in sys.modules.keys() - shared if _is_in(folder, name))
+            for name in [name for name in sys.modules if name.partition(".")[0] in names]:
+                own[name] = sys.modules.pop(name)
 
     def describe(self, spec: PolicySpec) -> dict[str, Any]:
         """Return a policy's manifest and the schema of its settings."""
-        return worker.description_of(self._classes[spec.target])
+        with self.imports_of(spec):
+            return worker.description_of(self._classes[spec.target])
 
     def create(self, spec: PolicySpec) -> api.Policy:
         """Return a policy with the spec's settings."""
@@ -76,11 +102,19 @@ class LocalPolicies:
             rows.decisions.extend(message.decisions)
             progress(message.ticks)
 
-        policy = self.create(run.policy)
         job = job_of(run.policy, record, run.settings, ticks, closes=closes, decisions=decisions)
-        with closing(Trial(job)) as trial:
-            result = trial.run(policy, None, collect)
+        with self.imports_of(run.policy), closing(Trial(job)) as trial:
+            result = trial.run(self.create(run.policy), None, collect)
         if isinstance(result, api.Fault):
             raise PolicyFault(result.cause, result.detail)
         result.score.closes, result.score.said = rows.closes, rows.decisions
         return result.score
+
+
+def _is_in(folder: Path, name: str) -> bool:
+    """Return whether an imported module or package lies directly in a folder."""
+    module = sys.modules[name]
+    if "." in name or (spec := getattr(module, "__spec__", None)) is None:
+        return False
+    places = spec.submodule_search_locations or [spec.origin or ""]
+    return any(Path(place).parent == folder for place in places)

@@ -22,6 +22,8 @@ from keeper.common.formatting import count
 CONFIDENCE_PERCENT = 95
 MIN_WORLDS = 6
 """Fewer give no interval: a policy wins five of five by chance in more than 5 % of comparisons."""
+MAX_WORLDS = 5_000
+"""A world's record takes up to 250 kB on disk, and all are written first."""
 UUSD_PER_USD = 1_000_000
 
 
@@ -70,6 +72,20 @@ class PairedDifference:
         """Whether the whole interval is above zero."""
         return self.interval is not None and self.interval[0] > 0
 
+    @property
+    def worlds_needed(self) -> int | None:
+        """About how many worlds would show this mean clearly, or None if it is zero.
+
+        An interval shrinks with the root of the worlds. The number at which it just clears zero
+        does so in only half of the comparisons, and twice as many do in four of five.
+        """
+        if self.interval is None:
+            return MIN_WORLDS
+        if not self.mean:
+            return None
+        needed = math.ceil(2 * len(self.by_world) * (1 - self.interval[0] / self.mean) ** 2)
+        return round(needed, 2 - len(str(needed)))
+
 
 def interval_of(values: Sequence[int], comparisons: int = 1) -> tuple[int, int] | None:
     """Return the confidence interval of a mean, as one of several that hold together."""
@@ -104,6 +120,13 @@ def dollars(uusd: float) -> str:
 
 def _listed(names: Sequence[str], conjunction: str) -> str:
     return f" {conjunction} ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
+
+
+def _how_many_would(leads: Sequence[PairedDifference]) -> str:
+    if leads[0].interval is None:
+        return f"it takes at least {MIN_WORLDS}"
+    needed = max(lead.worlds_needed or math.inf for lead in leads)
+    return f"about {needed:,} would" if needed <= MAX_WORLDS else f"nor would {MAX_WORLDS:,}"
 
 
 @dataclass(frozen=True)
@@ -164,7 +187,10 @@ class PolicyVerdict:
             "winner": self.winner,
             "verdict": self.sentence,
             "confidence_percent": CONFIDENCE_PERCENT,
-            "differences": [asdict(one) | {"clear": one.is_clear} for one in self.differences],
+            "differences": [
+                asdict(one) | {"clear": one.is_clear, "worlds_needed": one.worlds_needed}
+                for one in self.differences
+            ],
             "policies": [self._policy_json(one) for one in self.outcomes],
             "worlds": [asdict(world) for world in self.worlds],
         }
@@ -204,8 +230,9 @@ class PolicyVerdict:
             )
         undecided = [lead for lead in self.leads if not lead.is_clear]
         others = _listed([lead.behind for lead in undecided], "or")
-        if any(any(lead.by_world) for lead in undecided):
+        if unequal := [lead for lead in undecided if any(lead.by_world)]:
             text = f"{total} cannot tell whether {first} is better than {others}"
+            text += f" ({_how_many_would(unequal)})"
         else:
             text = f"{total} cannot tell {first} from {others}, which earned the same in each"
         return f"{text}, but {first} is better than {beaten}" if beaten else text

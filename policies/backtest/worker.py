@@ -20,13 +20,14 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Protocol
 
 import msgspec
 
 from keeper.common.quantile import P50, P99, quantile
-from policies import api
+from policies import api, pacing  # noqa: F401  the usual rival, imported before the forks
 from policies.api import Act, Defer, MarketView
 from policies.backtest.rival_policies import Launch, RivalFault, RunningRival
 from policies.backtest.routing import flow
@@ -237,10 +238,14 @@ def main() -> None:
     while head := jobs.read(4):
         job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=TrialJob)
         current_view[0] = -1
+        with suppress(OSError, ValueError):  # the trial repeats this, and reports the error
+            sandbox.prepare(job.target, job.path.split(os.pathsep))
         trial_pid = os.fork()
         if not trial_pid:
             _run(job, current_view)
-            return
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(0)  # an orderly end would copy and free every page of the parent
         if code := os.waitstatus_to_exitcode(os.waitpid(trial_pid, 0)[1]):
             if -code in (signal.SIGPROF, signal.SIGALRM) and current_view[0] >= 0:
                 seconds = job.alarm_s * (WALL_TIME_FACTOR if -code == signal.SIGALRM else 1)

@@ -29,6 +29,8 @@ from policies.sandbox.limits import ProcessLimits
 from policies.sandbox.readable import readable
 from policies.views import unfilled
 
+FILE_MODULE = "flowkeeper_policy"
+"""The name under which a policy's file is imported."""
 MAX_ALARM_S = 86_400
 """One day. A manifest may declare any budget, and `setitimer` rejects very large times."""
 IMPORT_S = 30.0
@@ -120,20 +122,20 @@ def import_class(target: str) -> type[Any]:
         # The file stands for its folder's package, so that relative imports find its neighbours.
         folder = os.path.dirname(os.path.abspath(location))
         spec = util.spec_from_file_location(
-            "flowkeeper_policy", location, submodule_search_locations=[folder]
+            FILE_MODULE, location, submodule_search_locations=[folder]
         )
-        for earlier in [one for one in sys.modules if one.startswith("flowkeeper_policy.")]:
+        for earlier in [one for one in sys.modules if one.startswith(f"{FILE_MODULE}.")]:
             del sys.modules[earlier]
         if spec is None:
             raise ImportError(f"{location} is not a Python file")
         module: ModuleType = util.module_from_spec(spec)
-        sys.modules["flowkeeper_policy"] = module
+        sys.modules[FILE_MODULE] = module
         with open(location, "rb") as file:  # cached bytecode may be older than a quick edit
             code = compile(file.read(), location, "exec", dont_inherit=True)
         try:
             exec(code, module.__dict__)  # noqa: S102  this is the import
         except ImportError as error:
-            if error.name != "flowkeeper_policy" and "beyond top-level" not in str(error):
+            if error.name != FILE_MODULE and "beyond top-level" not in str(error):
                 raise
             raise ImportError(
                 f"{error}; a policy file imports only modules in its folder, so install its"
