@@ -153,6 +153,10 @@ class ViewFeed:
             self._restore(view.history)
         self.observe(view.now_ms, ((price.market, price.price) for price in view.prices))
         self._called_ms = view.now_ms
+        return self.preview(view)
+
+    def preview(self, view: MarketView) -> MarketView:
+        """Return a view as the policy would receive it, without adding it to the history."""
         if self._history is None:
             self._history = self._resampled()
         return msgspec.structs.replace(view, history=self._history, **self._blank)

@@ -16,7 +16,7 @@ from policies.backtest.trial import Settings, load, load_with_settings
 from policies.data.initial_state import ETH, PRICE_UNIT
 from policies.records.format import PATH_SEED, head_of
 
-WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.FILLING, Kind.PROTECTION)
+WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.PROTECTION)
 """The kinds of policy whose simulator takes its gas price from the chosen chain."""
 UNLIMITED_BOND = (
     "Every bidder has an unlimited bond. On a network, a win locks its price until finality, so a"
@@ -30,19 +30,7 @@ _WEAK_RIVALS = (
     "Expect these simulated rivals to be weaker than a real network's. A backtest on a"
     " keeper's record has the real ones."
 )
-_CAVEATS = {
-    Kind.PROTECTION: (_WEAK_RIVALS,),
-    Kind.FILLING: (
-        _WEAK_RIVALS,
-        "All orders here are final and go in one direction, and every payment is bridged back."
-        " This backtest cannot judge early fills, or a policy that nets opposite orders.",
-    ),
-    Kind.ROUTING: (
-        "These liquidations need own funds, as on a lending market. A network's need none, so this"
-        " backtest cannot judge what a routing policy earns there. Without prices, it runs on"
-        " orders, and can.",
-    ),
-}
+_CAVEATS = {Kind.PROTECTION: (_WEAK_RIVALS,)}
 
 
 def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:

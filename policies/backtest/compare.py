@@ -28,7 +28,7 @@ MAX_POLICIES = 8
 JUDGES: Mapping[Kind, Judge] = {
     Kind.LIQUIDATION: crash_judge.judge,
     Kind.DELEVERAGE: crash_judge.judge,
-    Kind.FILLING: crash_judge.judge,
+    Kind.FILLING: routing_runs.judge,
     Kind.PROTECTION: crash_judge.judge,
     Kind.ROUTING: routing_runs.judge,
 }
@@ -65,7 +65,7 @@ def compare(
         how: resolves ambiguities of a price file.
         data: the folder with the files of real days; empty: the current one.
         accounts: a number of random accounts, or a file of accounts; 0: each world draws a number.
-        orders: for routing policies, whose worlds are weeks of orders.
+        orders: for routing and filling policies, whose worlds are weeks of orders.
         keep: a folder for the worlds' records. The result then says how to backtest the worst.
         on: the address of a Ray cluster, or `ray` to start one here.
         at_once: processes on this machine; 0: one per core.

@@ -15,7 +15,7 @@ from policies.backtest.crash_worlds import CrashWorlds, read_crashes
 from policies.backtest.judge import CompareRequest, run_all
 from policies.backtest.network_terms import bond_value
 from policies.backtest.parallel import Run
-from policies.backtest.routing.flow import RoutingOptions
+from policies.backtest.routing.flow import ONLY_ON_ORDERS, RoutingOptions
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
 from policies.backtest.verdict import Outcomes
@@ -28,7 +28,7 @@ BOND_ETHER = 1
 def judge(request: CompareRequest) -> PolicyComparison:
     """Return the comparison of the policies' net profit with rewards; see `compare`."""
     if request.orders != RoutingOptions():
-        raise ValueError("--orders, --filling, --fee-ppm and --limits are for routing policies")
+        raise ValueError(ONLY_ON_ORDERS)
     notebook.check_accounts_apply(request.accounts, request.kind)
     settings = _settings_of(request)
     given, notes = read_crashes(request.prices, request.how, request.data)

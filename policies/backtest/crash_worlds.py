@@ -140,7 +140,7 @@ class CrashWorlds:
         (fixed if isinstance(self.accounts, HoldingsFile) else drawn).append("the accounts")
         if self._draws_rivals:
             drawn.append("the rivals, among them the arena's")
-        elif self.settings.kind in (Kind.LIQUIDATION, Kind.FILLING, Kind.PROTECTION):
+        elif self.settings.kind in (Kind.LIQUIDATION, Kind.PROTECTION):
             fixed.append("the rivals")
         if self._draws_bond:
             drawn.append("the rivals' bond, from half to twice yours")

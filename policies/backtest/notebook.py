@@ -388,9 +388,8 @@ def check_accounts_apply(accounts: int | Path | str, kind: Kind) -> None:
     Raises:
         ValueError: this kind works only with the keeper's own funds.
     """
-    if str(accounts) != "0" and kind in (Kind.ROUTING, Kind.FILLING, Kind.HEDGING):
-        hint = "" if kind is Kind.HEDGING else "; see --funds"
-        raise ValueError(f"{kind} policies use your own funds and see no accounts{hint}")
+    if str(accounts) != "0" and kind is Kind.HEDGING:
+        raise ValueError(f"{kind} policies use your own funds and see no accounts")
 
 
 def with_accounts(spec: PolicySpec, description: Mapping[str, Any], record: Path) -> PolicySpec:

@@ -94,7 +94,6 @@ OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("drawdown", "maximum drawdown", format_usd),
 )
 """The rows for policies that do not bid."""
-ORDER_ROWS = (*OTHER_ROWS[:6], ("rebates", "of which rebates", format_usd), *OTHER_ROWS[6:])
 
 
 HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
@@ -165,7 +164,7 @@ def _rows_of(
         return RECORDED_DUTY_ROWS if scores[0][0].of_duties else ROWS
     if settings.bond:
         return NETWORK_ROWS
-    rows = {Kind.HEDGING: HEDGE_ROWS, Kind.PROTECTION: DUTY_ROWS, Kind.FILLING: ORDER_ROWS}
+    rows = {Kind.HEDGING: HEDGE_ROWS, Kind.PROTECTION: DUTY_ROWS}
     bids = settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER)
     return rows.get(settings.kind, ROWS if bids else OTHER_ROWS)
 
@@ -207,13 +206,6 @@ def _market_cell(seeds: Sequence[Score], place: str) -> str:
 def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[str]:
     """Return a sentence for each policy whose acts were refused, or that won nothing, and why."""
     sentences: list[str] = []
-    if settings is not None and settings.kind is Kind.ROUTING:
-        return [
-            f"{first.policy} moved no funds. The simulator has its own chain ids and balances,"
-            " so a policy with fixed ones needs other settings"
-            for first, *_ in scores
-            if not first.executed and first.policy != "observer"
-        ]
     if scores[0][0].of_duties:
         return [hint for first, *_ in scores for hint in _duty_hints(first)]
     if _rows_of(settings, scores) not in (ROWS, NETWORK_ROWS):
@@ -278,7 +270,7 @@ figure text{fill:#aaa}}"""
 
 def rivals_text(settings: Settings) -> str:
     """Return the words that name the rivals of a policy that bids."""
-    prize = {Kind.PROTECTION: "duty", Kind.FILLING: "order"}.get(settings.kind, "task")
+    prize = "duty" if settings.kind is Kind.PROTECTION else "task"
     rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of each {prize}'s profit"
     if settings.rivals:
         rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
@@ -297,8 +289,6 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
     if settings is None:
         return f"{score.ticks:,} views of a node, against the other keepers' bids"
     match settings.kind:
-        case Kind.ROUTING:
-            return f"{score.ticks:,} ticks, liquidations need funds on one chain and pay on another"
         case Kind.HEDGING:
             return f"{score.ticks:,} ticks, holdings drift for hours, three venues hedge them"
         case Kind.DELEVERAGE:
@@ -308,8 +298,6 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
     rivals = rivals_text(settings)
     if settings.kind is Kind.PROTECTION:
         return f"{score.ticks:,} ticks, a duty is auctioned for each loan and day, {rivals}"
-    if settings.kind is Kind.FILLING:
-        return f"{score.ticks:,} ticks, an order every two minutes, {rivals}"
     if settings.bond:
         return f"{score.ticks:,} ticks, a bond of {settings.bond / bond_value(1):g} ETH, {rivals}"
     return f"{score.ticks:,} ticks, execution after {settings.delay} ticks, {rivals}"

@@ -60,7 +60,7 @@ class Sweep:
         """The other bidders in the auctions; empty if there were none."""
         if self.settings is None:
             return "against the other keepers' bids"
-        bids = self.kind in (Kind.LIQUIDATION, Kind.FILLING, Kind.PROTECTION)
+        bids = self.kind in (Kind.LIQUIDATION, Kind.PROTECTION)
         return report.rivals_text(self.settings) if bids else ""
 
     def toml(self) -> str:

@@ -40,7 +40,6 @@ from policies.backtest.score import (
 )
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.hedging import HedgingSimulator
-from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.simulators.network import NetworkSimulator
 from policies.backtest.simulators.protection import ProtectionSimulator
 from policies.backtest.trial import LiquidationSimulator, Settings, load, load_with_settings
@@ -126,13 +125,9 @@ def simulator_for(
     """Return the simulator for a kind of policy."""
     match settings.kind:
         case api.Kind.ROUTING | api.Kind.FILLING:
-            return InventorySimulator(
-                name,
-                start,
-                settings.kind,
-                settings.seed,
-                settings.costs(),
-                settings.rival_bidders(),
+            raise ValueError(
+                f"a {settings.kind} policy is judged on orders, and not on prices; omit the"
+                " prices, or call `policies.backtest_routing`"
             )
         case api.Kind.DELEVERAGE:
             return DeleverageSimulator(name, start, settings.delay)
@@ -203,6 +198,14 @@ class PolicyCaller:
         if len(self._state) > api.MAX_STATE_BYTES:
             return api.Fault("oversize", f"state of {len(self._state)} bytes")
         return (self._hook and self._hook.denial(view.view)) or decisions
+
+    def is_idle_on(self, view: MarketView) -> bool:
+        """Return whether the policy would neither act on a view nor change its state."""
+        state, answer = self._state, self.decide(view)
+        is_unchanged, self._state = self._state == state, state
+        if isinstance(answer, api.Fault):
+            return False
+        return is_unchanged and not any(isinstance(decision, Act) for decision in answer)
 
     def _type_fault(self, view: int, reply: bytes, error: Exception) -> api.Fault:
         """Return the fault for the first decision that has a field of the wrong type."""
@@ -316,7 +319,7 @@ class Trial:
         job = self._job
         if job.settings.on_orders:
             simulator = OrderSimulator(job.name, flow.load(job.record), job.settings, self._rivals)
-            return simulator, simulator.ticks()
+            return simulator, iter(())
         start, ticks = load_with_settings(job.record, job.settings)
         return simulator_for(job.name, start, job.settings, self._rivals), ticks
 
@@ -345,7 +348,15 @@ class Trial:
         clock, count, charts = time.perf_counter_ns, 0, _Charts(simulator, job)
         digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
         api.plotted.clear()
-        for tick in self._ticks:
+
+        def is_idle_on(view: MarketView) -> bool:
+            before_view(view.view)
+            return caller.is_idle_on(feed.preview(view))
+
+        ticks = self._ticks
+        if isinstance(simulator, OrderSimulator):  # its rounds depend on the policy
+            ticks = simulator.ticks(is_idle_on)
+        for tick in ticks:
             count += 1
             awards = len(closes)
             try:

@@ -137,6 +137,7 @@ class ReadOptions:
         dates: `day-first` or `month-first`.
         skip_bad: leave rows out that have no price or time, instead of refusing the file.
         timed: whether rows need a time. If they have none, their line number replaces it.
+        columns: which column holds what, each as `destination=dest`.
     """
 
     market: str = ""
@@ -144,6 +145,7 @@ class ReadOptions:
     dates: str = ""
     skip_bad: bool = False
     timed: bool = True
+    columns: Sequence[str] = ()
 
 
 _DEFAULT_OPTIONS = ReadOptions()

@@ -104,7 +104,7 @@ def test_the_arenas_rivals_are_its_keepers() -> None:
         assert spec_of(rival.name).config == settings
 
 
-@pytest.mark.parametrize("policy", ["deleverage", "filling", "protection"])
+@pytest.mark.parametrize("policy", ["deleverage", "protection"])
 def test_other_kinds_are_compared_on_a_price_file(policy: str, tmp_path: Path) -> None:
     save_day("sample", tmp_path / "eth.csv")
     result = policies.compare(policy, "observer", worlds=1, prices=tmp_path / "eth.csv", at_once=1)

@@ -71,7 +71,7 @@ def test_a_routing_policy_without_prices_runs_on_invented_orders():
         ("backtest --orders orders.csv --filling closer", "takes a filling policy"),
         ("backtest --orders orders.csv --filling mine.py:Broken", "filling policy broken failed"),
         ("backtest --orders orders.csv --export orders.csv", "would overwrite an input"),
-        ("compare closer pacing --orders orders.csv", "are for routing policies"),
+        ("compare closer pacing --orders orders.csv", "are for routing and filling policies"),
     ],
 )
 def test_what_cannot_apply_is_refused(line, message):

@@ -15,6 +15,7 @@ from keeper.cli.policy.bond_options import BondOption, FinalityOption, RivalBond
 from keeper.cli.policy.options import (
     CandlePath,
     ChainOption,
+    ColumnOption,
     ConfigFile,
     CrashGasOption,
     DataOption,
@@ -36,17 +37,15 @@ from keeper.cli.policy.options import (
 from keeper.cli.policy.orders import (
     FeeOption,
     FillingOption,
-    LimitsOption,
+    HomeOption,
     OrdersOption,
-    is_given,
-    print_results,
+    backtest_on_orders,
     runs_on_orders,
 )
 from policies.backtest import fitted_rivals, report, rivals
 from policies.backtest.network_terms import FINALITY_S
 from policies.backtest.notebook import run
 from policies.backtest.routing.flow import RoutingOptions
-from policies.backtest.routing.runs import backtest_routing
 from policies.backtest.trial import Settings
 from policies.data import datasets
 from policies.data import export as tabular
@@ -117,6 +116,7 @@ def backtest(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
     config: ConfigFile = None,
     chain: ChainOption = "",
     gas_gwei: GasOption = 0,
@@ -150,9 +150,9 @@ def backtest(
     funds: Annotated[int, amount_option("Own funds in USD; 0: the record's.")] = 0,
     venue: VenueOption = "",
     orders: OrdersOption = None,
-    filling: FillingOption = "filling",
+    filling: FillingOption = "",
     fee: FeeOption = None,
-    limits: LimitsOption = None,
+    home: HomeOption = None,
     html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
     export: Annotated[
         Path | None,
@@ -177,39 +177,22 @@ def backtest(
 
     Prices are replayed in a simulator with rival bidders. On a keeper's record, a policy wins the
     tasks that it would have won against the revealed bids. The table of a protection policy has its
-    duties, rescues and misses. A routing policy without prices runs on orders, together with a
-    filling policy, beside the built-in policy and no routing.
+    duties, rescues and misses. Routing and filling policies run on orders, against rival fillers.
     """
     settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * UUSD_PER_USD)
     with user_errors():
         if export is not None:
             tabular.check_path(export)
         outputs = (html, export, export and _decisions_path(export))
-        protect_inputs(outputs, (record, accounts, config, rival_source, orders, limits))
+        protect_inputs(outputs, (record, accounts, config, rival_source, orders, home))
         check_page(html)
         specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
-        of_orders = RoutingOptions(orders, filling, fee, limits)
+        how = read_options_of(market, decimal, dates, skip_bad, columns)
+        of_orders = RoutingOptions(orders, filling, fee, home)
         if runs_on_orders(context, of_orders, specs):
             settings = replace(settings, finality_s=FINALITY_S if finality is None else finality)
-            routed = with_progress(
-                None,
-                as_json or in_process,
-                lambda step: backtest_routing(
-                    *(specs if is_given(context, "policy") else specs[1:]),
-                    orders=of_orders,
-                    settings=with_chain_costs(settings, chain, gas_gwei, 0),
-                    how=read_options_of("", decimal, dates, skip_bad),
-                    start=start,
-                    end=end,
-                    in_process=in_process,
-                    progress=step,
-                ),
-            )
-            if html is not None:
-                html.write_text(routed.page(), encoding="utf-8")
-            if export is not None:
-                routed.save(export)
-            print_results(routed, [path for path in (html, export) if path], as_json)
+            settings = with_chain_costs(settings, chain, gas_gwei, 0)
+            backtest_on_orders(context, specs, of_orders, settings, how)
             return
         settings = with_bond(settings, context, bond, rival_bond, finality)
         result = with_progress(
@@ -224,7 +207,7 @@ def backtest(
                 settings=with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
                 decisions=export is not None,
-                how=read_options_of(market, decimal, dates, skip_bad),
+                how=how,
                 data=data,
                 accounts=accounts,
                 desk=venue,

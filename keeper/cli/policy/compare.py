@@ -12,6 +12,7 @@ from keeper.cli.policy.bond_options import FinalityOption, ether_option
 from keeper.cli.policy.options import (
     ChainOption,
     ClusterOption,
+    ColumnOption,
     CrashGasOption,
     DataOption,
     DatesOption,
@@ -27,7 +28,7 @@ from keeper.cli.policy.options import (
     with_chain_costs,
     with_progress,
 )
-from keeper.cli.policy.orders import FeeOption, FillingOption, LimitsOption, OrdersOption
+from keeper.cli.policy.orders import FeeOption, FillingOption, HomeOption, OrdersOption
 from policies.api import USD
 from policies.backtest import compare as comparing
 from policies.backtest.network_terms import FINALITY_S, bond_value
@@ -62,6 +63,7 @@ def compare(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
     against: Annotated[
         list[str] | None,
         typer.Option(help="A rival policy for all worlds, instead of drawn ones; repeatable."),
@@ -79,9 +81,9 @@ def compare(
         typer.Option("--unlimited-bond", help="Bid without bonds, on loans as well as on perps."),
     ] = False,
     orders: OrdersOption = None,
-    filling: FillingOption = "filling",
+    filling: FillingOption = "",
     fee: FeeOption = None,
-    limits: LimitsOption = None,
+    home: HomeOption = None,
     funds: Annotated[int, amount_option("Own funds in USD; 0: the usual ones.")] = 0,
     chain: ChainOption = "",
     gas_gwei: GasOption = 0,
@@ -103,15 +105,15 @@ def compare(
     """Run policies in the same many worlds, and say which is better.
 
     Each world draws its own crash, accounts and rivals. The crashes are invented unless --prices
-    names some. For routing policies, a world is a week of orders. Each difference comes with its
-    95 % interval and its worst world.
+    names some. For routing and filling policies, a world is a week of orders. Each difference comes
+    with its 95 % interval and its worst world.
     """
     with user_errors():
         if unlimited_bond and (bond or rival_bond or finality is not None):
             raise ValueError("--unlimited-bond excludes --bond, --rival-bond and --finality")
         if out is not None:
             export.check_path(out)
-        protect_inputs((html, out), (accounts, rivals, orders, limits, *(prices or ())))
+        protect_inputs((html, out), (accounts, rivals, orders, home, *(prices or ())))
         check_page(html)
         settings = Settings(
             funds=funds * USD,
@@ -133,10 +135,10 @@ def compare(
                 unlimited_bond=unlimited_bond,
                 against=against or (),
                 prices=prices or (),
-                how=read_options_of(market, decimal, dates, skip_bad),
+                how=read_options_of(market, decimal, dates, skip_bad, columns),
                 data=data,
                 accounts=accounts,
-                orders=RoutingOptions(orders, filling, fee, limits),
+                orders=RoutingOptions(orders, filling, fee, home),
                 keep=keep,
                 on=on,
                 at_once=jobs,

@@ -62,6 +62,10 @@ DatesOption = Annotated[
 SkipBad = Annotated[
     bool, typer.Option("--skip-bad", help="Leave out rows without a price or a time.")
 ]
+ColumnOption = Annotated[
+    list[str] | None,
+    typer.Option("--column", help="Which column holds what, as destination=dest; repeatable."),
+]
 
 
 class CandlePath(StrEnum):
@@ -115,10 +119,14 @@ def check_page(html: Path | None) -> None:
 
 
 def read_options_of(
-    market: str, decimal: str | None, dates: str | None, skip_bad: bool
+    market: str,
+    decimal: str | None,
+    dates: str | None,
+    skip_bad: bool,
+    columns: Sequence[str] | None = None,
 ) -> ReadOptions:
     """Return the options for reading a price file."""
-    return ReadOptions(market, decimal or "", dates or "", skip_bad)
+    return ReadOptions(market, decimal or "", dates or "", skip_bad, columns=tuple(columns or ()))
 
 
 @contextmanager

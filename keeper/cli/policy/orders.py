@@ -8,10 +8,12 @@ import typer
 
 from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import console, print_json, print_table
-from keeper.cli.policy.options import print_policy_output
+from keeper.cli.policy.options import print_policy_output, with_progress
 from policies.api import Kind
 from policies.backtest.routing.flow import RoutingOptions
-from policies.backtest.routing.results import RoutingResults
+from policies.backtest.routing.runs import backtest_routing
+from policies.backtest.trial import Settings
+from policies.data.series import ReadOptions
 from policies.sandbox.discovery import describe
 from policies.sandbox.process import PolicySpec
 
@@ -34,9 +36,13 @@ FeeOption = Annotated[
         needs_sign=True,
     ),
 ]
-LimitsOption = Annotated[
+HomeOption = Annotated[
     Path | None,
-    typer.Option("--limits", help="For routing: a keeper.toml whose limits and CCTP fee apply."),
+    typer.Option(
+        "--home",
+        "--limits",
+        help="For orders: take the policies, limits and bridges of this home or keeper.toml.",
+    ),
 ]
 _ONLY_WITH_PRICES = (
     "record", "scenario", "data", "accounts", "market", "crash_gas_gwei", "path", "delay",
@@ -55,12 +61,14 @@ def runs_on_orders(
 ) -> bool:
     """Return whether a backtest runs on orders, as that of a routing policy without prices does.
 
+    So does that of a filling policy.
+
     Raises:
         ValueError: it does, and an option applies only to prices.
     """
     if options == RoutingOptions():
         has_prices = is_given(context, "record") or is_given(context, "scenario")
-        if has_prices or describe(specs[0].target)["kind"] != Kind.ROUTING:
+        if has_prices or describe(specs[0].target)["kind"] not in (Kind.ROUTING, Kind.FILLING):
             return False
     for option in context.command.params:
         if option.name in _ONLY_WITH_PRICES and is_given(context, option.name):
@@ -70,13 +78,40 @@ def runs_on_orders(
     return True
 
 
-def print_results(result: RoutingResults, written: Sequence[Path], as_json: bool) -> None:
-    """Print a routing backtest, and the files that hold it."""
+def backtest_on_orders(
+    context: typer.Context,
+    specs: Sequence[PolicySpec],
+    options: RoutingOptions,
+    settings: Settings,
+    how: ReadOptions,
+) -> None:
+    """Run `keeper policy backtest` on orders, print the result, and write its files."""
+    given = context.params
+    result = with_progress(
+        None,
+        given["as_json"] or given["in_process"],
+        lambda step: backtest_routing(
+            *(specs if is_given(context, "policy") else specs[1:]),
+            orders=options,
+            settings=settings,
+            how=how,
+            start=given["start"],
+            end=given["end"],
+            in_process=given["in_process"],
+            progress=step,
+        ),
+    )
+    if given["html"]:
+        Path(given["html"]).write_text(result.page(), encoding="utf-8")
+    if given["export"]:
+        result.save(given["export"])
     print_policy_output([[score] for score in result.scores])
-    if as_json:
+    if given["as_json"]:
         print_json(result.as_json())
         return
+    console().print(result.title, markup=False, soft_wrap=True)
     header, *rows = result.rows()
-    print_table(header, rows, result.title)
-    for line in (*result.remarks, *(f"written: {path}" for path in written)):
+    print_table(header, rows)
+    written = (f"written: {given[name]}" for name in ("html", "export") if given[name])
+    for line in (*result.remarks, *written):
         console().print(line, markup=False, soft_wrap=True)

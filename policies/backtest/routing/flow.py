@@ -10,6 +10,8 @@ from keeper.common.routing_limits import RoutingLimits
 from keeper.common.sections import section_of
 from policies.data.orders import PastOrder
 
+ONLY_ON_ORDERS = "--orders, --filling, --fee-ppm and --home are for routing and filling policies"
+
 
 @dataclass(frozen=True, slots=True)
 class RoutingOptions:
@@ -23,7 +25,7 @@ class RoutingOptions:
     """
 
     file: Path | str | None = None
-    filling: str = "filling"
+    filling: str = ""
     fee_ppm: int | None = None
     limits: Path | str | None = None
 

@@ -127,48 +127,80 @@ def _scores_of(
     return tuple(scores[at] for at in range(len(runs)))
 
 
-def judge(request: CompareRequest) -> PolicyComparison:
-    """Return the comparison of routing policies by their profit in each week of one run.
+class OrderWorlds:
+    """Weeks of orders, which a policy plays in one run.
 
     Separate runs would each start with even balances, which is the work that routing pays for.
+
+    Args:
+        options: the orders and the keeper.
+        seeds: those of invented weeks, or the numbers of a file's weeks, from 1.
+        settings: the funds, the finality and the gas.
+        how: resolves ambiguities of the file.
+        against: the rival fillers; none: the default ones.
+
+    Raises:
+        OSError: a file cannot be read.
+        ValueError: a file or a setting is invalid, or the file has none of these weeks.
     """
-    options, settings = request.orders, request.settings
-    of_crashes = request.prices, request.against, request.unlimited_bond, request.keep
-    if any((*of_crashes, settings.bond, settings.rival_bond, settings.rivals)) or (
-        str(request.accounts) != "0"
-    ):
+
+    def __init__(
+        self,
+        options: RoutingOptions,
+        seeds: range,
+        settings: Settings | None = None,
+        how: ReadOptions | None = None,
+        against: Sequence[str] | str = (),
+    ) -> None:
+        self._settings = _with_filler(replace(settings or Settings(), seed=seeds[0]), options)
+        self._weeks, notes = _weeks(options, seeds, how)
+        played = [order for week in self._weeks.values() for order in week]
+        self._flow = _flow_of(played, played, options)
+        self.worlds = tuple(World(at, _about(week, options)) for at, week in self._weeks.items())
+        self.headline = "Weeks of orders."
+        self.remarks = (*notes, *assumptions_of(self._flow, self._settings))
+
+    def runs(self, specs: Sequence[PolicySpec], kind: Kind, folder: Path) -> list[Run]:
+        """Return one run for each policy of a kind, and write their record into a folder."""
+        self._flow.save(path := folder / f"orders-{self._settings.seed}")
+        return [Run(spec, replace(self._settings, kind=kind), str(path)) for spec in specs]
+
+    def outcomes(self, name: str, result: Score | PolicyFault) -> Outcomes:
+        """Return a run's net profit in each world, or its fault."""
+        return Outcomes(name, _by_week(result, list(self._weeks.values())))
+
+
+def judge(request: CompareRequest) -> PolicyComparison:
+    """Return the comparison of routing or filling policies by their profit in each week."""
+    settings = request.settings
+    of_crashes = request.prices, request.unlimited_bond, request.keep, str(request.accounts) != "0"
+    if any((*of_crashes, settings.bond, settings.rival_bond, settings.rivals)):
         raise ValueError(
-            "routing policies are compared on orders; omit the options for prices, accounts,"
-            " rivals and bonds, and --keep"
+            f"{request.kind} policies are compared on orders; omit the options for prices,"
+            " accounts and bonds, --rivals and --keep"
         )
-    settings = _with_filler(settings, options)
-    weeks, notes = _weeks(request)
-    played = [order for week in weeks.values() for order in week]
-    flow = _flow_of(played, played, options)
-    kinds = (Kind(description["kind"]) for description in request.descriptions)
+    worlds = OrderWorlds(request.orders, request.seeds, settings, request.how, request.against)
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
-        flow.save(path := Path(folder, "orders"))
-        runs = [
-            Run(spec, replace(settings, seed=request.seeds[0], kind=kind), str(path))
-            for spec, kind in zip(request.specs, kinds, strict=True)
-        ]
-        results = run_all(runs, request)
-    outcomes = tuple(
-        Outcomes(spec.name, _by_week(result, list(weeks.values())))
-        for spec, result in zip(request.specs, results, strict=True)
-    )
+        results = run_all(worlds.runs(request.specs, request.kind, Path(folder)), request)
+    outcomes = tuple(map(worlds.outcomes, (spec.name for spec in request.specs), results))
     scores = [result for result in results if isinstance(result, Score)]
-    notes += dict.fromkeys(text for score in scores for text in score.caveats)
-    worlds = tuple(World(seed, _about(week, options)) for seed, week in weeks.items())
-    remarks = (*notes, *assumptions_of(flow, settings), *too_slow(scores))
-    return PolicyComparison(worlds, outcomes, "net profit", remarks)
+    caveats = dict.fromkeys(text for score in scores for text in score.caveats)
+    remarks = (*worlds.remarks, *caveats, *too_slow(scores))
+    return PolicyComparison(worlds.worlds, outcomes, "net profit", remarks)
 
 
-def _weeks(request: CompareRequest) -> tuple[dict[int, list[PastOrder]], list[str]]:
+def count_weeks(options: RoutingOptions, how: ReadOptions | None = None) -> int | None:
+    """Return the number of a file's last week, or None for invented orders, which never end."""
+    return None if options.file is None else max(_weeks(options, range(1, 1 << 62), how)[0])
+
+
+def _weeks(
+    options: RoutingOptions, seeds: range, how: ReadOptions | None
+) -> tuple[dict[int, list[PastOrder]], list[str]]:
     """Return each world's orders by its seed, and notes. A file's first week has the seed 1."""
-    options, weeks = request.orders, dict[int, list[PastOrder]]()
+    weeks = dict[int, list[PastOrder]]()
     if options.file is None:
-        for at, seed in enumerate(request.seeds):
+        for at, seed in enumerate(seeds):
             weeks[seed] = [
                 replace(
                     one, at_ms=one.at_ms + at * WEEK_MS, deadline_ms=one.deadline_ms + at * WEEK_MS
@@ -176,10 +208,10 @@ def _weeks(request: CompareRequest) -> tuple[dict[int, list[PastOrder]], list[st
                 for one in _invented(seed, WEEK_MS // DAY_MS, options)
             ]
         return weeks, [f"{_WEEKS} {_INVENTED}"]
-    past, notes = order_data.read(Path(options.file), request.how, options.fee_ppm)
+    past, notes = order_data.read(Path(options.file), how, options.fee_ppm)
     for order in past:
         weeks.setdefault(1 + (order.at_ms - past[0].at_ms) // WEEK_MS, []).append(order)
-    if not (chosen := {seed: week for seed, week in weeks.items() if seed in request.seeds}):
+    if not (chosen := {seed: week for seed, week in weeks.items() if seed in seeds}):
         raise ValueError(
             f"the file has the weeks 1 to {max(weeks)}; --seed names the first to play"
         )
@@ -234,7 +266,7 @@ def _flow_of(
 def _with_filler(settings: Settings, options: RoutingOptions) -> Settings:
     """Return the settings that select the simulator of orders."""
     settings.costs()  # refuses an unknown chain
-    spec = spec_of(options.filling)
+    spec = spec_of(options.filling or "filling")
     if (kind := describe(spec.target)["kind"]) != Kind.FILLING:
         raise ValueError(f"--filling takes a filling policy, and {spec.name} is a {kind} policy")
     filler = RivalPolicy(spec.name, spec.target, dict(spec.config), role="filling policy")

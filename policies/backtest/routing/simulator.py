@@ -10,7 +10,7 @@ In the score, `places` groups the orders by their outcome, and has the transfers
 
 import heapq
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -101,7 +101,7 @@ class OrderSimulator:
         self._declined: tuple[int, str] = (0, "")
         self.score = Score(name, capital=settings.funds, tasks=len(flow.orders))
 
-    def ticks(self) -> Iterator[RecordedMarket]:
+    def ticks(self, is_idle_on: Callable[[MarketView], bool]) -> Iterator[RecordedMarket]:
         """Yield the times of the rounds. Each depends on the decisions in the one before."""
         now_ms, quiet_rounds = self._flow.orders[0].at_ms // ROUND_MS * ROUND_MS, 0
         while True:

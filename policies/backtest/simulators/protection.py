@@ -31,8 +31,10 @@ from keeper.common.units import PPM, ppm_ceil
 from policies.api import (
     COLLATERAL,
     DEBT,
+    USD,
     Account,
     Act,
+    BridgeQuote,
     Decision,
     Duty,
     Holding,
@@ -43,13 +45,6 @@ from policies.api import (
 )
 from policies.backtest.costs import MarketConditions
 from policies.backtest.score import AwardResult, Score
-from policies.backtest.simulators.inventory import (
-    LANES,
-    OTHER_CHAIN,
-    PAYMENT_MS,
-    REBALANCE_FEE_PPM,
-    USD,
-)
 from policies.backtest.trial import Settings
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC, name_of
 from policies.lib import sizing
@@ -68,6 +63,21 @@ RIVAL_COST_PPM = 55
 """A rival's daily cost of holding a budget (2 % a year). It bids a share of the rest."""
 YEAR_MS = 365 * DUTY_S * 1000
 FILL_GAS_UNITS = 600_000
+OTHER_CHAIN = 10
+"""The chain on which a rescue is repaid."""
+PAYMENT_MS = 600_000
+REBALANCE_FEE_PPM = 500
+# `security` is a lane's trust model: 0 is a canonical bridge, and 1 an optimistic one.
+LANES = (
+    BridgeQuote(
+        b"\x0a" * 20, OTHER_CHAIN, CHAIN, USDC, fee_ppm=400, fee_fixed=0, p50_ms=450_000,
+        p95_ms=900_000, security=1, capacity=Wide(500_000 * USD),
+    ),
+    BridgeQuote(
+        b"\x0b" * 20, OTHER_CHAIN, CHAIN, USDC, fee_ppm=900, fee_fixed=USD, p50_ms=45_000,
+        p95_ms=90_000, security=0, capacity=Wide(500_000 * USD),
+    ),
+)  # fmt: skip
 RETURN_MS = PAYMENT_MS + LANES[0].p95_ms
 """The time from a fill until its repayment is back on the loan's chain."""
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 import policies
 from keeper.common.units import PPM, symbol
 from policies.api import Act, Breaker, Holding, MarketView, Order, Price, Skip, Wide
-from policies.backtest.simulators.inventory import LANES, OTHER_CHAIN, USD
+from policies.backtest.simulators.protection import LANES, OTHER_CHAIN, USD
 from policies.data.initial_state import CHAIN
 from policies.data.sources import Opening
 from policies.routing import IN_USE_MS, Routing, RoutingConfig
