@@ -1,9 +1,9 @@
 """Pluggable policies: pure functions from an agreed market view to decisions.
 
     import policies
-    results = policies.run("sample", "closer", "liquidation")
+    results = policies.run("sample", "pacing", "closer")
 
-This backtests the built-in policies `closer` and `liquidation` on `sample`, a synthetic day of
+This backtests the built-in policies `pacing` and `closer` on `sample`, a synthetic day of
 prices (docs/how-to/backtest.md). A policy itself imports `policies.api`.
 
 A market view holds the prices, accounts and tasks of one moment. A decision is an `Act`, which bids

@@ -335,7 +335,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
     }
 
 
-_RIVALS = {Kind.LIQUIDATION: "--bond 1 --vs pacing", Kind.OBSERVER: "--vs closer"}
+_RIVALS = {Kind.LIQUIDATION: "--vs pacing", Kind.OBSERVER: "--vs pacing"}
 """The comparison in the README."""
 _BUILT_IN = {
     Kind.DELEVERAGE: "Deleverage",

@@ -8,29 +8,22 @@ from keeper.common.standby import MIN_PENALTY_PPM
 from policies.api import USD, Kind, MarketView
 from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
 from policies.backtest.network_terms import EXECUTION_MS, FINALITY_S
-from policies.backtest.rival_policies import BUILT_IN_RIVAL
 from policies.backtest.score import Score
 from policies.backtest.simulators import protection
 from policies.backtest.simulators.network_market import NetworkMarket
 from policies.backtest.trial import Settings, load, load_with_settings
 from policies.data.initial_state import ETH, PRICE_UNIT
-from policies.records.format import PATH_SEED, head_of
 
 WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.PROTECTION)
 """The kinds of policy whose simulator takes its gas price from the chosen chain."""
 UNLIMITED_BOND = (
-    "Every bidder has an unlimited bond. On a network, a win locks its price until finality, so a"
-    " lower bid can earn far more. --bond 1 simulates that with 1 ETH."
+    "No bid locks a bond here. On a network, a win locks its price until finality, so a lower bid"
+    " can earn far more."
 )
-ONE_RIVAL = (
-    "Only one rival policy bids here, but the tutorials' devnet has two keepers and the arena four."
-    " More rivals take more of the ties. Repeat --against for each keeper that you will meet."
-)
-_WEAK_RIVALS = (
+WEAK_RIVALS = (
     "Expect these simulated rivals to be weaker than a real network's. A backtest on a"
     " keeper's record has the real ones."
 )
-_CAVEATS = {Kind.PROTECTION: (_WEAK_RIVALS,)}
 
 
 def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
@@ -56,21 +49,8 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
             else "Sales of collateral consume depth, half of which recovers each minute. A crash"
             " halves the depth. A liquidation whose sale would lose money reverts and pays gas."
         )
-    if settings.against:
-        sentences.append(
-            f"The auctions have {count(len(settings.against), 'rival policy', 'rival policies')}"
-            " and the ranking of rule set 5, in which the highest bid always wins. Under an older"
-            " rule set, a keeper with most of the recent wins yields to a close bid."
-        )
     if settings.kind is Kind.PROTECTION:
         sentences += _duties(load_with_settings(record, settings)[0])
-    seed = head_of(record).get(PATH_SEED)
-    sentences.append(
-        "The price inside a candle moves straight from open to low to high to close, so its first"
-        " tick reveals the low. --path random avoids that."
-        if seed is None
-        else f"The price inside a candle is a random walk (seed {seed!r}) through its low and high."
-    )
     return tuple(sentences)
 
 
@@ -80,17 +60,9 @@ def limits_of(settings: Settings) -> tuple[str, ...]:
 
 
 def caveats_of(settings: Settings) -> tuple[str, ...]:
-    """Return how a simulated backtest differs from a network, and what it cannot judge."""
-    if settings.kind in _CAVEATS:
-        return _CAVEATS[settings.kind]
-    if settings.kind is not Kind.LIQUIDATION:
-        return ()
-    if any(rival.target == BUILT_IN_RIVAL for rival in settings.against):
-        return () if len(settings.against) > 1 else (ONE_RIVAL,)
-    return (
-        "Expect these rivals to be weaker than a real network's, where every new keeper runs"
-        " `closer` and bids 95 % of its profit. --against closer adds it to the auctions.",
-    )
+    """Return how a simulated backtest's rivals differ from a network's."""
+    bids = settings.kind in (Kind.LIQUIDATION, Kind.PROTECTION)
+    return (WEAK_RIVALS,) if bids and settings.rivals and not settings.against else ()
 
 
 def what_seeds_vary(settings: Settings, seeds: int) -> tuple[str, ...]:
@@ -117,7 +89,7 @@ def common_to_worlds(record: Path, settings: Settings) -> list[str]:
             f"Your bond counts as {settings.bond // USD:,} USD, and a win locks its price for"
             f" {settings.finality_s:,} s. Only accounts with a perp and no loan take part."
         )
-    return [*sentences, *limits_of(settings), *_CAVEATS.get(settings.kind, ())]
+    return [*sentences, *limits_of(settings), *caveats_of(settings)]
 
 
 def too_slow(scores: Sequence[Score]) -> list[str]:
@@ -138,7 +110,10 @@ def too_slow(scores: Sequence[Score]) -> list[str]:
 def _network(record: Path, settings: Settings) -> list[str]:
     start, _ = load_with_settings(record, settings)
     if not start.accounts:
-        raise ValueError("--bond needs accounts with a perp and no loan; a network has no others")
+        raise ValueError(
+            "a network has only accounts with a perp and no loan, and there is none here; judge"
+            " the others with --unlimited-bond"
+        )
     sentences = [
         f"The bond counts as {settings.bond // USD:,} USD, and each rival's as"
         f" {(settings.rival_bond or settings.bond) // USD:,} USD. A winner executes after"
@@ -182,7 +157,7 @@ def _gas(start: MarketView, chain: str, costs: ChainCosts | None) -> str:
             f"{gas.price_wei / GWEI:g} gwei of a token worth {gas.coin_price / PRICE_UNIT:g} USD"
             for gas in start.gas
         )
-        return f"Gas is constant at {prices or 'zero'}. --chain gives realistic costs."
+        return f"Gas is constant at {prices or 'zero'}."
     price_is_replayed = costs.token == "ETH" and any(price.market == ETH for price in start.prices)
     valuation = (
         "at its replayed price"

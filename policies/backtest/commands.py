@@ -6,11 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from policies.api import USD, Kind
+from policies.backtest.assumptions import WITH_GAS
 from policies.backtest.costs import GWEI
 from policies.backtest.network_terms import bond_value
 from policies.backtest.rival_policies import RivalPolicy
-from policies.backtest.rivals import CROWD, Rival
+from policies.backtest.rivals import CROWD
 from policies.backtest.trial import Settings
+from policies.backtest.world import NO_CHAIN
 from policies.sandbox.discovery import value_of
 from policies.sandbox.process import PolicySpec
 
@@ -38,29 +41,37 @@ def _written(value: Any) -> str:
 def _options_of(settings: Settings, rivals: str) -> list[str]:
     """Return the options for the rivals, the bonds and the costs."""
     usual, words = Settings(), []
-    if settings.rivals:
-        named = {CROWD: "crowd", (Rival("rival", usual.rival_ppm),): "one"}
-        words += ["--rivals", named.get(settings.rivals, rivals)]
+    if settings.rivals == CROWD:
+        words += ["--rivals", "crowd"]
+    elif settings.rivals and rivals not in ("", "one"):
+        words += ["--rivals", rivals]
+    elif settings.rivals or not settings.against:
+        words += ["--rival-ppm", str(sum(rival.share_ppm for rival in settings.rivals))]
     for rival in settings.against:
         words += ["--against", name_of(rival)]
+    if settings.kind is Kind.LIQUIDATION and not settings.bond:
+        words.append("--unlimited-bond")
     numbers = (
         ("--bond", settings.bond / bond_value(1)),
         ("--rival-bond", settings.rival_bond / bond_value(1)),
         ("--gas-gwei", settings.gas_wei / GWEI),
         ("--crash-gas-gwei", settings.crash_gas_wei / GWEI),
+        ("--funds", settings.funds / USD),
+        ("--delay", settings.delay if settings.delay != usual.delay else 0),
+        ("--no-show-ppm", settings.no_show_ppm),
     )
     for option, number in numbers:
         words += [option, f"{number:.12g}"] if number else []
     if settings.finality_s != usual.finality_s:
         words += ["--finality", f"{settings.finality_s}s"]
-    return words + (["--chain", settings.chain] if settings.chain else [])
+    return words + (["--chain", settings.chain or NO_CHAIN] if settings.kind in WITH_GAS else [])
 
 
 def backtest(
     source: Sequence[str],
     policies: Sequence[PolicySpec],
     settings: Settings,
-    rivals: str = "RIVALS.json",
+    rivals: str,
 ) -> str:
     """Return the command for some policies.
 
@@ -70,8 +81,6 @@ def backtest(
     for at, policy in enumerate(policies):
         words += ["--vs" if at else "--policy", name_of(policy)]
     words += _options_of(settings, rivals)
-    if not (settings.bond or settings.rivals or settings.rival_ppm):
-        words += ["--rival-ppm", "0"]
     if settings.seed != Settings().seed:
         words += ["--seed", str(settings.seed)]
     return shlex.join(words)

@@ -33,6 +33,8 @@ class PolicyComparison(PolicyVerdict):
     """The name of the compared figure."""
     remarks: tuple[str, ...] = ()
     """Sentences on the worlds' variables, constants and assumptions."""
+    headline: str = ""
+    """The line that names the worlds."""
 
     @property
     def title(self) -> str:
@@ -80,7 +82,8 @@ class PolicyComparison(PolicyVerdict):
 
     def as_json(self) -> dict[str, Any]:
         """Return the comparison as plain data; money in µUSD."""
-        return super().as_json() | {"measure": self.measure, "remarks": list(self.remarks)}
+        about = {"world": self.headline, "measure": self.measure, "remarks": list(self.remarks)}
+        return super().as_json() | about
 
     def chart(self) -> Chart:
         """Return the leading policy's gain over each other, in each world and on average."""
@@ -102,7 +105,8 @@ class PolicyComparison(PolicyVerdict):
         notes = "".join(f"<li>{escape(text)}</li>" for text in (*self.details(), *self.remarks))
         return report.document(
             "Comparison",
-            f"<h1>Comparison</h1><p><strong>{escape(self.sentence)}</strong></p>"
+            f"<h1>Comparison</h1><p>{escape(self.headline)}</p>"
+            f"<p><strong>{escape(self.sentence)}</strong></p>"
             f"{html_of([self.chart()] if self.leads else [])}<p>{escape(self.title)}</p>"
             f"{'<br>'.join(map(report.html_table, self.tables()))}<ul>{notes}</ul>",
         )
@@ -122,7 +126,8 @@ class PolicyComparison(PolicyVerdict):
 
     def __str__(self) -> str:
         tables = map(report.text_table, self.tables())
-        return "\n".join((self.title, *tables, *self.remarks, *self.details(), self.sentence))
+        ending = (*self.remarks, *self.details(), self.sentence)
+        return "\n".join((self.headline, self.title, *tables, *ending))
 
     def _repr_html_(self) -> str:
         return report.framed(self.page())

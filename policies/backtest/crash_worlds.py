@@ -1,52 +1,42 @@
-"""The worlds in which policies are compared: each draws its own crash, accounts and rivals.
+"""The worlds in which policies are compared: each draws its own crash and accounts.
 
 A world depends only on its seed and the options. Each of its parts has its own random numbers, so
 fixing the rivals changes neither the crash nor the accounts.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from msgspec.structs import replace
 
 from keeper.common.formatting import count
 from policies.api import USD, Kind
-from policies.backtest.notebook import NETWORK_RIVALS
-from policies.backtest.rival_policies import RivalPolicy
-from policies.backtest.rivals import CROWD
+from policies.backtest import assumptions, notebook, report
+from policies.backtest.parallel import Run
+from policies.backtest.rival_policies import RivalPolicy, built_in_rival
+from policies.backtest.score import Score
 from policies.backtest.trial import Settings
-from policies.backtest.verdict import World
+from policies.backtest.verdict import Outcomes, World
+from policies.backtest.world import MIXED, STANDALONE_RIVALS, WorldOptions
 from policies.data import crashes
 from policies.data.accounts import HoldingsFile
 from policies.data.convert import merge_by_market, notes_of, write
 from policies.data.crashes import CrashPrices
 from policies.data.datasets import DAYS, series_of
 from policies.data.series import ReadOptions, read
-from policies.data.sources import is_record
+from policies.data.sources import accounts_or_count, is_record, notes_in
+from policies.sandbox.process import PolicyFault, PolicySpec
 
 ACCOUNTS = (200, 1_000)
 """The range of a world's accounts, from the default of a price file to that of a named day."""
 STEP_MS = 10_000
 RIVAL_BONDS_PERCENT = (50, 100, 100, 200)
-"""Each rival's bond, relative to the policy's."""
+"""Each mixed rival's bond, relative to the policy's."""
 MAX_MIXED_RIVALS = 4
-_TARGETS = {
-    "closer": "policies.closer:Closer",
-    "liquidation": "policies.liquidation:Liquidation",
-    "pacing": "policies.pacing:Pacing",
-}
-
-
-def _rival(policy: str, **config: int) -> RivalPolicy:
-    """Return a built-in rival under the name that `--against` takes."""
-    settings = ",".join(f"{name}={value}" for name, value in config.items())
-    return RivalPolicy(f"{policy}@{settings}" if settings else policy, _TARGETS[policy], config)
-
-
 ARENA_RIVALS = tuple(
-    _rival(policy, bid_share_ppm=share_ppm, min_profit=min_profit, target_ppm=1_250_000)
+    built_in_rival(policy, bid_share_ppm=share_ppm, min_profit=min_profit, target_ppm=1_250_000)
     for policy, share_ppm, min_profit in (
         ("closer", 880_000, USD // 10),
         ("closer", 970_000, 5 * USD),
@@ -58,18 +48,20 @@ ARENA_RIVALS = tuple(
 
 
 def _rival_policies(rng: Random) -> tuple[tuple[RivalPolicy, ...], str]:
-    """Return the rivals of a new network, those of the arena, or a mix, with a description."""
+    """Return two keepers with `closer`, those of the arena, or a mix, with a description."""
     match rng.randrange(3):
         case 0:
-            return NETWORK_RIVALS, "2 keepers with closer"
+            return STANDALONE_RIVALS, "2 keepers with closer"
         case 1:
             return ARENA_RIVALS, "the arena's 4 keepers"
         case _:
             percents = [rng.randint(50, 99) for _ in range(rng.randint(1, MAX_MIXED_RIVALS))]
-            rivals = [_rival("closer", bid_share_ppm=percent * 10_000) for percent in percents]
+            rivals = [
+                built_in_rival("closer", bid_share_ppm=percent * 10_000) for percent in percents
+            ]
             about = f"closer bidding {', '.join(map(str, percents))} %"
             if rng.random() < 0.5:
-                return (*rivals, _rival("pacing")), f"pacing and {about}"
+                return (*rivals, built_in_rival("pacing")), f"pacing and {about}"
             return tuple(rivals), about
 
 
@@ -102,71 +94,107 @@ def read_crashes(
     return found, notes
 
 
-@dataclass(frozen=True, slots=True)
 class CrashWorlds:
-    """The user's fixed choices. Each world draws the rest."""
+    """Crashes whose records are in a folder. Each world draws what the options leave open.
 
-    settings: Settings
-    given: Sequence[CrashPrices] = ()
-    """The crashes to choose from; none: each world invents one."""
-    accounts: int | HoldingsFile = 0
+    Args:
+        options: what all worlds share.
+        kind: the kind of policy.
+        seeds: one for each world.
+        prices: price files or named days with the crashes to choose from; none: invent them.
+        folder: receives the records.
 
-    def write(self, seed: int, record: Path) -> tuple[World, Settings]:
-        """Write a world's prices and accounts, and return it with its simulator's settings.
+    Raises:
+        OSError: a file cannot be read or written.
+        ValueError: an option is invalid, or none of the user's accounts can be opened.
+    """
 
-        Raises:
-            OSError: the record cannot be written.
-            ValueError: none of the user's accounts can be opened at these prices.
-        """
+    measure = "net profit with rewards"
+
+    def __init__(
+        self,
+        options: WorldOptions,
+        kind: Kind,
+        seeds: range,
+        prices: Sequence[Path | str],
+        folder: Path,
+    ) -> None:
+        self._options = options
+        self._given, notes = read_crashes(prices, options.how, options.data)
+        self._accounts = accounts_or_count(options.accounts, options.how.decimal)
+        folder.mkdir(parents=True, exist_ok=True)
+        self._records = {seed: folder / f"world-{seed}.fkrec" for seed in seeds}
+        first, abouts = self._records[seeds[0]], [self._write(seeds[0])]
+        shared = options.settings_for(kind, first)
+        remarks = [self._remark(), *assumptions.common_to_worlds(first, shared), *notes]
+        remarks += (new for new in notes_in(first) if not any(new in note for note in notes))
+        self.remarks = tuple(remarks)
+        abouts += map(self._write, seeds[1:])
+        self._settings, worlds = {}, []
+        for seed, about in zip(seeds, abouts, strict=True):
+            self._settings[seed], rivals = self._with_rivals(replace(shared, seed=seed))
+            worlds.append(World(seed, "; ".join((about, *rivals))))
+        self.worlds = tuple(worlds)
+        drawn_rivals = "against rivals that each world draws" if options.rivals == MIXED else ""
+        self.headline = (
+            f"{count(len(seeds), 'crash', 'crashes')}"
+            f" {'from your prices' if self._given else 'with invented prices'}"
+            f" and {report.path_text(options.random_path)};"
+            f" {report.world_text(shared, drawn_rivals)}."
+        )
+
+    def runs_of(self, spec: PolicySpec, description: Mapping[str, Any]) -> list[Run]:
+        """Return a policy's backtest in each world."""
+        return [
+            Run(notebook.with_accounts(spec, description, file), self._settings[seed], str(file))
+            for seed, file in self._records.items()
+        ]
+
+    def outcomes(self, name: str, results: Sequence[Score | PolicyFault]) -> Outcomes:
+        """Return a policy's net profit with rewards in each world, or its fault there."""
+        by_world = (one.total if isinstance(one, Score) else str(one) for one in results)
+        return Outcomes(name, tuple(by_world))
+
+    def _write(self, seed: int) -> str:
+        """Write a world's prices and accounts, and return their description."""
         rng = Random(f"crash {seed}")
-        crash = rng.choice(self.given) if self.given else crashes.invented(rng)
-        accounts = self.accounts or Random(f"accounts {seed}").randint(*ACCOUNTS)
-        write([crash.series], record, accounts, seed, STEP_MS, crash.about, path_seed=seed)
+        crash = rng.choice(self._given) if self._given else crashes.invented(rng)
+        accounts = self._accounts or Random(f"accounts {seed}").randint(*ACCOUNTS)
+        path_seed = seed if self._options.random_path else None
+        write([crash.series], self._records[seed], accounts, seed, STEP_MS, crash.about, path_seed)
         number = accounts if isinstance(accounts, int) else len(accounts)
-        settings, rivals = self._with_rivals(seed)
-        about = "; ".join((crash.about, count(number, "account"), *rivals))
-        return World(seed, about), settings
+        return f"{crash.about}; {count(number, 'account')}"
 
-    def remark(self) -> str:
+    def _remark(self) -> str:
         """Return what varies between the worlds, and what does not."""
-        drawn, fixed = ["the path inside each candle"], []
-        if not self.given:
-            drawn.insert(0, f"an invented crash, shaped after {len(crashes.REAL_SHAPES)} real ones")
-        elif len(self.given) == 1:
-            fixed.append(f"this crash ({self.given[0].about})")
+        drawn, fixed = [], []
+        if not self._given:
+            drawn.append(f"an invented crash, shaped after {len(crashes.REAL_SHAPES)} real ones")
+        elif len(self._given) == 1:
+            fixed.append(f"this crash ({self._given[0].about})")
         else:
-            drawn.insert(0, f"one of the {len(self.given)} crashes in your prices")
+            drawn.append(f"one of the {len(self._given)} crashes in your prices")
             fixed.append("these crashes")
-        (fixed if isinstance(self.accounts, HoldingsFile) else drawn).append("the accounts")
-        if self._draws_rivals:
+        if self._options.random_path:
+            drawn.append("the path inside each candle")
+        if isinstance(self._accounts, HoldingsFile):
+            fixed.append("these accounts")
+        else:
+            drawn.append("the accounts")
+        if self._options.rivals == MIXED:
             drawn.append("the rivals, among them the arena's")
-        elif self.settings.kind in (Kind.LIQUIDATION, Kind.PROTECTION):
-            fixed.append("the rivals")
-        if self._draws_bond:
-            drawn.append("the rivals' bond, from half to twice yours")
-        text = f"Each world draws: {'; '.join(drawn)}."
-        held = " and ".join(name.replace("the ", "these ") for name in fixed)
-        return f"{text} The intervals hold only for {held}." if fixed else text
+        else:
+            fixed.append("these rivals")
+        text = f"Each world draws: {'; '.join(drawn) or 'only the ties'}."
+        return f"{text} The intervals hold only for {' and '.join(fixed)}." if fixed else text
 
-    @property
-    def _draws_rivals(self) -> bool:
-        settings = self.settings
-        return settings.kind is Kind.LIQUIDATION and not (settings.against or settings.rivals)
-
-    @property
-    def _draws_bond(self) -> bool:
-        return bool(self.settings.bond and not self.settings.rival_bond)
-
-    def _with_rivals(self, seed: int) -> tuple[Settings, list[str]]:
-        settings, about = replace(self.settings, seed=seed, rival_ppm=0), []
-        if self._draws_rivals:
-            against, names = _rival_policies(Random(f"rivals {seed}"))
-            settings = replace(settings, against=against)
-            about.append(f"against {names}")
-        elif settings.kind is not Kind.LIQUIDATION:
-            settings = replace(settings, rivals=settings.rivals or CROWD)
-        if self._draws_bond:
-            percent = Random(f"bond {seed}").choice(RIVAL_BONDS_PERCENT)
+    def _with_rivals(self, settings: Settings) -> tuple[Settings, list[str]]:
+        if self._options.rivals != MIXED:
+            return settings, []
+        against, names = _rival_policies(Random(f"rivals {settings.seed}"))
+        settings, about = replace(settings, against=against), [f"against {names}"]
+        if settings.bond and not settings.rival_bond:
+            percent = Random(f"bond {settings.seed}").choice(RIVAL_BONDS_PERCENT)
             settings = replace(settings, rival_bond=settings.bond * percent // 100)
             about.append(f"rivals' bonds {percent} % of yours")
         return settings, about

@@ -5,7 +5,6 @@ process's rights and no time limit, and its exceptions propagate unchanged.
 """
 
 import sys
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -28,8 +27,8 @@ class LocalPolicies:
 
     def __init__(self) -> None:
         self._classes: dict[str, type[Any]] = {}
-        self._modules = defaultdict[str, dict[str, ModuleType]](dict)
-        """By a policy's file: the modules that it has imported from its folder."""
+        self._modules: dict[str, dict[str, ModuleType]] = {}
+        """By target: the modules that a policy's file has imported from its folder."""
 
     def __contains__(self, spec: PolicySpec) -> bool:
         return spec.target in self._classes
@@ -42,9 +41,12 @@ class LocalPolicies:
 
     def import_spec(self, spec: PolicySpec) -> None:
         """Import a named policy."""
-        if spec not in self:
-            with self.imports_of(spec):
-                self._classes[spec.target] = worker.import_class(spec.target)
+        if spec in self:
+            return
+        if ".py:" in spec.target:
+            self._modules[spec.target] = {}
+        with self.imports_of(spec):
+            self._classes[spec.target] = worker.import_class(spec.target)
 
     @contextmanager
     def imports_of(self, spec: PolicySpec) -> Iterator[None]:
@@ -52,11 +54,10 @@ class LocalPolicies:
 
         Two versions of a policy have modules of the same names, and Python keeps only one of each.
         """
-        file = spec.target.rpartition(":")[0]
-        if not file.endswith(".py"):
+        if (own := self._modules.get(spec.target)) is None:
             yield
             return
-        folder, own = Path(file).parent, self._modules[file]
+        folder = Path(spec.target.rpartition(":")[0]).parent
         shared = sys.modules.keys() - {worker.FILE_MODULE}
         sys.path.insert(0, str(folder))
         sys.modules.update(own)

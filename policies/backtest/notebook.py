@@ -24,19 +24,17 @@ from policies.backtest.assumptions import (
     what_seeds_vary,
 )
 from policies.backtest.in_process import LocalPolicies
-from policies.backtest.network_terms import TERMS
 from policies.backtest.parallel import Run, run_local, run_on_cluster
-from policies.backtest.rival_policies import BUILT_IN_RIVAL, MAX_RIVAL_POLICIES, RivalPolicy
-from policies.backtest.rivals import read_rivals
 from policies.backtest.runner import count_ticks
 from policies.backtest.score import Score
 from policies.backtest.simulators.deleverage import own_accounts
 from policies.backtest.time_range import Moment, needed_prices, range_ms, within
 from policies.backtest.trial import Settings, load
+from policies.backtest.world import MEMBER_POLICY, WorldOptions
 from policies.data import export
 from policies.data.export import Columns
-from policies.data.series import ReadOptions
-from policies.data.sources import Opening, as_record, notes_in
+from policies.data.sources import notes_in
+from policies.records.format import PATH_SEED, head_of
 from policies.sandbox.discovery import describe, fields_of, spec_of, with_settings
 from policies.sandbox.host import PolicyFault, PolicySpec
 from policies.sandbox.session import run_blocking
@@ -45,8 +43,6 @@ from policies.views import DEFINITIONS
 Progress = Callable[[str, int, int], None]
 """Receives (policy, ticks done, total ticks)."""
 MAX_SEEDS = 10_000
-NETWORK_RIVALS = (RivalPolicy(name="closer", target=BUILT_IN_RIVAL),) * 2
-NEEDS_BOND = "--finality and --rival-bond need a bond; add --bond 1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +53,12 @@ class Results:
     settings: Settings | None
     """The simulator's settings, or None for a node's record."""
     scores: tuple[tuple[Score, ...], ...]
+    headline: str = ""
+    """The line that names the world."""
     notes: tuple[str, ...] = ()
     """Corrections to the prices and accounts, and warnings about them."""
     assumptions: tuple[str, ...] = ()
-    """The simulator's assumptions about gas, depth and the path inside a candle."""
+    """The simulator's assumptions about gas, depth and bonds."""
     caveats: tuple[str, ...] = ()
     """Why the auctions may differ from live ones: weak rivals, or what a record lacks."""
     limits: tuple[str, ...] = ()
@@ -99,7 +97,7 @@ class Results:
 
     def page(self) -> str:
         """Return the report as one HTML page that loads nothing."""
-        return report.page(self.scores, self.settings, self.source, self.remarks)
+        return report.page(self.scores, self.settings, self.source, self.remarks, self.headline)
 
     def save(self, path: Path | str) -> None:
         """Write the report (.html), or all closes (.csv, .parquet).
@@ -119,14 +117,15 @@ class Results:
         remarks = {"assumptions": list(self.assumptions), "notes": list(self.notes)}
         remarks["caveats"] = list(self.caveats)
         remarks["limits"] = list(self.limits)
-        return report.as_json(self.scores, self.settings, self.source) | remarks
+        about = {"world": self.headline, **remarks}
+        return report.as_json(self.scores, self.settings, self.source) | about
 
     def __str__(self) -> str:
         lines = [
             ("", *(seeds[0].policy for seeds in self.scores)),
             *report.rows(self.scores, self.settings),
         ]
-        return "\n".join((report.text_table(lines), *self.remarks))
+        return "\n".join((self.headline, report.text_table(lines), *self.remarks))
 
     def _repr_html_(self) -> str:
         return report.framed(self.page())
@@ -136,22 +135,18 @@ def run(
     source: Path | str,
     *policies: str | PolicySpec | type[Any],
     config: Mapping[str, Any] | None = None,
-    rivals: str = "one",
-    against: Sequence[str] | str = (),
     seeds: int = 1,
-    settings: Settings | None = None,
     decisions: bool = False,
-    how: ReadOptions | None = None,
-    opening: Opening | None = None,
-    data: Path | str = "",
-    accounts: int | Path | str = 0,
-    random_path: bool = False,
     desk: str = "",
     on: str = "",
     progress: Progress = lambda _name, _done, _all: None,
     start: Moment = None,
     end: Moment = None,
     in_process: bool = False,
+    against: Sequence[str] | str = (),
+    settings: Settings | None = None,
+    world: WorldOptions | None = None,
+    **changes: Any,
 ) -> Results:
     """Run policies over a record or a price file, and return their results.
 
@@ -160,23 +155,19 @@ def run(
         policies: names, `module:Class` or `file.py:Class`, optionally with `@setting=value`. A
             class runs in this process.
         config: settings of the first policy.
-        rivals: `one` fixed bidder, a `crowd` of three that vary, or a JSON file.
-        against: names of liquidation policies that also bid in each policy's auctions.
         seeds: the number of runs with different rivals' bids, starting at the settings' seed.
             They share the prices and accounts, which `compare` varies.
-        settings: the simulator's settings.
         decisions: keep every decision, not only the liquidations.
-        how: resolves ambiguities of a price file.
-        opening: the number of accounts, their seed and the tick length for a price file.
-        data: the folder with the files of real days; empty: the current one.
-        accounts: a number of random accounts, or a file of accounts; 0: the source's.
-        random_path: draw the path inside each candle from the settings' seed.
         desk: a venue in a node's record; empty: the network's own tasks.
         on: the address of a Ray cluster.
         progress: receives the progress of each policy.
         start: the first time to play, such as "2024-08-05T01:30". Earlier prices fill the history.
         end: the time at which to stop.
         in_process: run the policies in this process, without the sandbox, as for a debugger.
+        against: the rival policies, instead of the default ones.
+        settings: the simulator's settings.
+        world: the options of the world; by default, a new network.
+        changes: single fields of `WorldOptions`.
 
     Raises:
         LookupError: there is no such policy.
@@ -187,23 +178,19 @@ def run(
     """
     if not 0 < seeds <= MAX_SEEDS:
         raise ValueError(f"the number of seeds must be 1 to {MAX_SEEDS}, not {seeds}")
-    # The default, `closer`, liquidates as much as is profitable and bids nearly the profit.
-    requested = policies or ("closer",)
+    options = world_of(world, against, settings, changes)
+    requested = policies or (MEMBER_POLICY,)
     local = LocalPolicies()
     specs = [resolve_policy(policy, local, in_process, on) for policy in requested]
     specs[0] = with_settings(specs[0], config)
     specs = distinct(specs)
-    settings = settings or Settings()
-    settings = msgspec.structs.replace(settings, rivals=settings.rivals or read_rivals(rivals))
     name = Path(source).name
-    path_seed = settings.seed if random_path else None
     descriptions = [description_of(spec, local) for spec in specs]
     kind = kind_of([description["kind"] for description in descriptions])
-    rival_policies = with_rival_policies(settings, against, kind).against if start else ()
-    needed = needed_prices(start, end, descriptions, (rival.target for rival in rival_policies))
-    with as_record(source, how, opening, data, accounts, path_seed, needed) as record:
+    needed = needed_prices(start, end, descriptions, options.rival_names)
+    with options.as_record(source, needed) as record:
         if recorded.is_recorded(record):  # a node wrote it, so nothing is simulated
-            check_recorded(name, settings, against)
+            options.check_recorded(name)
             desk = desk or DEFINITIONS[kind].label
             rerun_scores = _rerun(specs, record, desk, progress, range_ms(start, end), local)
             lacks = tuple(dict.fromkeys(text for score in rerun_scores for text in score.caveats))
@@ -211,23 +198,22 @@ def run(
                 source=name,
                 settings=None,
                 scores=tuple((score,) for score in rerun_scores),
+                headline=recorded_headline(name, desk, rerun_scores[0].ticks),
                 limits=recorded.limits_of(desk),
                 caveats=(*lacks, *too_slow(rerun_scores)),
             )
-        settings = within(record, settings, start, end)
-        check_accounts_apply(accounts, kind)
-        settings = with_rival_policies(settings, against, kind)
+        settings = within(record, options.settings_for(kind, record), start, end)
         specs = [
             with_accounts(spec, description, record)
             for spec, description in zip(specs, descriptions, strict=True)
         ]
         ticks = min(count_ticks(record) - settings.first, settings.ticks or 1 << 62)
         seeded_settings = [
-            msgspec.structs.replace(settings, seed=settings.seed + at, kind=kind)
-            for at in range(seeds)
+            msgspec.structs.replace(settings, seed=settings.seed + at) for at in range(seeds)
         ]
         runs = [Run(spec, run_settings) for spec in specs for run_settings in seeded_settings]
         notes, assumed = notes_in(record), assumptions_of(record, seeded_settings[0])
+        headline = headline_of(name, record, ticks, settings)
         scores: dict[int, Score] = {}
 
         def on_progress(run_index: int, done: int) -> None:
@@ -263,11 +249,40 @@ def run(
         source=name,
         settings=seeded_settings[0],
         scores=grouped,
+        headline=headline,
         notes=notes,
         assumptions=assumed,
         caveats=(*caveats_of(seeded_settings[0]), *too_slow(rows)),
         limits=(*limits_of(seeded_settings[0]), *what_seeds_vary(seeded_settings[0], seeds)),
     )
+
+
+def world_of(
+    world: WorldOptions | None,
+    against: Sequence[str] | str,
+    settings: Settings | None,
+    changes: Mapping[str, Any],
+) -> WorldOptions:
+    """Return a world with the fields that a call gives as keywords."""
+    world = replace(world or WorldOptions(), **changes)
+    return replace(world, against=against or world.against, settings=settings or world.settings)
+
+
+def listed(sources: Sequence[Path | str] | Path | str) -> list[Path | str]:
+    """Return one source or several as a list."""
+    return [sources] if isinstance(sources, str | Path) else list(sources)
+
+
+def headline_of(name: str, record: Path, ticks: int, settings: Settings) -> str:
+    """Return the line that names a backtest's world."""
+    path = report.path_text(PATH_SEED in head_of(record))
+    return f"{name}: {ticks:,} ticks with {path}; {report.world_text(settings)}."
+
+
+def recorded_headline(name: str, venue: str, views: int) -> str:
+    """Return the line that names a backtest on a node's record."""
+    place = f" on {venue}" if venue else ""
+    return f"{name}: {views:,} views of a node{place}, against the other keepers' bids."
 
 
 def resolve_policy(
@@ -289,83 +304,25 @@ def resolve_policy(
     return spec
 
 
-def with_rival_policies(settings: Settings, against: Sequence[str] | str, kind: Kind) -> Settings:
-    """Return the settings with these policies as further rivals of a policy of some kind.
-
-    With a bond, `NETWORK_RIVALS` replace the single default rival.
-
-    Raises:
-        LookupError: there is no such policy.
-        ValueError: there are too many, or not all are liquidation policies, or see `check_bond`.
-    """
-    names = [against] if isinstance(against, str) else against
-    if len(names) > MAX_RIVAL_POLICIES:
-        raise ValueError(f"--against takes at most {MAX_RIVAL_POLICIES} policies, not {len(names)}")
-    if not all(isinstance(name, str) for name in names):
-        raise ValueError("a rival policy needs a name, such as FILE.py:Class")
-    specs = [spec_of(name) for name in names]
-    kinds = {kind.value, *(describe(spec.target)["kind"] for spec in specs)}
-    if specs and (others := kinds - {Kind.LIQUIDATION, Kind.OBSERVER}):
-        raise ValueError(f"--against is for liquidation policies, not for {min(others)} policies")
-    rivals = (RivalPolicy(spec.name, spec.target, dict(spec.config)) for spec in specs)
-    settings = msgspec.structs.replace(settings, against=(*settings.against, *rivals))
-    check_bond(settings, kind)
-    if not settings.bond:
-        return settings
-    defaults = () if settings.rivals else NETWORK_RIVALS
-    return msgspec.structs.replace(settings, rival_ppm=0, against=settings.against or defaults)
-
-
-def check_bond(settings: Settings, kind: Kind) -> None:
-    """Refuse settings that have no effect with a bond, or none without one.
-
-    Raises:
-        ValueError: there is such a setting, or a bond is too small to win anything.
-    """
-    usual = Settings()
-    if not settings.bond:
-        if settings.rival_bond or settings.finality_s != usual.finality_s:
-            raise ValueError(NEEDS_BOND)
-        return
-    if kind is not Kind.LIQUIDATION:
-        raise ValueError(f"--bond is for liquidation policies, not for {kind} policies")
-    if min(settings.bond, settings.rival_bond or settings.bond) < TERMS.lock_minimum:
-        raise ValueError(f"a bond must cover the smallest lock, {TERMS.lock_minimum:,} µUSD")
-    if settings.finality_s < 0:
-        raise ValueError(f"the finality must not be negative, but is {settings.finality_s} s")
-    if settings.funds or settings.delay != usual.delay:
-        raise ValueError(
-            "with --bond, a winner needs no funds and has a fixed delay; omit --funds and --delay"
-        )
-
-
-def check_recorded(name: str, settings: Settings, against: Sequence[str] | str) -> None:
-    """Refuse the simulator's settings for a node's record.
-
-    Raises:
-        ValueError: a setting would replace what the node saw.
-    """
-    if settings.costs() is not None:
-        raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
-    if against:
-        raise ValueError(f"{name} holds the bids of the real rivals; omit --against")
-    if settings.bond:
-        raise ValueError(f"{name} holds the bonds that its node saw; omit --bond")
-
-
 def description_of(spec: PolicySpec, local: LocalPolicies) -> dict[str, Any]:
     """Return a policy's manifest and the schema of its settings."""
     return local.describe(spec) if spec in local else describe(spec.target)
 
 
 def distinct(specs: Sequence[PolicySpec]) -> list[PolicySpec]:
-    """Add the file or module to the names of different policies whose classes have one name."""
-    return [
-        replace(spec, name=f"{Path(spec.target.rpartition(':')[0]).name}:{spec.name}")
-        if any(other.name == spec.name and other.target != spec.target for other in specs)
-        else spec
-        for spec in specs
-    ]
+    """Add the shortest distinct path to the names of different policies that have one name."""
+    named = []
+    for spec in specs:
+        own = _location_of(spec)
+        others = {_location_of(one) for one in specs if one.name == spec.name} - {own}
+        ends = (own[-length:] for length in range(1, len(own)))
+        end = next((end for end in ends if all(one[-len(end) :] != end for one in others)), own)
+        named.append(replace(spec, name=f"{Path(*end)}:{spec.name}") if others else spec)
+    return named
+
+
+def _location_of(spec: PolicySpec) -> tuple[str, ...]:
+    return Path(spec.target.rpartition(":")[0]).parts
 
 
 def kind_of(kinds: Sequence[str]) -> Kind:
@@ -380,16 +337,6 @@ def kind_of(kinds: Sequence[str]) -> Kind:
             f"policies of kind {' and '.join(needed)} cannot be compared in one backtest"
         )
     return Kind(next(iter(needed), Kind.LIQUIDATION))
-
-
-def check_accounts_apply(accounts: int | Path | str, kind: Kind) -> None:
-    """Refuse `accounts` for a kind of policy that uses none.
-
-    Raises:
-        ValueError: this kind works only with the keeper's own funds.
-    """
-    if str(accounts) != "0" and kind is Kind.HEDGING:
-        raise ValueError(f"{kind} policies use your own funds and see no accounts")
 
 
 def with_accounts(spec: PolicySpec, description: Mapping[str, Any], record: Path) -> PolicySpec:
@@ -415,19 +362,11 @@ def _rerun(
     def on_progress(name: str, done: int) -> None:
         progress(name, done, views)
 
-    return [
-        run_blocking(
-            partial(
-                recorded.rerun_policy,
-                spec,
-                record,
-                views,
-                venue,
-                on_progress,
-                entries,
-                between,
-                local.create(spec) if spec in local else None,
+    def rerun(spec: PolicySpec) -> Score:
+        work = partial(recorded.rerun_policy, spec, record, views, venue, on_progress, entries)
+        with local.imports_of(spec):
+            return run_blocking(
+                partial(work, between, local.create(spec) if spec in local else None)
             )
-        )
-        for spec in specs
-    ]
+
+    return [rerun(spec) for spec in specs]

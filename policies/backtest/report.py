@@ -6,6 +6,7 @@ Regret is the best possible profit less the actual one. `Score.places` holds the
 of tasks, such as one market.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from html import escape
 from itertools import chain, cycle
@@ -14,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from keeper.common.formatting import count
 from policies.api import Kind
 from policies.backtest.bonds import AuctionedBid
 from policies.backtest.charts import COLOURS, Chart, Trace, html_of
@@ -268,39 +270,33 @@ figure text{font-size:11px;fill:#555}figure{margin:1.5rem 0}
 figure text{fill:#aaa}}"""
 
 
-def rivals_text(settings: Settings) -> str:
-    """Return the words that name the rivals of a policy that bids."""
-    prize = "duty" if settings.kind is Kind.PROTECTION else "task"
-    rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of each {prize}'s profit"
-    if settings.rivals:
-        rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
-            f"{rival.name} bids {rival.share_ppm / 10_000:g} ± {rival.spread_ppm / 10_000:g} %"
-            for rival in settings.rivals
-        )
-    if settings.against:
-        names = ", ".join(rival.name for rival in settings.against)
-        simulated = f", and {rivals}" if settings.rivals or settings.rival_ppm else ""
-        rivals = f"against {names}{simulated}"
-    return rivals
+def _rivals_text(settings: Settings) -> str:
+    counts = Counter(rival.name for rival in settings.against)
+    names = [f"{count(keepers, 'keeper')} with {name}" for name, keepers in counts.items()]
+    for rival in settings.rivals:
+        spread = f" ± {rival.spread_ppm / 10_000:g}" if rival.spread_ppm else ""
+        names.append(f"{rival.name}, who bids {rival.share_ppm / 10_000:g}{spread} %")
+    return f"against {' and '.join(names)}" if names else "without rivals"
 
 
-def benchmark_text(score: Score, settings: Settings | None) -> str:
-    """Return a sentence that describes the scenario in which the policies ran."""
-    if settings is None:
-        return f"{score.ticks:,} views of a node, against the other keepers' bids"
-    match settings.kind:
-        case Kind.HEDGING:
-            return f"{score.ticks:,} ticks, holdings drift for hours, three venues hedge them"
-        case Kind.DELEVERAGE:
-            return f"{score.ticks:,} ticks, liquidation after {settings.delay} unhealthy ticks"
-        case _:
-            pass
-    rivals = rivals_text(settings)
+def path_text(is_random: bool) -> str:
+    """Return the words for the path inside a candle."""
+    return "a random path in each candle" if is_random else "a path that reveals each candle's low"
+
+
+def world_text(settings: Settings, rivals: str = "") -> str:
+    """Return the words that name a simulated world. `rivals` replaces those for its rivals."""
+    rivals = rivals or _rivals_text(settings)
+    gas = f"the gas of {settings.chain.title()}" if settings.chain else "constant gas"
+    if settings.kind is Kind.HEDGING:
+        return "holdings drift for hours, and three venues hedge them"
+    if settings.kind is Kind.DELEVERAGE:
+        return f"liquidation after {settings.delay} unhealthy ticks"
     if settings.kind is Kind.PROTECTION:
-        return f"{score.ticks:,} ticks, a duty is auctioned for each loan and day, {rivals}"
+        return f"a duty is auctioned for each loan and day, {rivals}; {gas}"
     if settings.bond:
-        return f"{score.ticks:,} ticks, a bond of {settings.bond / bond_value(1):g} ETH, {rivals}"
-    return f"{score.ticks:,} ticks, execution after {settings.delay} ticks, {rivals}"
+        return f"a network with a bond of {settings.bond / bond_value(1):g} ETH, {rivals}; {gas}"
+    return f"loans and perps without a bond, {rivals}; {gas}"
 
 
 def page(
@@ -308,6 +304,7 @@ def page(
     settings: Settings | None,
     record: str,
     remarks: Sequence[str] = (),
+    headline: str = "",
 ) -> str:
     """Return the whole report as one HTML page, with assumptions and notes under the table."""
     firsts = [seeds[0] for seeds in scores]
@@ -330,7 +327,7 @@ def page(
     hashes = ", ".join(f"{escape(first.policy)} {first.decisions_hash}" for first in firsts)
     return document(
         f"Backtest of {record}",
-        f"<h1>Backtest</h1><p>{escape(record)}: {escape(benchmark_text(firsts[0], settings))}."
+        f"<h1>Backtest</h1><p>{escape(headline)}"
         f" Money in USD, times in UTC.</p><table><tr><th></th>{head}</tr>{body}</table>"
         f"<ul>{''.join(f'<li>{escape(remark)}</li>' for remark in remarks)}</ul>{plots}"
         f"<p>Decisions, hashed: {hashes}</p>",

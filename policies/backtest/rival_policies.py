@@ -16,8 +16,6 @@ from policies import api
 from policies.sandbox import worker as sandbox
 from policies.views import ViewFeed
 
-BUILT_IN_RIVAL = "policies.closer:Closer"
-"""The policy that a new keeper runs."""
 MAX_RIVAL_POLICIES = 8
 """Each may be a process beside every backtest's own."""
 MAX_ANSWER = 8 << 20
@@ -37,6 +35,13 @@ class RivalPolicy(msgspec.Struct, frozen=True):
     def is_built_in(self) -> bool:
         """Whether the policy is part of the release."""
         return self.target.startswith("policies.") and ".py:" not in self.target
+
+
+def built_in_rival(policy: str, **config: int) -> RivalPolicy:
+    """Return a built-in policy as a rival, under the name that `--against` takes."""
+    settings = ",".join(f"{name}={value}" for name, value in config.items())
+    name = f"{policy}@{settings}" if settings else policy
+    return RivalPolicy(name, f"policies.{policy}:{policy.title()}", config)
 
 
 class Launch(msgspec.Struct, frozen=True):

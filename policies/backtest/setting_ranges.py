@@ -27,7 +27,11 @@ class SettingRange:
             return rng.choice(self.values)
         if isinstance(self.low, int) and isinstance(self.high, int):
             return rng.randint(self.low, self.high)
-        return min(max(float(f"{rng.uniform(self.low, self.high):.6g}"), self.low), self.high)
+        return self.rounded(rng.uniform(self.low, self.high))
+
+    def rounded(self, value: float) -> float:
+        """Return a value with six digits, within the range."""
+        return min(max(float(f"{value:.6g}"), self.low), self.high)
 
 
 def parse_range(text: str) -> SettingRange:
@@ -69,7 +73,8 @@ def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list
     for choice in choices:
         if not choice.values:
             raise ValueError(
-                f"{choice.name}: a grid needs a step, {choice.low}..{choice.high}..STEP"
+                f"{choice.name}: a grid needs a step, {choice.low}..{choice.high}..STEP; a random"
+                " or a guided search needs none"
             )
     total = 1
     for choice in choices:

@@ -1,336 +1,297 @@
-"""Search for the most profitable settings, on a grid or at random, over seeds and periods.
+"""Search for the most profitable settings, and judge them in worlds that the search did not see.
 
-A sweep runs one backtest for each combination of settings, period and seed. It appends each result
-to OUT.part, so that an interrupted sweep resumes, and finally writes the output file OUT in the
-order of the runs. OUT has the same bytes whether one machine or a cluster wrote it.
+    grid, random or guided settings ─▶ a backtest in each world ─▶ the best ─▶ verdict elsewhere
 
-A run in which the policy fails is a row with its `fault` and without results.
+The best of many settings owes a part of its profit to luck, which does not come again. The verdict
+therefore compares it with the untuned policy in other worlds.
 
-A walk-forward test splits the record into periods (`stretches`), and scores the best settings of
-each period on the next.
+The output file has the same bytes whether one machine or a cluster wrote it. A run in which the
+policy fails is a row with its `fault` and without results.
 """
 
-import hashlib
-import itertools
-import json
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from statistics import mean
+from tempfile import TemporaryDirectory
 from typing import Any
 
-import msgspec
-
 from policies.api import Kind
-from policies.backtest import sweep_noise
+from policies.backtest import notebook
 from policies.backtest.assumptions import too_slow
+from policies.backtest.guided_search import GuidedSearch
 from policies.backtest.in_process import LocalPolicies
-from policies.backtest.notebook import (
-    check_accounts_apply,
-    check_recorded,
-    description_of,
-    kind_of,
-    resolve_policy,
-    with_accounts,
-    with_rival_policies,
-)
-from policies.backtest.notebook import (
-    run as backtest,
+from policies.backtest.judge import (
+    RANKED_KINDS,
+    Description,
+    Runner,
+    Worlds,
+    judge,
+    seeds_of,
+    write_worlds,
 )
 from policies.backtest.parallel import Run
-from policies.backtest.recorded import is_recorded
-from policies.backtest.rivals import read_rivals
-from policies.backtest.score import Score
+from policies.backtest.routing.runs import count_weeks
 from policies.backtest.setting_ranges import MAX_RUNS, SettingRange, combinations
-from policies.backtest.sweep_results import SCORE_COLUMNS, Row, Sweep
-from policies.backtest.sweep_sources import PriceSource, RecordedSource
+from policies.backtest.sweep_results import Row, Sweep
+from policies.backtest.sweep_runs import SweepRuns
+from policies.backtest.sweep_sources import Periods, SweepSource, of_record, of_worlds
 from policies.backtest.time_range import Moment, needed_prices
 from policies.backtest.trial import Settings
+from policies.backtest.world import MEMBER_POLICY, ON_ORDERS, WorldOptions
 from policies.data import export
-from policies.data.series import ReadOptions
 from policies.data.sources import Opening, as_record
-from policies.records.format import files_in
-from policies.sandbox.discovery import fields_of, source_of
-from policies.sandbox.own_files import files_of
+from policies.sandbox.discovery import fields_of
 from policies.sandbox.process import PolicyFault, PolicySpec
+
+CRASHES, WEEKS = 30, 8
+"""The worlds that a search uses."""
+TEST_WORLDS = 30
+UNSEEN_SEED = 1_000_000
+"""Added to the seed for the verdict's worlds. No search has as many."""
 
 
 def sweep(
-    source: Path | str,
-    policy: str | type[Any],
+    source: Path | str | None,
+    policy: str | PolicySpec | type[Any],
     choices: Mapping[str, Sequence[Any]] | Sequence[SettingRange],
     *,
     draw: int = 0,
+    guided: int = 0,
+    worlds: int = 0,
+    test_worlds: int = TEST_WORLDS,
+    prices: Sequence[Path | str] | Path | str = (),
+    test: Sequence[Path | str] | Path | str = (),
     seeds: int = 1,
     stretches: int = 1,
-    rivals: str = "one",
-    against: Sequence[str] | str = (),
-    settings: Settings | None = None,
-    opening: Opening | None = None,
-    how: ReadOptions | None = None,
-    data: Path | str = "",
-    accounts: int | Path | str = 0,
-    random_path: bool = False,
+    start: Moment = None,
+    end: Moment = None,
+    desk: str = "",
     out: Path | str | None = None,
     on: str = "",
     at_once: int = 0,
     progress: Callable[[int, int], None] = lambda _done, _all: None,
-    start: Moment = None,
-    end: Moment = None,
-    test: Sequence[Path | str] | Path | str = (),
-    desk: str = "",
-    noise_draws: int = 0,
+    against: Sequence[str] | str = (),
+    settings: Settings | None = None,
+    world: WorldOptions | None = None,
+    **changes: Any,
 ) -> Sweep:
-    """Run a policy with many settings and return what each earned.
+    """Run a policy with many settings, and return what each earned and the verdict on the best.
 
     Args:
-        source: a record, a price file, or a built-in scenario such as `sample`.
+        source: None for the worlds of `compare`; or one record, price file or named day.
         policy: a name, `module:Class` or `file.py:Class`; or a class, which runs in this process.
         choices: the values of each setting.
         draw: the number of random combinations; 0: all combinations.
-        seeds: runs per combination, with other bids of the rivals.
-        stretches: the number of equal periods of the record, each run separately.
-        rivals: `one` fixed bidder, a `crowd` of three that vary, or a JSON file.
-        against: names of liquidation policies that also bid. The rewards then count in the ranking.
-        settings: the simulator's settings.
-        opening: the number of accounts, their seed and the tick length for a price file.
-        how: resolves ambiguities of a price file.
-        data: the folder with the files of real days; empty: the current one.
-        accounts: a number of random accounts, or a file of accounts; 0: the source's.
-        random_path: draw the path inside each candle from the settings' seed.
+        guided: the number of trials that Optuna chooses instead.
+        worlds: the number of worlds to search on; 0: 30 crashes, 8 weeks, or half a file's weeks.
+        test_worlds: the number of other worlds for the verdict; 0: no verdict.
+        prices: price files or named days whose crashes replace the invented ones in the search.
+        test: the same for the verdict. With a source, the best settings are backtested on each.
+        seeds: with a source, the runs per combination, with other bids of the rivals.
+        stretches: with a source, the number of its equal periods, each run separately.
+        start: the first time of the source to search on.
+        end: the time at which the search stops. The best settings are then tested on the rest.
+        desk: a venue in a node's record; empty: the network's own tasks.
         out: a .csv or .parquet file for the rows, which also lets the sweep resume.
         on: the address of a Ray cluster, or `ray` to start one here.
         at_once: processes on this machine; 0: one per core.
-        progress: receives (runs done, total runs).
-        start: the first time of the source to search on.
-        end: the time at which the search stops. The best settings are then tested on the rest.
-        test: other sources on which the best settings are tested, beside the built-in policy.
-        desk: a venue in a node's record; empty: the network's own tasks.
-        noise_draws: the draws of other accounts on which the best two settings are run again.
+        progress: receives (runs done, total runs) of the search, and then of the verdict.
+        against: the rival policies, instead of the default ones.
+        settings: the simulator's settings.
+        world: the options of the world; by default, a new network.
+        changes: single fields of `WorldOptions`.
 
     Raises:
         LookupError: there is no such policy, or it has no such setting.
         OSError: a file cannot be read or written.
         PolicyFault: the policy failed with every combination of settings.
         RecordError: the record is damaged.
-        ValueError: there are no choices, or too many, or more periods than ticks.
+        ValueError: there are no choices, or too many, or an option is invalid.
     """
-    if seeds < 1 or stretches < 1:
-        raise ValueError(f"seeds and stretches must be at least 1, not {seeds} and {stretches}")
-    sweep_noise.check_draws(noise_draws)
-    ranges = (
-        [SettingRange(name, tuple(values)) for name, values in choices.items()]
-        if isinstance(choices, Mapping)
-        else list(choices)
-    )
+    options = notebook.world_of(world, against, settings, changes)
+    prices, tests = notebook.listed(prices), notebook.listed(test)
+    if source is None and (seeds, stretches, start or end or desk or "") != (1, 1, ""):
+        raise ValueError("--seeds, --walk-forward, --from, --to and --venue need a file or a day")
+    if source is not None and (worlds or prices):
+        raise ValueError(f"{source} is one world; omit it, or --worlds and --prices")
+    if guided < 0 or (guided and draw):
+        raise ValueError("a search is either random or guided, with at least one trial")
     path = None if out is None else Path(out)
     if path is not None:
         export.check_path(path)
-    local = LocalPolicies()
-    spec = named = resolve_policy(policy, local, False, on)
-    description = description_of(spec, local)
-    tests = [test] if isinstance(test, str | Path) else list(test)
-    for other in tests:  # a wrong name must not waste the search
-        with as_record(other, how, Opening(accounts=1, step_s=3_600), data):
-            pass
+    runner = Runner(LocalPolicies(), on, at_once)
+    spec = notebook.resolve_policy(policy, runner.local, False, on)
+    description = notebook.description_of(spec, runner.local)
+    kind = notebook.kind_of([description["kind"]])
+    ranges = _ranges_of(choices, spec, description)
+    search = GuidedSearch(ranges, options.settings.seed) if guided else None
+    configs = [] if search else combinations(ranges, draw, options.settings.seed)
+    seen, unseen = _seeds_of(options, kind, worlds, test_worlds)
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(TemporaryDirectory(prefix="flowkeeper-")))
+        if source is None:
+            drawn = write_worlds(options, kind, seen, prices, folder)
+            searched = of_worlds(drawn, spec, description, runner)
+        else:
+            for other in tests:  # a wrong name must not waste the search
+                with as_record(other, options.how, Opening(1, step_s=3_600), options.data):
+                    pass
+            needed = needed_prices(start, end, [description], options.rival_names)
+            record = stack.enter_context(options.as_record(source, needed))
+            with_accounts = notebook.with_accounts(spec, description, record)
+            run = Run(with_accounts, Settings(kind=kind), str(record))
+            periods = Periods(start, end, stretches, seeds)
+            searched = of_record(run, Path(source).name, desk, options, periods, runner)
+        others: Worlds | None = None
+        if unseen and kind in RANKED_KINDS:
+            test_prices = tests if source is None else ()
+            is_invented = bool(source or prices) and not test_prices
+            test_options = _for_invented(options, searched) if is_invented else options
+            others = write_worlds(test_options, kind, unseen, test_prices, folder)
+        total = (guided or len(configs)) * len(searched.cases)
+        if total > MAX_RUNS:
+            raise ValueError(f"more than {MAX_RUNS:,} runs; use fewer settings, worlds or seeds")
+        # A class has no file to hash, so its sweep cannot resume.
+        saved_beside = None if spec in runner.local else path
+        runs = SweepRuns(searched, saved_beside, lambda done: progress(done, total))
+        if search:
+            search.run(guided, runs.profits_of)
+        else:
+            runs.profits_of(configs)
+        result = _result_of(runs, searched, ranges, spec, path)
+        kept = {name: value for name, value in spec.config.items() if name not in result.names}
+        untuned = replace(spec, config=kept)
+        if others is not None:
+            result = _with_verdict(result, untuned, description, others, runner, progress)
+        runs.close()
+    if source is None:
+        return result
+    rests: list[tuple[Path | str, Moment]] = [(source, end)] if end and searched.has_rest else []
+    rests += ((other, None) for other in tests)
+    tested = policy if isinstance(policy, type) else untuned
+    return _with_held_out(result, tested, rests, seeds, desk, options)
+
+
+def _ranges_of(
+    choices: Mapping[str, Sequence[Any]] | Sequence[SettingRange],
+    spec: PolicySpec,
+    description: Description,
+) -> list[SettingRange]:
+    if isinstance(choices, Mapping):
+        choices = [SettingRange(name, tuple(values)) for name, values in choices.items()]
     known = fields_of(description["schema"])
-    for choice in ranges:
+    for choice in choices:
         if choice.name not in known:
             raise LookupError(
                 f"{spec.name} has no setting {choice.name!r} (known: {', '.join(known)})"
             )
-    run_settings = settings or Settings()
-    run_settings = msgspec.structs.replace(
-        run_settings,
-        rivals=run_settings.rivals or read_rivals(rivals),
-        kind=kind_of([description["kind"]]),
-    )
-    run_settings = with_rival_policies(run_settings, against, run_settings.kind)
-    configs = combinations(ranges, draw, run_settings.seed)
-    if len(configs) * seeds * stretches > MAX_RUNS:
-        raise ValueError(f"more than {MAX_RUNS:,} runs; use fewer settings, seeds or stretches")
-    check_accounts_apply(accounts, run_settings.kind)
-    path_seed = run_settings.seed if random_path else None
-    needed = needed_prices(start, end, [description], (one.target for one in run_settings.against))
-    with as_record(source, how, opening, data, accounts, path_seed, needed) as record:
-        searched: PriceSource | RecordedSource
-        if is_recorded(record):
-            check_recorded(str(source), settings or Settings(), against)
-            if on or seeds > 1:
-                raise ValueError(f"{source} is a node's record; omit --on and --seeds")
-            searched = RecordedSource(record, run_settings, (start, end), desk)
-        else:
-            searched = PriceSource(record, run_settings, (start, end), on, at_once)
-        ranged = searched.settings
-        ticks = searched.ticks
-        if stretches > max(ticks, 1):
-            raise ValueError(f"{source}: cannot split {ticks:,} ticks into {stretches:,} periods")
-        spec = with_accounts(spec, description, record)
-        ticks_per_period = ticks // stretches
-        plans: list[tuple[Row, Run]] = []
-        for config, stretch, seed in itertools.product(configs, range(stretches), range(seeds)):
-            plan_settings = msgspec.structs.replace(ranged, seed=run_settings.seed + seed)
-            if stretches > 1:
-                plan_settings = msgspec.structs.replace(
-                    plan_settings,
-                    first=ranged.first + stretch * ticks_per_period,
-                    ticks=ticks_per_period,
-                )
-            row = {"run": len(plans), **config, "stretch": stretch, "seed": plan_settings.seed}
-            plans.append((row, Run(replace(spec, config={**spec.config, **config}), plan_settings)))
-        # A class has no file to hash, so its sweep cannot resume.
-        digest = "" if spec in local else _digest(record, spec.target, plans, desk)
-        saved = _SavedRows(path if digest else None, digest)
-        remaining = [at for at in range(len(plans)) if at not in saved.rows]
+    return list(choices)
 
-        slow: dict[str, Score] = {}
 
-        def save_score(run_index: int, result: Score | PolicyFault) -> None:
-            at = remaining[run_index]
-            if isinstance(result, Score) and too_slow([result]):
-                slow[result.policy] = result
-            saved.add(at, plans[at][0] | _columns_of(result))
-            progress(len(saved.rows), len(plans))
-
-        progress(len(saved.rows), len(plans))
-        if remaining:
-            searched.run([plans[at][1] for at in remaining], local, save_score)
-        rows = tuple(saved.rows[at] for at in range(len(plans)))
-        if path is not None:
-            export.save(export.columns_of(rows), path)
-        has_rewards = against or run_settings.bond or isinstance(searched, RecordedSource)
-        result = Sweep(
-            rows,
-            tuple(choice.name for choice in ranges),
-            searched.assumptions,
-            searched.notes,
-            caveats=(*searched.caveats, *too_slow(list(slow.values()))),
-            goal="total" if has_rewards else "net",
-            limits=searched.limits,
-            kind=run_settings.kind,
-            settings=run_settings if isinstance(searched, PriceSource) else None,
+def _seeds_of(
+    options: WorldOptions, kind: Kind, worlds: int, test_worlds: int
+) -> tuple[range, range]:
+    """Return the seeds of the search's worlds and of the verdict's. A file's are its weeks."""
+    first = abs(options.settings.seed)
+    last_week = count_weeks(options.orders, options.how) if kind in ON_ORDERS else None
+    if last_week is None:
+        seen = seeds_of(first, worlds or (WEEKS if kind in ON_ORDERS else CRASHES))
+        return seen, seeds_of(UNSEEN_SEED + first, test_worlds) if test_worlds else range(0)
+    seen = seeds_of(first, worlds or max(1, (last_week + 1 - first) // 2))
+    if test_worlds and seen.stop > last_week:
+        raise ValueError(
+            f"the file ends with week {last_week}, which leaves none for the verdict; give more"
+            " orders or fewer --worlds"
         )
-        noise = sweep_noise.ONE_RECORD
-        if isinstance(searched, PriceSource):
-            done = itertools.count(len(plans) + 1)
-            noise = sweep_noise.measure_noise(
-                _best_two(result, spec),
-                searched,
-                record,
-                range(abs(run_settings.seed), abs(run_settings.seed) + noise_draws),
-                result.goal,
-                local,
-                on_run=lambda: progress(next(done), len(plans) + 2 * noise_draws),
-            )
-    saved.close()
-    if not result.best():
-        first_failure = result.failed()[0]
-        values = _text_of(result.settings_of(first_failure))
-        raise PolicyFault("every setting failed", f"with {values}: {first_failure['fault']}")
-    best = result.settings_of(result.best()[0])
-    profits = [row[result.goal] for row in result.best()]
-    if 1 < profits.count(profits[0]) < len(profits):
-        ties = f"The first {profits.count(profits[0])} rows earned exactly the same."
-        noise = replace(noise, sentence=f"{ties} {noise.sentence}")
-    result = replace(result, noise=noise, policy=replace(named, config={**named.config, **best}))
-    built_in = "closer" if run_settings.kind is Kind.LIQUIDATION else run_settings.kind.value
+    return seen, seeds_of(seen.stop, test_worlds) if test_worlds else range(0)
 
-    assumed = list(result.assumptions)
-    unswept = replace(named, config={k: v for k, v in named.config.items() if k not in best})
 
-    def tested_on(other: Path | str, since: Moment = None) -> Row:
-        row = {
-            "source": Path(other).name + (f" from {since}" if since else ""),
-            "built_in": built_in,
-        }
+def _for_invented(options: WorldOptions, searched: SweepSource) -> WorldOptions:
+    """Return the options for invented crashes, which lack the markets of a user's accounts."""
+    settings = searched.settings
+    has_no_bond = settings is not None and settings.kind is Kind.LIQUIDATION and not settings.bond
+    accounts = options.accounts if str(options.accounts).isdecimal() else 0
+    return replace(options, accounts=accounts, unlimited_bond=has_no_bond or options.unlimited_bond)
+
+
+def _result_of(
+    runs: SweepRuns,
+    source: SweepSource,
+    ranges: Sequence[SettingRange],
+    spec: PolicySpec,
+    out: Path | None,
+) -> Sweep:
+    """Write the rows, and return them with the policy that has the best settings."""
+    if out is not None:
+        export.save(export.columns_of(runs.rows), out)
+    result = Sweep(
+        rows=runs.rows,
+        names=tuple(choice.name for choice in ranges),
+        headline=source.headline,
+        remarks=(*source.remarks, *too_slow(list(runs.slow.values()))),
+        goal=source.goal,
+        kind=source.cases[0][1].settings.kind,
+    )
+    if not (ranking := result.best()):
+        runs.close()
+        failure = result.failed()[0]
+        values = ", ".join(f"{name}={failure[name]}" for name in result.names)
+        raise PolicyFault("every setting failed", f"with {values}: {failure['fault']}")
+    best = {**spec.config, **result.settings_of(ranking[0])}
+    return replace(result, policy=replace(spec, config=best))
+
+
+def _with_verdict(
+    result: Sweep,
+    untuned: PolicySpec,
+    description: Description,
+    worlds: Worlds,
+    runner: Runner,
+    progress: Callable[[int, int], None],
+) -> Sweep:
+    assert result.policy is not None
+    name = untuned.name.partition("@")[0]
+    pair = replace(result.policy, name=f"tuned {name}"), replace(untuned, name=f"untuned {name}")
+    try:
+        verdict = judge(worlds, [(one, description) for one in pair], runner, progress)
+    except PolicyFault as fault:  # the search's results must not be lost
+        return replace(result, no_verdict=f"There is no verdict: {fault}")
+    return replace(result, verdict=verdict)
+
+
+def _with_held_out(
+    result: Sweep,
+    untuned: PolicySpec | type[Any],
+    periods: Sequence[tuple[Path | str, Moment]],
+    seeds: int,
+    desk: str,
+    options: WorldOptions,
+) -> Sweep:
+    """Backtest the best settings beside the built-in policy, on sources from some times on."""
+    built_in = MEMBER_POLICY if result.kind is Kind.LIQUIDATION else result.kind.value
+    best, rows = result.settings_of(result.best()[0]), []
+    for source, since in periods:
+        name = Path(source).name + (f" from {since}" if since else "")
+        row: Row = {"source": name, "built_in": built_in}
+        rows.append(row)
         try:
-            tested = backtest(
-                other, policy if isinstance(policy, type) else unswept, built_in, config=best,
-                seeds=seeds, settings=run_settings, how=how, opening=opening, data=data,
-                accounts=accounts, random_path=random_path, start=since, desk=desk,
-            )  # fmt: skip
+            tested = notebook.run(
+                source,
+                untuned,
+                built_in,
+                config=best,
+                seeds=seeds,
+                start=since,
+                desk=desk,
+                world=options,
+            )
         except PolicyFault as fault:  # the search's results must not be lost
-            return row | {"fault": str(fault)}
-        if (tested.settings is None) != isinstance(searched, RecordedSource):
-            sentences = (*tested.assumptions, *tested.limits)
-            assumed.extend(f"{row['source']}: {sentence}" for sentence in sentences)
-        return row | {
-            prefix + column: round(mean(getattr(score, column) for score in runs))
-            for prefix, runs in zip(("", "built_in_"), tested.scores, strict=True)
-            for column in ("net", "total")
-        }
-
-    held_out = [
-        *([tested_on(source, end)] if end and searched.has_rest else []),
-        *map(tested_on, tests),
-    ]
-    return replace(result, held_out=tuple(held_out), assumptions=tuple(assumed))
-
-
-def _text_of(config: Row) -> str:
-    return ", ".join(f"{name}={value}" for name, value in config.items())
-
-
-def _best_two(result: Sweep, spec: PolicySpec) -> dict[str, PolicySpec]:
-    """Return the best settings and the first that earned less, if there are any, by name."""
-    by_profit = {row[result.goal]: row for row in reversed(result.best())}
-    configs = (result.settings_of(by_profit[profit]) for profit in sorted(by_profit)[:-3:-1])
-    return {_text_of(one): replace(spec, config={**spec.config, **one}) for one in configs}
-
-
-def _columns_of(result: Score | PolicyFault) -> Row:
-    if isinstance(result, PolicyFault):
-        return {**dict.fromkeys(SCORE_COLUMNS), "fault": str(result)}
-    return {**{name: getattr(result, name) for name in SCORE_COLUMNS}, "fault": ""}
-
-
-def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]], desk: str = "") -> str:
-    """Return a hash of the record, the code and the runs, which must match to resume a sweep."""
-    digest = hashlib.blake2b(digest_size=16)
-    digest.update(desk.encode())
-    for path in files_in(record):
-        with path.open("rb") as file:
-            digest.update(hashlib.file_digest(file, "blake2b").digest())
-    code = sorted(Path(__file__).parents[1].rglob("*.py"))
-    for one in (target, *(rival.target for rival in plans[0][1].settings.against)):
-        digest.update(one.encode())
-        if source := source_of(one):
-            code += sorted(source.parent.glob("*.py"))
-        code += files_of(one).values() if ".py:" in one else ()
-    for path in dict.fromkeys(code):
-        digest.update(path.read_bytes())
-    for _, run in plans:
-        digest.update(msgspec.json.encode((run.policy.config, run.settings)))
-    return digest.hexdigest()
-
-
-class _SavedRows:
-    """The finished rows, saved beside the output file until the sweep is complete."""
-
-    def __init__(self, out: Path | None, digest: str) -> None:
-        self.rows: dict[int, Row] = {}
-        self._path = None if out is None else out.with_name(out.name + ".part")
-        if self._path is None:
-            return
-        lines = self._path.read_text("utf-8").splitlines() if self._path.exists() else []
-        if lines and lines[0] == digest:
-            for line in lines[1:]:
-                try:
-                    row = json.loads(line)
-                except ValueError:  # the last line of a process that was killed
-                    break
-                self.rows[row["run"]] = row
-        text = "".join(json.dumps(row) + "\n" for row in self.rows.values())
-        self._path.write_text(f"{digest}\n{text}", encoding="utf-8")
-
-    def add(self, at: int, row: Row) -> None:
-        """Keep a row."""
-        self.rows[at] = row
-        if self._path is not None:
-            with self._path.open("a", encoding="utf-8") as file:
-                file.write(json.dumps(row) + "\n")
-
-    def close(self) -> None:
-        """Delete the .part file, once the result is written."""
-        if self._path is not None:
-            self._path.unlink(missing_ok=True)
+            row["fault"] = str(fault)
+            continue
+        row["world"] = tested.headline
+        for prefix, scores in zip(("", "built_in_"), tested.scores, strict=True):
+            for column in ("net", "total"):
+                row[prefix + column] = round(mean(getattr(score, column) for score in scores))
+    return replace(result, held_out=tuple(rows))

@@ -14,10 +14,6 @@ GOALS = {"net": "net profit", "total": "net profit with rewards"}
 """The label of each column that may rank the settings."""
 HELD_OUT_TITLE = "the best settings on prices that they were not chosen on"
 FAILED_TITLE = "settings with which the policy failed"
-NOT_HELD_OUT = (
-    "The best settings were chosen on the prices that they are scored on, so expect less."
-    " --test DAY or --to TIME scores them on others."
-)
 
 
 def held_out_table(held_out: Rows, goal: str) -> list[tuple[str, ...]]:
@@ -45,7 +41,7 @@ def page(
     held_out: Rows,
     goal: str,
     failed: Rows,
-    caveats: Sequence[str],
+    remarks: Sequence[str],
 ) -> str:
     """Return the page of a sweep. `ranking` has one row per combination, the best first."""
     best = [
@@ -55,10 +51,9 @@ def page(
             for row in ranking[:SHOWN_ROWS]
         ),
     ]
-    body = f"<p>{NOT_HELD_OUT}</p>"
+    body = "".join(f"<p>{escape(remark)}</p>" for remark in remarks)
     if held_out:
-        body = f"<p>These are {HELD_OUT_TITLE}.</p>{html_table(held_out_table(held_out, goal))}"
-    body += "".join(f"<p>{escape(caveat)}</p>" for caveat in caveats)
+        body += f"<p>These are {HELD_OUT_TITLE}.</p>{html_table(held_out_table(held_out, goal))}"
     body += html_of([_chart(name, ranking, goal) for name in names]) + html_table(best)
     if failed:
         body += f"<p>These are {FAILED_TITLE}.</p>"

@@ -8,9 +8,8 @@ from typing import Any
 import tomlkit
 
 from policies.api import Kind
-from policies.backtest import report, sweep_noise, sweep_report
-from policies.backtest.sweep_noise import NoiseTest
-from policies.backtest.trial import Settings
+from policies.backtest import report, sweep_report
+from policies.backtest.comparison import PolicyComparison
 from policies.data import export
 from policies.data.export import Columns
 from policies.sandbox.process import PolicySpec
@@ -36,32 +35,31 @@ class Sweep:
     rows: tuple[Row, ...]
     names: tuple[str, ...]
     """The settings that vary."""
-    assumptions: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()
-    """Corrections to the prices and accounts, and warnings about them."""
-    held_out: tuple[Row, ...] = ()
-    """For each period that was not searched: the `net` of the best settings, and `built_in_net`."""
-    caveats: tuple[str, ...] = ()
-    """Why the auctions may be easier than live ones."""
+    headline: str = ""
+    """The line that names the worlds of the search."""
+    remarks: tuple[str, ...] = ()
+    """The backtests' assumptions and limits, and the corrections to their input."""
     goal: str = "net"
     """The ranking's key: `net`, or `total` with a bond, rival policies or a node's record."""
-    limits: tuple[str, ...] = ()
-    """Sentences on the backtests' omissions, such as a scarce bond."""
-    noise: NoiseTest = sweep_noise.NOT_TESTED
-    """Whether the best settings stay ahead of the next best with other accounts."""
+    kind: Kind = Kind.LIQUIDATION
     policy: PolicySpec | None = None
     """The policy with the best settings."""
-    kind: Kind = Kind.LIQUIDATION
-    settings: Settings | None = None
-    """The simulator's settings, or None for a node's record."""
+    held_out: tuple[Row, ...] = ()
+    """For each period that was not searched: the `net` of the best settings, and `built_in_net`."""
+    verdict: PolicyComparison | None = None
+    """The best settings against the untuned policy, in worlds that the search did not use."""
+    no_verdict: str = "The best settings were not judged in other worlds, so expect less of them."
 
     @property
-    def rivals(self) -> str:
-        """The other bidders in the auctions; empty if there were none."""
-        if self.settings is None:
-            return "against the other keepers' bids"
-        bids = self.kind in (Kind.LIQUIDATION, Kind.PROTECTION)
-        return report.rivals_text(self.settings) if bids else ""
+    def conclusion(self) -> tuple[str, ...]:
+        """The sentences that end a sweep: a tie at the top, the verdict's worlds, the verdict."""
+        profits = [row[self.goal] for row in self.best()]
+        tied = profits.count(profits[0])
+        ties = [f"The first {tied} rows earned exactly the same."] if tied > 1 else []
+        if self.verdict is None:
+            return (*ties, self.no_verdict)
+        worlds = f"The verdict's worlds, which the search did not see: {self.verdict.headline}"
+        return (*ties, worlds, self.verdict.sentence)
 
     def toml(self) -> str:
         """Return the best settings as the lines for `keeper.toml`."""
@@ -69,9 +67,25 @@ class Sweep:
         values = {name: value for name, value in config.items() if value is not None}
         return tomlkit.dumps({"policy": {self.kind.value: values}}).strip()
 
+    def as_json(self, top: int) -> dict[str, Any]:
+        """Return the `top` best settings and the verdict as plain data; money in µUSD."""
+        return {
+            "world": self.headline,
+            "runs": len(self.rows),
+            "goal": self.goal,
+            "best": self.best()[:top],
+            "failed": self.failed(),
+            "forward": self.forward(),
+            "held_out": self.held_out,
+            "remarks": self.remarks,
+            "toml": self.toml(),
+            "verdict": self.verdict and self.verdict.as_json(),
+            "conclusion": self.conclusion,
+        }
+
     def page(self) -> str:
         """Return a page with the profit over each setting, which loads nothing."""
-        remarks = (self.noise.sentence, *self.caveats)
+        remarks = (self.headline, *self.conclusion)
         return sweep_report.page(
             self.names, self.best(), self.held_out, self.goal, self.failed(), remarks
         )

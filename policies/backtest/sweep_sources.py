@@ -1,130 +1,181 @@
-"""Run the backtests of a sweep on simulated prices or on a node's record.
+"""What a sweep runs each combination of settings on: many worlds, prices, or a node's record.
 
 A run's settings select its period by `first` and `ticks`. On a node's record, they count views.
 """
 
 import math
-from bdb import BdbQuit
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
+from itertools import chain, product
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from policies.backtest import recorded
+from policies.backtest import notebook, recorded
 from policies.backtest.assumptions import assumptions_of, caveats_of, limits_of
-from policies.backtest.in_process import LocalPolicies
-from policies.backtest.parallel import Run, run_local, run_on_cluster
+from policies.backtest.judge import Description, Runner, Worlds, score_or_fault
+from policies.backtest.parallel import Run
 from policies.backtest.runner import OnResult, count_ticks
 from policies.backtest.score import Score
+from policies.backtest.setting_ranges import MAX_RUNS
 from policies.backtest.time_range import Moment, range_ms, within
 from policies.backtest.trial import Settings
+from policies.backtest.world import ON_ORDERS, WorldOptions
 from policies.data.sources import notes_in
-from policies.records.format import RecordError, views_of
-from policies.sandbox.process import PolicyFault
+from policies.records.format import views_of
+from policies.sandbox.process import PolicySpec
 from policies.sandbox.session import run_blocking
 from policies.views import DEFINITIONS
 
 
-class PriceSource:
-    """A range of a record of prices. `has_rest` is whether prices follow it."""
+@dataclass(frozen=True, slots=True)
+class SweepSource:
+    """The backtests of one combination of settings, and how to run them."""
 
-    def __init__(
-        self,
-        record: Path,
-        settings: Settings,
-        between: tuple[Moment, Moment],
-        cluster: str,
-        processes: int,
-    ) -> None:
-        self._record = record
-        self._cluster = cluster
-        self._processes = processes
-        self.assumptions = assumptions_of(record, settings)
-        self.limits = limits_of(settings)
-        self.notes = notes_in(record)
-        self.caveats = caveats_of(settings)
-        self.settings = within(record, settings, *between)
-        first = self.settings.first
-        all_ticks = count_ticks(record)
-        self.ticks = self.settings.ticks or all_ticks - first
-        self.has_rest = first + bool(first) + self.ticks < all_ticks
+    cases: Sequence[tuple[int, Run]]
+    """Each run with the number of its period."""
+    run: Callable[[Sequence[Run], OnResult], None]
+    headline: str
+    remarks: Sequence[str]
+    """A node's record adds what it lacks while it runs."""
+    settings: Settings | None
+    """The simulator's settings, or None for a node's record."""
+    has_rest: bool = False
+    """Whether prices follow those of the search."""
 
-    def run(self, runs: Sequence[Run], local: LocalPolicies, on_result: OnResult) -> None:
-        """Run backtests of one policy in parallel, and keep only their scores."""
-        ticks = runs[0].settings.ticks or self.ticks
-        if self._cluster:
-            run_on_cluster(self._cluster, runs, self._record, ticks, on_result)
-        elif runs[0].policy in local:
-            for at, run in enumerate(runs):
-                backtest = partial(local.run, run, self._record, ticks, closes=False)
-                on_result(at, score_or_fault(backtest))
-        else:
-            work = partial(run_local, runs, self._record, ticks, on_result)
-            run_blocking(partial(work, max_processes=self._processes, closes=False))
+    @property
+    def goal(self) -> str:
+        """The field of a score that ranks settings. Rewards count where real rivals share them."""
+        if (settings := self.settings) is None:
+            return "total"
+        has_rewards = settings.kind not in ON_ORDERS and (settings.against or settings.bond)
+        return "total" if has_rewards else "net"
 
 
-class RecordedSource:
-    """A range of a node's record, as far as it was written when the sweep began.
+@dataclass(frozen=True, slots=True)
+class Periods:
+    """The range of one source, the number of its equal parts, and the runs of each part."""
+
+    start: Moment
+    end: Moment
+    stretches: int
+    seeds: int
+
+    def cases_of(self, run: Run, ticks: int) -> list[tuple[int, Run]]:
+        """Return the runs that divide one run over so many ticks.
+
+        Raises:
+            ValueError: a number is below 1, or the ticks are too few.
+        """
+        if self.seeds < 1 or self.stretches < 1:
+            raise ValueError(
+                f"seeds and stretches must be at least 1, not {self.seeds} and {self.stretches}"
+            )
+        if self.stretches > max(ticks, 1):
+            raise ValueError(f"cannot split {ticks:,} ticks into {self.stretches:,} periods")
+        if self.seeds * self.stretches > MAX_RUNS:
+            raise ValueError(f"more than {MAX_RUNS:,} runs; use fewer seeds or stretches")
+        length, cases = ticks // self.stretches, []
+        for stretch, seed in product(range(self.stretches), range(self.seeds)):
+            settings = replace(run.settings, seed=run.settings.seed + seed)
+            if self.stretches > 1:
+                settings = replace(settings, first=settings.first + stretch * length, ticks=length)
+            cases.append((stretch, replace(run, settings=settings)))
+        return cases
+
+
+def of_worlds(
+    worlds: Worlds, spec: PolicySpec, description: Description, runner: Runner
+) -> SweepSource:
+    """Return the source that plays all worlds."""
+    runs = worlds.runs_of(spec, description)
+    cases = [(0, run) for run in runs]
+    return SweepSource(cases, runner.run, worlds.headline, worlds.remarks, runs[0].settings)
+
+
+def of_record(
+    run: Run, name: str, venue: str, options: WorldOptions, periods: Periods, runner: Runner
+) -> SweepSource:
+    """Return the source that plays a run's record, which a node wrote or which holds prices."""
+    if not recorded.is_recorded(Path(run.record)):
+        return _of_prices(run, name, options, periods, runner)
+    options.check_recorded(name)
+    return _of_node(run, name, venue, periods, runner)
+
+
+def _of_prices(
+    run: Run, name: str, options: WorldOptions, periods: Periods, runner: Runner
+) -> SweepSource:
+    """Return the source that plays a run's record of prices.
+
+    Raises:
+        ValueError: an option is invalid, or the range is empty.
+    """
+    record = Path(run.record)
+    settings = options.settings_for(run.settings.kind, record)
+    settings = within(record, settings, periods.start, periods.end)
+    all_ticks = count_ticks(record)
+    ticks = settings.ticks or all_ticks - settings.first
+    remarks = assumptions_of(record, settings), limits_of(settings), caveats_of(settings)
+    return SweepSource(
+        cases=periods.cases_of(replace(run, settings=settings), ticks),
+        run=runner.run,
+        headline=notebook.headline_of(name, record, ticks, settings),
+        remarks=(*chain(*remarks), *notes_in(record)),
+        settings=settings,
+        has_rest=settings.first + bool(settings.first) + ticks < all_ticks,
+    )
+
+
+def _of_node(run: Run, name: str, venue: str, periods: Periods, runner: Runner) -> SweepSource:
+    """Return the source that plays a node's record, as far as it is written now.
 
     Raises:
         RecordError: the record is damaged, or has no views for this kind of policy.
         ValueError: a record cannot judge this kind, or the range is empty.
     """
+    if runner.cluster or periods.seeds > 1:
+        raise ValueError(f"{name} is a node's record; omit --on and --seeds")
+    record, venue = Path(run.record), venue or DEFINITIONS[run.settings.kind].label
+    if reason := recorded.why_not_judged(venue):
+        raise ValueError(reason)
+    views, entries = recorded.length_of(record, venue)
+    every_time = sorted(view.now_ms for view in views_of(record, venue))
+    times = (*dict.fromkeys(every_time[:views]), math.inf)
+    first, last = (bisect_left(times, at_ms) for at_ms in range_ms(periods.start, periods.end))
+    if first == last:
+        raise ValueError(f"{record}: has no views in this range of time")
+    remarks = list(recorded.limits_of(venue))
 
-    notes: tuple[str, ...] = ()
-
-    def __init__(
-        self, record: Path, settings: Settings, between: tuple[Moment, Moment], venue: str
-    ) -> None:
-        self._record = record
-        self._venue = venue or DEFINITIONS[settings.kind].label
-        if reason := recorded.why_not_judged(self._venue):
-            raise ValueError(reason)
-        views, self._entries = recorded.length_of(record, self._venue)
-        times = sorted(view.now_ms for view in views_of(record, self._venue))
-        self._times = (*dict.fromkeys(times[:views]), math.inf)
-        first, last = (bisect_left(self._times, at_ms) for at_ms in range_ms(*between))
-        if first == last:
-            raise ValueError(f"{record}: has no views in this range of time")
-        self.ticks = last - first
-        self.settings = replace(settings, first=first, ticks=self.ticks)
-        self.has_rest = self._times[last] < math.inf
-        self.assumptions: tuple[str, ...] = ()
-        self.limits = recorded.limits_of(self._venue)
-        self.caveats: tuple[str, ...] = ()
-
-    def run(self, runs: Sequence[Run], local: LocalPolicies, on_result: OnResult) -> None:
-        """Run backtests one after another, and keep the caveats of the first."""
-        for at, run in enumerate(runs):
-            result = score_or_fault(partial(self._backtest, run, local))
-            if isinstance(result, Score):
-                self.caveats = self.caveats or tuple(result.caveats)
-            on_result(at, result)
-
-    def _backtest(self, run: Run, local: LocalPolicies) -> Score:
-        first = run.settings.first
+    def backtest(one: Run) -> Score:
+        settings, local = one.settings, runner.local
         rerun = partial(
             recorded.rerun_policy,
-            run.policy,
-            self._record,
-            views=run.settings.ticks,
-            venue=self._venue,
-            entries=self._entries,
-            between=(self._times[first], self._times[first + run.settings.ticks]),
-            local=local.create(run.policy) if run.policy in local else None,
+            one.policy,
+            record,
+            views=settings.ticks,
+            venue=venue,
+            entries=entries,
+            between=(times[settings.first], times[settings.first + settings.ticks]),
+            local=local.create(one.policy) if one.policy in local else None,
         )
         return run_blocking(rerun)
 
+    def run_all(runs: Sequence[Run], on_result: OnResult) -> None:
+        for at, one in enumerate(runs):
+            result = score_or_fault(partial(backtest, one))
+            if at == 0 and isinstance(result, Score):
+                remarks.extend(text for text in result.caveats if text not in remarks)
+            on_result(at, result)
 
-def score_or_fault(backtest: Callable[[], Score]) -> Score | PolicyFault:
-    """Return a backtest's score, or the exception of its policy as a fault."""
-    try:
-        return backtest()
-    except (RecordError, BdbQuit):
-        raise
-    except PolicyFault as fault:
-        return fault
-    except Exception as error:  # noqa: BLE001  a policy may raise anything
-        return PolicyFault("exception", f"{type(error).__name__}: {error}")
+    ranged = replace(run, settings=replace(run.settings, first=first, ticks=last - first))
+    return SweepSource(
+        cases=periods.cases_of(ranged, last - first),
+        run=run_all,
+        headline=notebook.recorded_headline(name, venue, last - first),
+        remarks=remarks,
+        settings=None,
+        has_rest=times[last] < math.inf,
+    )

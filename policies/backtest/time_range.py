@@ -10,7 +10,7 @@ import msgspec
 
 from policies.backtest.trial import Settings, load
 from policies.data.convert import NeededPrices
-from policies.sandbox.discovery import describe
+from policies.sandbox.discovery import describe, spec_of
 
 Moment = str | date | None
 """A date or a time, also as ISO 8601 text. Without a zone it is in UTC."""
@@ -41,8 +41,8 @@ def _ms(moment: str | date) -> float:
 def needed_prices(
     start: Moment, end: Moment, manifests: Iterable[Mapping[str, Any]], rivals: Iterable[str]
 ) -> NeededPrices:
-    """Return what policies and their rivals' targets need of a price file, to play a range."""
-    described = [*manifests, *(map(describe, rivals) if start else ())]
+    """Return what policies and their rivals need of a price file, to play a range."""
+    described = [*manifests, *(describe(spec_of(name).target) for name in rivals if start)]
     histories = tuple((one["history"], one["history_step_s"]) for one in described)
     return NeededPrices(*range_ms(start, end), histories)
 

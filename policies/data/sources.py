@@ -27,7 +27,6 @@ from policies.records.format import (
     ACCOUNTS_SOURCE_KEY,
     MAGIC,
     NOTES_KEY,
-    PATH_SEED,
     RecordedMarket,
     Viewed,
     entries_in,
@@ -63,7 +62,8 @@ def as_record(
         opening: how its prices become a record.
         data: the folder with the files of real days.
         accounts: how many to open, or a file of accounts; 0: those of `opening` or the record.
-        path_seed: draws the path inside each candle at random; None: the fixed path.
+        path_seed: draws the path inside each candle at random; None: the fixed path. A record
+            has its own.
         needed: the part of a price file to convert; None: all of it.
 
     Raises:
@@ -74,12 +74,6 @@ def as_record(
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
     if day is None and (path.is_dir() or (path.exists() and is_record(path))):
-        # `head_of` returns the header of a record, a dictionary.
-        if path_seed is not None and (path.is_dir() or PATH_SEED not in head_of(path)):
-            raise ValueError(
-                f"{path} already holds its ticks; name the price file instead, or run `keeper"
-                " policy convert` with --path random"
-            )
         if not custom_accounts:
             yield path
             return

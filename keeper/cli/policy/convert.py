@@ -40,7 +40,7 @@ def convert(
     also: Annotated[
         list[Path] | None, typer.Option(help="More files: other markets, or later days; repeat.")
     ] = None,
-    path: PathOption = CandlePath.FIXED,
+    path: PathOption = CandlePath.RANDOM,
     market: MarketOption = "",
     decimal: DecimalOption = None,
     dates: DatesOption = None,

@@ -8,16 +8,12 @@ from pathlib import Path
 from traceback import walk_tb
 from typing import Annotated, Any, Literal, Protocol, TypeVar
 
-import msgspec
 import typer
 from rich.progress import Progress
 
 from keeper.cli.common.output import console
 from keeper.common.errors import ConfigError, LocalError
-from keeper.guard.chain_names import chain_id
-from policies.backtest.costs import CHAINS, GWEI
 from policies.backtest.score import Score
-from policies.backtest.trial import Settings
 from policies.data.series import ReadOptions
 from policies.records.format import RecordError
 from policies.sandbox.discovery import read_settings
@@ -79,7 +75,7 @@ PathOption = Annotated[
     CandlePath,
     typer.Option(
         "--path",
-        help="Inside a candle: fixed (open, low, high, close), or random (drawn from --seed).",
+        help="Inside a candle: random (drawn from --seed), or fixed (open, low, high, close).",
     ),
 ]
 
@@ -89,25 +85,6 @@ ClusterOption = Annotated[
     typer.Option("--on", help="Ray cluster to run on, ray://HOST:10001; `ray` starts one here."),
 ]
 JobsOption = Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one per core.")]
-ChainOption = Annotated[
-    str,
-    typer.Option(help=f"Use realistic gas and price impact of: {', '.join(CHAINS)}."),
-]
-GasOption = Annotated[
-    float, typer.Option(min=0, max=1e6, help="Gas price in a calm market; 0: the chain's.")
-]
-CrashGasOption = Annotated[
-    float, typer.Option(min=0, max=1e6, help="Gas price in a full crash; 0: the chain's.")
-]
-
-
-def with_chain_costs(
-    settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: float
-) -> Settings:
-    """Return the settings with a chain's gas and depth."""
-    chain = next((name for name in CHAINS if chain_id(name) == chain_id(chain) is not None), chain)
-    normal_gas, crash = round(gas_gwei * GWEI), round(crash_gas_gwei * GWEI)
-    return msgspec.structs.replace(settings, chain=chain, gas_wei=normal_gas, crash_gas_wei=crash)
 
 
 def check_page(html: Path | None) -> None:

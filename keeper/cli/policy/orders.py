@@ -47,6 +47,7 @@ HomeOption = Annotated[
 _ONLY_WITH_PRICES = (
     "record", "scenario", "data", "accounts", "market", "crash_gas_gwei", "path", "delay",
     "rival_ppm", "rival_source", "against", "bond", "rival_bond", "no_show_ppm", "seeds", "venue",
+    "unlimited_bond",
 )  # fmt: skip
 
 

@@ -15,9 +15,7 @@ from keeper.common.routing_limits import RoutingLimits
 from policies.api import USD, Kind
 from policies.backtest import notebook
 from policies.backtest.assumptions import too_slow
-from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
-from policies.backtest.judge import CompareRequest, run_all
 from policies.backtest.parallel import Run, run_local
 from policies.backtest.rival_policies import RivalPolicy
 from policies.backtest.routing.flow import OrderFlow, RoutingOptions, SimulatedBridge, read_limits
@@ -168,25 +166,6 @@ class OrderWorlds:
     def outcomes(self, name: str, result: Score | PolicyFault) -> Outcomes:
         """Return a run's net profit in each world, or its fault."""
         return Outcomes(name, _by_week(result, list(self._weeks.values())))
-
-
-def judge(request: CompareRequest) -> PolicyComparison:
-    """Return the comparison of routing or filling policies by their profit in each week."""
-    settings = request.settings
-    of_crashes = request.prices, request.unlimited_bond, request.keep, str(request.accounts) != "0"
-    if any((*of_crashes, settings.bond, settings.rival_bond, settings.rivals)):
-        raise ValueError(
-            f"{request.kind} policies are compared on orders; omit the options for prices,"
-            " accounts and bonds, --rivals and --keep"
-        )
-    worlds = OrderWorlds(request.orders, request.seeds, settings, request.how, request.against)
-    with TemporaryDirectory(prefix="flowkeeper-") as folder:
-        results = run_all(worlds.runs(request.specs, request.kind, Path(folder)), request)
-    outcomes = tuple(map(worlds.outcomes, (spec.name for spec in request.specs), results))
-    scores = [result for result in results if isinstance(result, Score)]
-    caveats = dict.fromkeys(text for score in scores for text in score.caveats)
-    remarks = (*worlds.remarks, *caveats, *too_slow(scores))
-    return PolicyComparison(worlds.worlds, outcomes, "net profit", remarks)
 
 
 def count_weeks(options: RoutingOptions, how: ReadOptions | None = None) -> int | None:
