@@ -49,7 +49,9 @@ def _ether_option(help_text: str) -> Any:
 def _world(
     against: Annotated[
         list[str] | None,
-        typer.Option(help="A rival policy, instead of the default members; repeatable."),
+        typer.Option(
+            help="A rival policy instead of the default ones; repeatable. On orders, also none."
+        ),
     ] = None,
     rival_source: Annotated[
         str,

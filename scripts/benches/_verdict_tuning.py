@@ -1,0 +1,118 @@
+"""Judge tuning on worlds that it did not see: a guided search, and `pacing` against a fixed bid.
+
+Both use the default world, and the tuner and the comparison that users have.
+"""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from statistics import fmean
+from tempfile import TemporaryDirectory
+
+from policies.api import USD, LiquidationPolicy, MarketView, TaskQuote, setting
+from policies.backtest.compare import compare
+from policies.backtest.crash_worlds import read_crashes
+from policies.backtest.setting_ranges import parse_range
+from policies.backtest.sweep import UNSEEN_SEED, sweep
+from policies.backtest.trial import Settings
+from policies.data.initial_state import PRICE_UNIT
+from policies.data.series import ReadOptions
+from scripts.benches._figure import at_least, figure
+from tests.support.shared_data import shared_path
+
+TUNING_DAYS = {
+    "2024-04-13": "coinbase",
+    "2024-08-05": "coinbase",
+    "2025-02-03": "kraken",
+    "2025-10-10": "coinbase",
+    "2026-01-31": "kraken",
+}
+HALF_YEAR = "data/coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"
+FIXED_BID = f"{__file__}:FixedBid"
+PERCENTS = (10, 30, 50, 70, 90, 96, 99)
+DAY_WORLDS = 60
+RANGES = ("bid_share_ppm=500000..1000000", "forecast_ppm=0..400000", "step_ppm=0..2000000")
+GUIDED_TRIALS, RANDOM_TRIALS = 40, 120
+SEARCH_WORLDS, UNSEEN_WORLDS = 10, 60
+
+
+class FixedBid(LiquidationPolicy):
+    """The baseline."""
+
+    percent = setting(99, "Share of the profit to bid.")
+
+    def bid(self, quote: TaskQuote, view: MarketView) -> int:
+        """Return a fixed share of the profit."""
+        return quote.profit * self.percent // 100
+
+
+def tuning_days() -> list[Path]:
+    """Return the files of the days on which `pacing` was tuned."""
+    names = (f"{exchange}_ETH_USD_{date}.jsonl.xz" for date, exchange in TUNING_DAYS.items())
+    return [shared_path(f"data/{name}") for name in names]
+
+
+def unseen_days(folder: Path) -> list[Path]:
+    """Write each crash of a half year that touches no tuning day, and return the files."""
+    files = []
+    for crash in read_crashes([shared_path(HALF_YEAR)], ReadOptions(), "")[0]:
+        candles = list(crash.series)
+        dates = {f"{datetime.fromtimestamp(one.at_ms / 1000, UTC):%F}" for one in candles}
+        if dates.isdisjoint(TUNING_DAYS):
+            lines = ["time,open,high,low,close"]
+            for one in candles:
+                prices = (price / PRICE_UNIT for price in (one.open, one.high, one.low, one.close))
+                lines.append(",".join(map(str, (one.at_ms, *prices))))
+            files.append(folder / f"ETH-USD-{len(files)}.csv")
+            files[-1].write_text("\n".join(lines))
+    return files
+
+
+def _means(policies: Sequence[str], **options: object) -> list[float]:
+    verdict = compare(*policies, **options)  # type: ignore[arg-type]
+    return [fmean(one.profits) / USD for one in verdict.outcomes]
+
+
+def pacing() -> None:
+    """Print the profit of `pacing` on unseen days, against the fixed bid that tuned best."""
+    found = sweep(
+        None,
+        FIXED_BID,
+        {"percent": PERCENTS},
+        prices=tuning_days(),
+        worlds=DAY_WORLDS,
+        test_worlds=0,
+    )
+    percent = found.best()[0]["percent"]
+    figure("verdict_best_fixed_bid_on_the_tuning_days", percent, "%")
+    with TemporaryDirectory() as folder:
+        days = unseen_days(Path(folder))
+        pair = "pacing", f"{FIXED_BID}@percent={percent}"
+        paced, fixed = _means(pair, prices=days, worlds=DAY_WORLDS, seed=UNSEEN_SEED)
+    figure("verdict_unseen_crashes", len(days), "crashes")
+    figure("verdict_fixed_bid_on_unseen_days", fixed, "USD a world")
+    at_least("verdict_pacing_on_unseen_days", paced, "USD a world", round(fixed, 2))
+
+
+def guided(seed: int) -> None:
+    """Print what the best settings of a guided and of a random search earn in unseen worlds."""
+    ranges, bests = [parse_range(text) for text in RANGES], []
+    for trials in ({"guided": GUIDED_TRIALS}, {"draw": RANDOM_TRIALS}):
+        found = sweep(
+            None,
+            "pacing",
+            ranges,
+            worlds=SEARCH_WORLDS,
+            test_worlds=0,
+            settings=Settings(seed=seed),
+            **trials,
+        )
+        values = found.settings_of(found.best()[0]).items()
+        bests.append("pacing@" + ",".join(f"{name}={value}" for name, value in values))
+    by_guide, by_chance, untuned = _means(
+        (*bests, "pacing"), worlds=UNSEEN_WORLDS, seed=UNSEEN_SEED + seed
+    )
+    figure("verdict_untuned", untuned, "USD a world")
+    figure(f"verdict_random_search_of_{RANDOM_TRIALS}", by_chance, "USD a world")
+    goal = round(by_chance, 2)
+    at_least(f"verdict_guided_search_of_{GUIDED_TRIALS}", by_guide, "USD a world", goal)
