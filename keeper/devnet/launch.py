@@ -28,7 +28,6 @@ from keeper.chain.port import RECENT_STATES
 from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import previous_release
 from keeper.devnet.batch_sender import BatchSender, broadcast
 from keeper.devnet.beacon_node import run_beacon
@@ -63,7 +62,7 @@ from keeper.settings import home as home_folder
 from keeper.settings import network as descriptor
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 from keeper.settings.template import section_text
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
@@ -110,7 +109,7 @@ async def run_cluster(
     hourly: int = HOURLY_LIMIT_UUSD,
     sections: str = "",
     playground: bool = False,
-    previous: previous_release.PreviousRelease | None = None,
+    old_keeper: Path | None = None,
     loans: Mapping[str, int] | None = None,
     strategies: Sequence[Strategy] = (),
     adjust: Callable[[Parameters], Parameters] | None = None,
@@ -138,7 +137,7 @@ async def run_cluster(
         hourly: µUSD of a token that a vault releases per hour without delay.
         sections: extra settings for the first keeper.
         playground: run a bridge between the chains, and let every keeper fill cross-chain orders.
-        previous: found the network with the contracts and rules of this earlier release.
+        old_keeper: the previous release's program, with which the keepers found the network.
         loans: add Aave v3 with these loans (lending.py), and let every keeper bid for duties.
         strategies: different policies for the keepers.
         adjust: changes the devnet's parameters.
@@ -172,7 +171,8 @@ async def run_cluster(
         announce("deploying contracts")
         cluster = await deploy(
             folder, anvils, keepers, size, depths=[profile.final_blocks for profile in providers],
-            tick_ms=tick_ms, coins=daemons, hourly=hourly, previous=previous, adjust=adjust,
+            tick_ms=tick_ms, coins=daemons, hourly=hourly, adjust=adjust,
+            rule_set=previous_release.RULE_SET if old_keeper else RULE_SET,
             min_bond=SMALLEST_BOND_WEI if bond_wei else MIN_BOND_WEI,
         )  # fmt: skip
         if bond_wei:
@@ -202,8 +202,8 @@ async def run_cluster(
         await cluster.skip_finality()
         async with trio.open_nursery() as nursery:
             for keeper in cluster.keepers:
-                if previous and previous.program:
-                    keeper.command = [str(previous.program)]
+                if old_keeper:
+                    keeper.command = [str(old_keeper)]
                 nursery.start_soon(keeper.start)
         announce("generating the group key")
         await _register_first_committee(cluster)
@@ -235,7 +235,7 @@ async def deploy(
     tick_ms: int = TICK_MS,
     coins: Sequence[Litecoind] = (),
     hourly: int = HOURLY_LIMIT_UUSD,
-    previous: previous_release.PreviousRelease | None = None,
+    rule_set: int = RULE_SET,
     adjust: Callable[[Parameters], Parameters] | None = None,
     min_bond: int = MIN_BOND_WEI,
 ) -> Cluster:
@@ -251,8 +251,6 @@ async def deploy(
         parameters = adjust(parameters)
     if coins:
         parameters = with_litecoin(parameters)
-    if previous:  # new rules can then be announced with a notice of seconds
-        parameters = replace(parameters, breakers=replace(parameters.breakers, step_delay_s=1))
     market = NewMarket(symbol("ETH-USD"), 3_000 * 10**8)
     wallets = {
         chain: BatchSender(anvil.rpc, chain, anvil.key(0), size.receipt_timeout_s)
@@ -276,18 +274,12 @@ async def deploy(
             hourly=hourly * size.factor,
             min_bond=min_bond,
             order_delay_s=ORDER_DELAY_S,
-            version=previous.contract_version if previous else CURRENT_VERSION,
         )
         for chain, depth in zip(
             sorted(anvils), depths or [size.final_blocks] * len(anvils), strict=True
         )
     ]
     specs = await gather(deployments)
-    if previous and previous.has_older_contracts:
-        redeploy = partial(previous_release.redeploy, network=network, parameters=parameters)
-        specs = await gather(
-            [partial(redeploy, wallets[it.id], chain=it, hub=it.id == hub) for it in specs]
-        )
     if coins:
         specs = [await _with_litecoin_feed(wallets[hub], specs[0]), *specs[1:], ledger_spec()]
     now_ms = int(
@@ -304,7 +296,7 @@ async def deploy(
         tuple(specs),
         parameters.encode(),
         keepers,
-        rule_set=previous.rule_set if previous else RULE_SETS[-1],
+        rule_set=rule_set,
         generation=GENERATION_2,  # the current contracts, which measure time in seconds
     )
     public = spec.to_json() | {"rpc": {str(chain): [node.url] for chain, node in anvils.items()}}

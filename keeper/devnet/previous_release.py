@@ -1,95 +1,29 @@
-"""Found a network as an earlier release did, so that a scenario can upgrade from it.
+"""Provide the previous release's `keeper` program, from which the scenario `upgrade` starts."""
 
-Releases 0.4.0 to 0.6.0 have contract versions 4 to 6, and 0.3.0 has 4. Release 0.2.0 has version 3,
-and `previous_release.json` has the creation code of the contracts that have changed since. That
-release used plain CREATE, bound the contracts in later transactions, and published no arguments.
-"""
-
-import json
-from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
-from importlib.resources import files
+import shlex
+import subprocess
+import sys
+import tarfile
+from io import BytesIO
 from pathlib import Path
 
-from keeper.contracts import artifact, deploy_data, encode_call
-from keeper.devnet.batch_sender import BatchSender
-from keeper.network.deploy.contracts import breaker_limits
-from keeper.network.deploy.creation import (
-    NOBODY,
-    Arguments,
-    Creations,
-    chain_creations,
-)
-from keeper.settings.network import ChainSpec, account_id
-from keeper.settings.parameters import Parameters
-from keeper.transactions.calls import BatchCall, contract_address
+VERSION = "0.7.0"
+COMMIT = "cbb89719"
+RULE_SET = 7
+_CHECKOUT = Path(__file__).resolve().parents[2]
 
 
-@dataclass(frozen=True, slots=True)
-class PreviousRelease:
-    """An earlier release. Without its `keeper` program, this release's keepers run its rules.
-
-    With `has_older_contracts`, `redeploy` replaces the contracts of `contract_version`.
-    """
-
-    rule_set: int
-    has_older_contracts: bool = False
-    program: Path | None = None
-    contract_version: int = 4
-
-
-RELEASES = {
-    "0.2.0": PreviousRelease(2, has_older_contracts=True),
-    "0.3.0": PreviousRelease(3),
-    "0.4.0": PreviousRelease(4),
-    "0.5.0": PreviousRelease(5, contract_version=5),
-    "0.6.0": PreviousRelease(6, contract_version=6),
-}
-
-
-def creation_code(name: str) -> bytes:
-    """Return a contract's creation code in version 3."""
-    changed = json.loads((files("keeper.devnet") / "previous_release.json").read_text())
-    return bytes.fromhex(changed[name][2:]) if name in changed else artifact(name).bytecode
-
-
-@dataclass(slots=True)
-class _PlainCreations(Creations):
-    """Collects the transactions of the founder, whose next nonce is `nonce`."""
-
-    nonce: int = 0
-    calls: list[BatchCall] = field(default_factory=list)
-    addresses: dict[str, bytes] = field(default_factory=dict)
-
-    def add(self, name: str, *args: object, bindings: Sequence[tuple[bytes, bytes]] = ()) -> bytes:
-        if name == "Standby":  # that release had none
-            return NOBODY
-        address = contract_address(self.founder, self.nonce + len(self.calls))
-        if name == "Perps":  # it is given its pool's account; `salt` is the network's id
-            args = (*args[:3], account_id(self.salt, address), *args[4:])
-        if name == "Bonds":  # slashed bonds go to the founder
-            args = (args[0], self.founder, *args[2:])
-        encoded = deploy_data(name, *args)[len(artifact(name).bytecode) :]
-        if name == "Intents":  # it takes no listed tokens
-            encoded = encoded[:64]
-        if name == "Perps":  # Awards is not bound to it
-            bindings = bindings[:1]
-        # Vault ignores its last argument, the predecessor: it finds its lists by their offsets.
-        self.calls.append(BatchCall(None, creation_code(name) + encoded))
-        for binding in bindings if name != "Awards" else ():
-            contract, target = (address if part == NOBODY else part for part in binding)
-            self.calls.append(BatchCall(contract, encode_call("Vault", "bind", target)))
-        self.addresses[name] = address
-        return address
-
-
-async def redeploy(
-    wallet: BatchSender, network: bytes, parameters: Parameters, chain: ChainSpec, *, hub: bool
-) -> ChainSpec:
-    """Deploy version 3 with a chain's tokens, feeds and arguments, and return the chain with it."""
-    made = _PlainCreations(wallet.address, network, version=4, nonce=await wallet.nonce())
-    chain_creations(network, parameters, chain, hub=hub, made=made)
-    contracts = tuple(sorted(made.addresses.items()))
-    older = replace(chain, contracts=contracts, version=0, arguments="")
-    await wallet.send(*made.calls, *breaker_limits(older, parameters, Arguments.of(chain)))
-    return older
+def program_from_history(folder: Path) -> Path | None:
+    """Unpack that release into a folder and return its program; None outside a git checkout."""
+    command = ["git", "-C", str(_CHECKOUT), "archive", COMMIT, "keeper", "p2p", "policies"]
+    try:
+        archive = subprocess.run(command, capture_output=True, check=True).stdout  # noqa: S603 - fixed
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    with tarfile.open(fileobj=BytesIO(archive)) as sources:
+        sources.extractall(folder)  # noqa: S202 - the project's own history
+    path, python = shlex.quote(str(folder.resolve())), shlex.quote(sys.executable)
+    program = folder.resolve() / "old-keeper"
+    program.write_text(f'#!/bin/sh\nPYTHONPATH={path} exec {python} -P -m keeper "$@"\n')
+    program.chmod(0o755)
+    return program

@@ -161,7 +161,7 @@ class FollowerStatus(ApiObject):
     """The keys of `/status` on a follower."""
 
     epoch: int  # the epoch's number
-    rule_set: int  # the version of the rules in force
+    rule_set: int  # the number of this release's rules
     members: int  # the committee's size
     final_view: int  # the newest finalized view
     sealed_view: int  # the newest sealed view
@@ -182,7 +182,7 @@ class MemberStatus(ApiObject):
     """The keys of `/status` on a committee member. See also `FinalViewStatus`."""
 
     epoch: int  # the epoch's number
-    rule_set: int  # the version of the rules in force
+    rule_set: int  # the number of this release's rules
     began: int  # the previous epoch's last view
     member: int  # this keeper's number in the committee
     members: int  # the committee's size

@@ -159,7 +159,7 @@ class NetworkSpec:
         chains: all chains, sorted by id.
         parameters: the encoded governance parameters (keeper.settings.parameters).
         committee_size: bonded keepers that make up the first committee.
-        rule_set: the version of the rules that the first committee applies.
+        rule_set: the rule set of the release that founded the network.
         generation: the contracts' generation, `GENERATION_1` or `GENERATION_2`.
     """
 
@@ -198,7 +198,7 @@ class NetworkSpec:
         return any(spec.ledger for spec in self.chains)
 
     def with_rule_set(self, rule_set: int) -> "NetworkSpec":
-        """Return the descriptor that a committee with this rule set signs."""
+        """Return the descriptor that a committee with this label signs."""
         return replace(self, rule_set=rule_set)
 
     def chain(self, chain: ChainId) -> ChainSpec:

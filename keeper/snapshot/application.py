@@ -39,6 +39,7 @@ from keeper.snapshot.derive import (
     payload_bytes,
 )
 from keeper.snapshot.header import PAYLOAD_CODEC, Payload, SnapshotHeader
+from keeper.snapshot.rule_sets import MemberRuleSets
 from keeper.snapshot.state import decode_state, has_hash
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation
@@ -105,6 +106,7 @@ class SnapshotApplication:
         """Returns the bid reveals by hash. A proposal may need any that this keeper reports."""
         self.on_missing_bodies: Callable[[frozenset[bytes]], None] = lambda hashes: None
         """Receives the hashes of the reveals without which this keeper could not propose."""
+        self.rule_sets = MemberRuleSets(len(setting.members), setting.quorum)
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:
             # The first block's parent is the hash of the committee's configuration.
@@ -117,20 +119,24 @@ class SnapshotApplication:
         """Whether a call lacked a result. The caller clears this before it retries."""
 
     def check_observation(self, signed: SignedObservation) -> Reason | None:
-        """Return why an observation's body does not match its signed roots, or None."""
+        """Return why an observation's body does not match its signed roots, or None.
+
+        The caller has checked that the observation comes from its signer.
+        """
         decoded = _decode_observation(signed.body)
         if decoded is None or decoded[0].tick != signed.tick:
             return Reason.MALFORMED
         # The Merkle roots of the observed blocks and prices, and the hash of the whole body.
         if decoded[1] != (signed.heads_root, signed.prices_root, signed.rest_root):
             return Reason.WRONG_OBSERVATIONS
+        self.rule_sets.note(signed.signer, decoded[0].rule_set)
         return None
 
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
-        """Return the next payload, or None if this keeper lacks an input."""
+        """Return the next payload, or None if this keeper lacks an input or its rules a quorum."""
         parent = self._state(candidate.parent)
         observed = self._observed(candidate.observations)
-        if parent is None or observed is None:
+        if parent is None or observed is None or self.rule_sets.lacks_quorum:
             return None
         result = self._derive(_cache_key(candidate), parent, candidate, observed, self.bodies())
         if result is None:
@@ -149,10 +155,10 @@ class SnapshotApplication:
         key = _cache_key(candidate)
         if key in self._derived:
             return Valid(self._derived[key].root)
+        observed = self._observed(candidate.observations)
         parent = self._state(candidate.parent)
         if parent is None:
             return NotYet(Reason.MISSING_PARENT.value)
-        observed = self._observed(candidate.observations)
         if observed is None:
             return Wrong(Reason.WRONG_OBSERVATIONS, "a body does not match its signed roots")
         parts = decode_payload(candidate.payload)
@@ -198,6 +204,7 @@ class SnapshotApplication:
 
         Raises:
             ValueError: a quorum certified bytes that are not a valid state.
+            OutdatedError: a quorum runs a later release.
         """
         if not has_hash(raw, block.header.book_hash):
             return None

@@ -5,7 +5,6 @@
         installed on every chain at the cut ─▶ closed: the next epoch starts from this snapshot
 
     ceremony timeout (ceremony_ticks) ─▶ absent keepers are excluded for a time, others selected
-    an announced rule set is due ─▶ a committee of the keepers that support it, if there are enough
     key stolen ─▶ Revocation leaf per chain; the same or the next members generate a new key
 
 A rotation is limited to the change that consensus tolerates: a quorum of the old members stays, and
@@ -27,6 +26,7 @@ from keeper.common.codec import BigInt, Codec, OmitDefault, Word
 from keeper.common.hashing import abi_hash
 from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION_LEAF
 from keeper.contracts.records.committee import (
+    CONFIG_LABEL,
     bonded,
     committee_of,
     departing,
@@ -37,7 +37,7 @@ from keeper.contracts.records.committee import (
     unique_by_peer_id,
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot import clock, governance
+from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -71,10 +71,10 @@ class Rotation:
         group_key: x coordinate of the key they made; 0 while it is not agreed.
         excluded: (address, tick) pairs by address: not to be selected before that tick.
         closed: every chain has installed the next epoch.
-        rule_set: number of the rules of the selected committee; 1 if there is none.
-        ready: members whose release has the rules that are announced, by address.
+        label: the label in the selected committee's config; 1 if none is selected.
+        unused: holds the place of a field in stored states.
         stolen: the epochs whose group key was stolen, for as long as `_is_tracked` holds.
-        price_floor: the seat price when a quorum of members last had active bonds (rule set 3).
+        price_floor: the seat price when a quorum of members last had active bonds.
     """
 
     epoch: int
@@ -84,8 +84,8 @@ class Rotation:
     group_key: Word = 0
     excluded: tuple[tuple[bytes, int], ...] = ()
     closed: bool = False
-    rule_set: OmitDefault[int] = 1
-    ready: OmitDefault[tuple[bytes, ...]] = ()
+    label: OmitDefault[int] = 1
+    unused: OmitDefault[tuple[bytes, ...]] = ()
     stolen: OmitDefault[tuple[int, ...]] = ()
     price_floor: OmitDefault[BigInt] = 0
 
@@ -95,7 +95,7 @@ class Rotation:
 
     def next_committee(self, network: NetworkSpec) -> Committee:
         """Return the committee that has been selected."""
-        return committee_of(network, self.epoch + 1, self.selected, self.rule_set)
+        return committee_of(network, self.epoch + 1, self.selected, self.label)
 
     def in_ceremony(self, tick: int) -> bool:
         """Return whether the selected members should be generating their key now."""
@@ -160,8 +160,8 @@ class CommitteeRule(DecisionRule):
 def _is_tracked(context: Context, stolen: int) -> bool:
     """Return whether an epoch with a stolen key stays in the state.
 
-    A key's grace period can outlast several epochs. From rule set 3 on, an epoch before the
-    previous one therefore stays until every chain has revoked its key.
+    A key's grace period can outlast several epochs. An epoch before the previous one
+    therefore stays until every chain has revoked its key.
     """
     return stolen >= context.epoch - 1 or (
         any(
@@ -185,27 +185,24 @@ def _advance_selection(context: Context, current: Rotation) -> Rotation:
     until = context.tick + rules.barred_ticks  # absent keepers are excluded until then
     excluded = dict(current.excluded) | dict.fromkeys(_absent_keepers(context, committee), until)
     longest = sorted(excluded.items(), key=lambda entry: (-entry[1], entry[0]))[:MAX_EXCLUDED]
-    return replace(current, selected=(), begins=0, rule_set=1, excluded=tuple(sorted(longest)))
+    return replace(current, selected=(), begins=0, label=1, excluded=tuple(sorted(longest)))
 
 
 def _select(context: Context, current: Rotation) -> Rotation:
     excluded = tuple(entry for entry in current.excluded if entry[1] > context.tick)
     rules = context.parameters.rotation
-    ready, due = _upgraded_members(context, current)
-    current = replace(
-        current, excluded=excluded, ready=ready, price_floor=_price_floor(context, current)
-    )
+    current = replace(current, excluded=excluded, price_floor=_price_floor(context, current))
     too_early = context.tick < current.since + rules.epoch_ticks or _coins_must_move(
         context, current
     )
     too_early = too_early and context.epoch not in current.stolen
-    members, rule_set = ((), 1) if too_early else _candidates(context, current, due)
-    if (members, rule_set) == (current.selected, current.rule_set):
+    members = () if too_early else _candidates(context, current)
+    if members == current.selected:
         return current
     begins = context.tick + rules.settle_ticks
     if current.selected:
         begins = current.begins  # or one keeper could postpone it by dropping out and returning
-    return replace(current, selected=members, begins=begins, rule_set=rule_set)
+    return replace(current, selected=members, begins=begins, label=CONFIG_LABEL if members else 1)
 
 
 def _price_floor(context: Context, current: Rotation) -> int:
@@ -225,36 +222,19 @@ def _coins_must_move(context: Context, current: Rotation) -> bool:
         return False
     began_s = (context.network.genesis_time_ms + current.since * context.network.tick_ms) // 1000
     within_wait = context.now_ms // 1000 < began_s + COIN_WAIT_S
-    key = b""
     key = group_key_of(context.network, context.tables, context.epoch - 1)
     return within_wait and has_unmoved_coins(context.chains_at_cut(), began_s, key)
 
 
-def _candidates(context: Context, current: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:
-    """Return the members that the bonds select, and the rule set that they will use.
-
-    That is the next rule set if it is due and enough keepers support it.
-    """
-    excluded = frozenset(address for address, _ in current.excluded)
-    if due:
-        outdated = frozenset(context.members).difference(current.ready)
-        members = next_members(
-            context,
-            excluded | outdated,
-            current.selected,
-            renew=True,
-            price_floor=current.price_floor,
-        )
-        if members:
-            return members, context.rule_set + 1
-    members = next_members(
+def _candidates(context: Context, current: Rotation) -> tuple[Member, ...]:
+    """Return the members that the bonds select; empty if the committee stays."""
+    return next_members(
         context,
-        excluded,
+        frozenset(address for address, _ in current.excluded),
         current.selected,
         renew=context.epoch in current.stolen,
         price_floor=current.price_floor,
     )
-    return members, context.rule_set if members else 1
 
 
 def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
@@ -274,21 +254,6 @@ def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
                 context.decide(REVOCATION_LEAF, spec.id, contract, key, (epoch,), until)
             )
     return tuple(Queues(context, REVOCATION_LEAF.name, len(decisions)).fitting(decisions))
-
-
-def _upgraded_members(context: Context, current: Rotation) -> tuple[tuple[bytes, ...], bool]:
-    """Return the members that have the announced rules, and whether these are due."""
-    announced = governance.decode(context.governance_state)
-    if not announced.announces_next(context.rule_set):
-        return (), False
-    supports = {
-        observation.address: observation.body.rule_set >= announced.rule_set
-        for observation in context.observed
-    }
-    ready = {member for member in current.ready if supports.get(member, True)} | {
-        k for k, has in supports.items() if has
-    }
-    return tuple(sorted(ready)), context.now_ms >= announced.due * 1000
 
 
 def next_members(
@@ -317,7 +282,7 @@ def next_members(
     posted, admits = bonded(network, context.tables), context.parameters.rotation.admits
     least = _least_bond(context)
     bonds = {one: bond for one, bond in posted.items() if admits(one) and bond[0] >= least}
-    # A newcomer needs half the median member's bond, from rule set 2 on.
+    # A newcomer needs half the median member's bond.
     min_bond = seat_price([bonds[member][0] for member in old if member in bonds])
     eligible = {
         keeper: (stake, selected_peers.get(keeper, peer))
@@ -325,8 +290,8 @@ def next_members(
         if keeper not in excluded
         and (stake >= max(min_bond, price_floor) or keeper in old or keeper in selected_peers)
     }
-    # More members can leave at once than one change may replace. From rule set 3 on, as few of them
-    # as possible then stay for another epoch.
+    # More members can leave at once than one change may replace. As few of them as possible
+    # then stay for another epoch.
     may_stay = any(member not in bonds for member in old)
     leaving = departing(network, context.tables, old) if may_stay else {}
     # A member that is no longer on the list, or has lost its bond, is replaced in the same way.
@@ -391,9 +356,8 @@ def _absent_keepers(context: Context, committee: Committee) -> tuple[bytes, ...]
     """Return the keepers to blame for a ceremony that timed out.
 
     These are the keepers that f + 1 members report absent. If there are none, it is the newcomer
-    reported most often, since the committee has worked without it. From rule set 2 on, a member
-    that takes part in consensus is not blamed if a newcomer is missing too: the fault may be the
-    link between the two.
+    reported most often, since the committee has worked without it. A member that takes part in
+    consensus is not blamed if a newcomer is missing too: the fault may be the link between the two.
     """
     selected = {member.address for member in committee.members}
     missed = Counter(

@@ -31,7 +31,6 @@ def takeover_cost(
         member_bonds: bonds of the sitting members.
         seats: maximum committee size.
         min_bond: the minimum of the Bonds contract.
-        rule_set: the rule set in force.
         of_quorum: buy a quorum instead, which controls all funds.
     """
     honest, bought = sorted(member_bonds, reverse=True), list[int]()
@@ -48,9 +47,7 @@ def takeover_cost(
     return sum(bought)
 
 
-def describe_takeover(
-    founders: int, seats: int, min_bond: int, rule_set: int, *, of_quorum: bool = False
-) -> str:
+def describe_takeover(founders: int, seats: int, min_bond: int, *, of_quorum: bool = False) -> str:
     """Return a sentence on the `takeover_cost` of a new network; `min_bond` in wei."""
     seats, large = max(seats, founders), 100 * min_bond
     low, high = (
@@ -60,5 +57,5 @@ def describe_takeover(
     return (
         f"{low / 10**18:g} in bonds if each founder posts the minimum of {min_bond / 10**18:g},"
         f" and {high / 10**18:g} if each posts {large / 10**18:g}"
-        f" (in the hub's native token, under rule set {rule_set})"
+        " (in the hub's native token)"
     )

@@ -17,9 +17,9 @@ import pytest
 
 from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
+from keeper.settings.rules import RULE_SET
 from keeper.web.client import request
 from tests.support import preloaded
-from tests.support.released_contracts import keeper_of
 from tests.support.shared_data import ROOT, shared_path
 from tests.support.shell import Shell
 
@@ -215,26 +215,13 @@ def test_a_standby_keeper_saves_a_loan_without_holding_its_owners_funds(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("release", "commit", "rule_sets", "contracts"),
-    [
-        ("0.2.0", "", [2, 3, 4, 5, 6, 7], 3),
-        ("0.4.0", "e9c6f473", [4, 5, 6, 7], 4),
-        ("0.5.0", "217e123b", [5, 6, 7], 5),
-        ("0.6.0", "9f973d89", [6, 7], 6),
-    ],
-)
-def test_an_upgrade_preserves_every_position_and_balance(
-    tmp_path: Path, release: str, commit: str, rule_sets: list[int], contracts: int
-) -> None:
-    old = ["--old-keeper", str(keeper_of(commit, tmp_path))] if commit else []
-    status, report = up(tmp_path / "net", "--scenario", "upgrade", "--from-release", release, *old)
+def test_an_upgrade_preserves_every_position_and_balance(tmp_path: Path) -> None:
+    status, report = up(tmp_path / "net", "--scenario", "upgrade")
     assert (status, report["failed"]) == (0, [])
-    assert (report["rule_sets"], report["keepers_upgraded"]) == (rule_sets, 4 if commit else 0)
-    assert report["contract_version"] == contracts
-    assert any("early credit" in defect for defect in report["contract_defects"]) == (contracts < 5)
-    assert (report["positions_kept"], report["positions_changed"]) == (60 + (contracts > 5), 0)
-    assert contracts < 6 or report["requests_in_flight"]["loans"] > 1
+    assert (report["rule_sets"], report["keepers_upgraded"]) == ([7, RULE_SET], 4)
+    assert report["split_views_per_s"] <= 1
+    assert (report["positions_kept"], report["positions_changed"]) == (61, 0)
+    assert report["requests_in_flight"]["loans"] > 1
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0
     assert report["owned_alike"] > 24
     assert report["equities_while_moving"] == 1

@@ -23,7 +23,6 @@ from keeper.common.store import Store
 from keeper.common.units import symbol
 from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import CREDIT_LEAF, TRANSFER_LEAF
-from keeper.devnet import previous_release
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.devnet.multicall import install_multicall
@@ -43,6 +42,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
+from tests.support import version_3
 from tests.support.anvil import anvil_binary, chain_of, resend_stuck_transactions  # noqa: F401
 from tests.support.contracts import EPOCH, NETWORK, NEVER, USD, make_seal, members
 from tests.support.memory_log import MemoryLog
@@ -145,7 +145,7 @@ async def stage(binary, *, has_multicall=True, is_older=False, hourly=10**13):
             markets=[NewMarket(symbol("ETH-USD"), 3_000 * 10**8)], assets=[("USDC", 10**8)],
         )  # fmt: skip
         if is_older:
-            spec = await previous_release.redeploy(wallet, NETWORK, parameters, spec, hub=True)
+            spec = await version_3.redeploy(wallet, NETWORK, parameters, spec, hub=True)
             assert dict(spec.contracts).keys() <= set(CONTRACTS)  # network.json admits no others
         group_key = int.from_bytes(KEY.public_key.format()[1:])
         await install_committee(

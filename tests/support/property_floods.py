@@ -38,10 +38,10 @@ from keeper.network.deploy.creation import FILL_FEE
 from keeper.network.deploy.plan_parameters import FAST_CHAIN_COST_UUSD, MIN_GAS_MULTIPLE
 from keeper.settings.network import CONTRACTS
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.application import STATES_KEPT
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 from tests.support import abandoned_accounts
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, address, fields, trader
 from tests.support.order_model import CURRENT, OUTSIDER, OrderEnv

@@ -4,7 +4,7 @@
     prices       per market the price, and when its feed published it
     commitments  the bid commitments received by gossip; `reveals` has the hashes of revealed bids
     next_key     the progress of the next committee's key generation, if one is running
-    rule_set     the newest rule set of the keeper's release, while an older one is in force
+    rule_set     the number of the rules of the keeper's release; releases up to 0.7.0 may omit it
     reports      from rule set 5 on, unfinalized events, encoded by keeper/snapshot/reports
     feeds        from rule set 5 on, the feeds whose reading is not their market's in `prices`
 

@@ -7,7 +7,6 @@ commands find the running devnet.
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
@@ -36,7 +35,7 @@ from keeper.cli.devnet.lifetime import devnet_folder, record_report, run_until_s
 from keeper.cli.devnet.running import FIXED_OPTIONS, was_given
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ceil_div
-from keeper.devnet import control, lending, saved
+from keeper.devnet import control, lending, previous_release, saved
 from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import (
@@ -45,7 +44,6 @@ from keeper.devnet.feeds import (
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, load_profiles
 from keeper.devnet.launch import TICK_MS, run_cluster
 from keeper.devnet.litecoind import MAX_HISTORY
-from keeper.devnet.previous_release import RELEASES, PreviousRelease
 from keeper.devnet.progress import Progress
 from keeper.devnet.scenarios import (
     arena,
@@ -84,7 +82,8 @@ SCENARIOS = {
     "crash-night": "a guarded loan survives the crash day of --prices, with a lagging endpoint, a"
     " quota error and a gas spike",
     "protect": "two keepers that hold only gas save a loan with its owner's orders; one is killed",
-    "upgrade": "an older network gets new rules and vaults, and keeps every position and balance",
+    "upgrade": "keepers of the previous release upgrade and replace the vaults, and no balance"
+    " changes",
     "bitcoin": "UTXO collateral backs a position, pays its loss, and the rest is withdrawn",
     "neutral": "a policy keeps a long and a short on two venues balanced; an account without the"
     " policy is liquidated",
@@ -208,19 +207,11 @@ def up(
             whole=False,
         ),
     ] = 0,
-    from_release: Annotated[
-        str,
-        typer.Option(
-            metavar="VERSION",
-            help="The scenario upgrade starts with the contracts and rules of this release: "
-            + " or ".join(RELEASES)
-            + ".",
-        ),
-    ] = "0.3.0",
     old_keeper: Annotated[
         Path | None,
         typer.Option(
-            help="The `keeper` program of that release, which the keepers run until they upgrade."
+            help=f"The `keeper` program of {previous_release.VERSION}, which the keepers of the"
+            " scenario upgrade run at first. By default it comes from this checkout's history."
         ),
     ] = None,
     keep: Annotated[
@@ -258,9 +249,11 @@ def up(
             )
     if duration and (keep or scenario != "arena"):
         raise ConfigError("only the scenario arena without --keep has one", where="--duration")
-    if scenario != "upgrade" and (old_keeper or was_given(context, "from_release")):
-        raise ConfigError("--from-release and --old-keeper need --scenario upgrade")
-    previous = _release(from_release, old_keeper) if scenario == "upgrade" else None
+    if old_keeper and scenario != "upgrade":
+        raise ConfigError("only the scenario upgrade has one", where="--old-keeper")
+    if old_keeper and not which(old_keeper.absolute()):
+        remedy = "name .venv/bin/keeper in a checkout of that release"
+        raise ConfigError(f"{old_keeper} is not a program", where="--old-keeper", remedy=remedy)
     if scenario in ("arena", "trader") and not was_given(context, "tick"):
         tick = arena.TICK_S
     tick_ms = round(tick * 1000)
@@ -381,10 +374,14 @@ def up(
                     sections=hedging_policy.SECTIONS if scenario == "neutral" else "",
                     hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                     playground=keep or is_arena or scenario == "orders",
-                    previous=previous,
                     bond_wei=bond_wei, client=client,
                     loans=standby.LOANS if scenario == "standby" else loans, saves=saves,
                 )  # fmt: skip
+                if scenario == "upgrade":
+                    program = _old_keeper(old_keeper, folder, progress.announce)
+                    new_cluster = partial(
+                        new_cluster, old_keeper=program, adjust=upgrade.parameters
+                    )
                 if is_arena:
                     new_cluster = partial(
                         new_cluster, strategies=arena_market.STRATEGIES,
@@ -418,15 +415,14 @@ def up(
     raise typer.Exit(exit_status)
 
 
-def _release(version: str, program: Path | None) -> PreviousRelease:
-    """Return the release from which the scenario upgrade starts."""
-    if version not in RELEASES:
-        remedy = "choose " + " or ".join(RELEASES)
-        raise ConfigError(f"cannot start from {version!r}", where="--from-release", remedy=remedy)
-    if program and not which(program.absolute()):
-        remedy = "name .venv/bin/keeper in a checkout of that release"
-        raise ConfigError(f"{program} is not a program", where="--old-keeper", remedy=remedy)
-    return replace(RELEASES[version], program=program and program.absolute())
+def _old_keeper(given: Path | None, folder: Path, announce: Callable[[str], None]) -> Path | None:
+    """Return the program that the keepers of the scenario upgrade run at first."""
+    if given:
+        return given.absolute()
+    program = previous_release.program_from_history(folder / "previous-release")
+    if program is None:
+        announce("this is no git checkout, so without --old-keeper the keepers only restart")
+    return program
 
 
 def _continue(

@@ -128,8 +128,7 @@ async def verify(
             "--strict",
             help="Exit with status 1 for a warning about the plan, unsafe, unproven or undeployed"
             " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
-            " to slash, a feed without times of observation,"
-            " or a network founded with rule set 4 or later without its record."
+            " to slash, a feed without times of observation, or a network without its record."
             " Advice does not fail it.",
         ),
     ] = False,
@@ -152,7 +151,7 @@ async def verify(
     rows = plan_rows(plan, timings, parameters, tokens, pins)
     rows |= terms_rows(plan, timings, parameters, deployed)
     rows |= await untimed_rows(session, plan, timings) | await feed_rows(session, plan)
-    rows |= plan_capacity.describe(plan, timings, parameters, deployed)
+    rows |= plan_capacity.describe(plan, timings, parameters)
     rows |= bond_rows(plan, timings, parameters) | advice_rows(plan, parameters, deployed)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if deployment.progress_file(path).exists():

@@ -19,7 +19,6 @@ failed ceremony names the missing or faulty members; only a new key can be made 
 
 import os
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -33,12 +32,12 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.cli.network.resume import resume
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_file
+from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH, config_labels
 from keeper.network.epoch import committee_files
 from keeper.network.epoch.ceremony import GeneratedKey, hello_number, key_of, supersedes
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, keys, network
-from keeper.settings.rules import RULE_SETS
 from p2p.frost import keyfile
 from p2p.frost.ceremony import Ceremony, CeremonyTiming, Completed, Failed
 from p2p.frost.ceremony_service import run_ceremony
@@ -109,6 +108,22 @@ def join(
     typer.echo(f"{out}: {to_checksum_address(card.address)} {peer_id_text(card.peer_id)}")
 
 
+def _plan_of(
+    spec: network.NetworkSpec, epoch: int, cards: tuple[Card, ...], files: committee_files.KeyFiles
+) -> CeremonyPlan:
+    """Return an epoch's plan. If this home has that epoch's key, the plan keeps the key's label."""
+
+    def labelled(label: int) -> CeremonyPlan:
+        return CeremonyPlan(spec.id, epoch, spec.with_rule_set(label).digest(), cards)
+
+    new = labelled(spec.rule_set if epoch == FIRST_EPOCH else CONFIG_LABEL)
+    record = files.read_record()
+    if record is None:
+        return new
+    plans = map(labelled, config_labels(spec))
+    return next((plan for plan in plans if plan.config == record.terms.config), new)
+
+
 @app.command()
 def create(
     cards: Annotated[
@@ -116,22 +131,14 @@ def create(
     ],
     home: Home,
     epoch: Annotated[int, typer.Option(help="Epoch of the committee, at least 1.")] = 1,
-    rules: Annotated[
-        int, typer.Option(help="Number of the rule set; 0 means the network's first one.")
-    ] = 0,
     out: Out = Path("committee.json"),
     as_json: JsonFlag = False,
 ) -> None:
     """Write the committee file from the members' cards. Every operator then runs `accept`."""
-    if rules not in (0, *RULE_SETS):
-        known = ", ".join(map(str, RULE_SETS))
-        raise ConfigError(f"this release has rules {known}, not {rules}", where="--rules")
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     member_cards = tuple(Card.load(path) for path in cards)
-    plan = CeremonyPlan(
-        spec.id, epoch, spec.with_rule_set(rules or spec.rule_set).digest(), member_cards
-    )
+    plan = _plan_of(spec, epoch, member_cards, committee_files.KeyFiles(settings.keys, epoch))
     _write(out, plan.to_json())
     _show(plan, as_json)
 
@@ -201,7 +208,7 @@ def reshare(
             remedy=f"run `keeper network committee create --epoch {newest}`; if that key is not in"
             " use yet, run `keeper network committee reshare --earlier-key`",
         )
-    _require_same_committee(plan, files, network.load(settings.network_file))
+    _require_same_committee(plan, files)
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
     old = share.group if share is not None else _read_group_key(group_file)
@@ -217,24 +224,15 @@ def reshare(
     _print_key("The key was reshared", plan, files, outcome.share, as_json)
 
 
-def _require_same_committee(
-    plan: CeremonyPlan, files: committee_files.KeyFiles, spec: network.NetworkSpec
-) -> None:
+def _require_same_committee(plan: CeremonyPlan, files: committee_files.KeyFiles) -> None:
     """Refuse a resharing whose shares no keeper of the key's committee could use."""
     record = files.read_record()  # without one, the dealers refuse
     if record is None or (terms := record.terms).config == plan.config:
         return
-    cards = {card.peer_id: card for card in plan.cards}
-    ordered = replace(plan, cards=tuple(cards[host] for host in terms.hosts if host in cards))
-    rule_sets = (
-        f" --rules {number}"
-        for number in RULE_SETS
-        if replace(ordered, parameters=spec.with_rule_set(number).digest()).config == terms.config
-    )
     peers = ", ".join(map(peer_id_text, terms.hosts))
     raise ConfigError(
         f"the committee file is not that of the key of epoch {plan.epoch}",
-        remedy=f"run `keeper network committee create --epoch {plan.epoch}{next(rule_sets, '')}`"
+        remedy=f"run `keeper network committee create --epoch {plan.epoch}` in this home,"
         f" with the cards of all these peers, in this order: {peers}",
     )
 
@@ -269,7 +267,7 @@ def _load_confirmed_plan(
     settings, own_keys = _open_home(home)
     plan = CeremonyPlan.load(plan_file)
     spec = network.load(settings.network_file)
-    known = {spec.with_rule_set(rule_set).digest() for rule_set in RULE_SETS}
+    known = {spec.with_rule_set(label).digest() for label in config_labels(spec)}
     if plan.network != spec.id or plan.parameters not in known:
         raise ConfigError(
             "the committee file is for another network or other parameters",

@@ -125,6 +125,8 @@ _LIQUIDATION: Lines = {
 _UPGRADE: Lines = {
     "rule_sets": ("Rule sets", lambda numbers: ", then ".join(map(str, numbers))),
     "keepers_upgraded": ("Keepers that ran the old program", _number),
+    "split_views_per_s": ("Views skipped a second without a quorum", str),
+    "seal_after_quorum_s": ("From the quorum's last start to a seal", lambda s: f"{s} s"),
     "positions_kept": ("Positions preserved", _number),
     "positions_changed": ("Positions changed", _number),
     "requests_in_flight": ("Served through the upgrade", _named(_number)),

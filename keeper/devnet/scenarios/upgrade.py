@@ -1,7 +1,7 @@
-"""Scenario: an older network gets the newest rules and new vaults, and no balance changes.
+"""Scenario: a network gets this release and new vaults, and no balance changes.
 
-positions are open ─▶ keepers upgrade ─▶ each later rule set begins, and closes no position
-   from contract version 6 on, one owner's loans, withdrawals and stop loss are in flight meanwhile
+positions are open ─▶ the keepers upgrade one at a time, which closes no position
+   one owner's loans, withdrawals and stop loss are in flight meanwhile
    a large withdrawal is queued, one request is refused
    new vaults ─▶ guards ─▶ votes ─▶ delay ─▶ keepers move every balance while one chain is halted
    total equity is the same in every view, and every account owns the same afterwards
@@ -32,11 +32,12 @@ from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.in_flight import InFlight
 from keeper.devnet.scenarios.liquidation import MARKET, Announce, Options, until
-from keeper.devnet.scenarios.rule_change import change_release
-from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders, venue_chain
+from keeper.devnet.scenarios.release_change import change_release
+from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
 from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.contracts import deploy_successor
 from keeper.settings.network import ChainSpec
+from keeper.settings.parameters import Parameters
 from p2p.consensus.quorum import quorum
 
 HOURLY_LIMIT = 300_000 * USD
@@ -66,6 +67,11 @@ class OnchainHoldings:
     vaults: Mapping[tuple[ChainId, bytes], int]
 
 
+def parameters(devnet: Parameters) -> Parameters:
+    """Return the devnet's parameters with a governance delay that the scenario can wait for."""
+    return replace(devnet, breakers=replace(devnet.breakers, step_delay_s=1))
+
+
 async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
@@ -79,26 +85,20 @@ async def _play(
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
-    has_stops = cluster.spec.contracts_on(venue_chain(cluster).id).has_triggers
-    busy = [make_trader(cluster, len(traders) + 1, 10_000 * USD, PPM, price)] * has_stops
-    actions, all_traders = (
-        TraderActions(cluster, [*traders, *busy]),
-        TraderActions(cluster, [*traders, *busy, saver]),
-    )
+    busy = make_trader(cluster, len(traders) + 1, 10_000 * USD, PPM, price)
+    actions = TraderActions(cluster, [*traders, busy])
+    all_traders = TraderActions(cluster, [*traders, busy, saver])
     await liquidation.take_positions(cluster, actions, all_traders, options, announce)
     await _settle(cluster)
     old = {spec.id: spec.vault for spec in cluster.contracts}
     before = await _read_holdings(cluster, [old], all_traders.traders)
 
-    if busy:
-        release = await _change_beside(InFlight(cluster, feeds, busy[0]), announce)
-        # That owner has changed its own balances, the pool's and those that fees go to.
-        idle = {trader.account for trader in (*traders, saver)}
-        since = await _read_holdings(cluster, [old], all_traders.traders)
-        kept = {place: amount for place, amount in before.by_account.items() if place[1] in idle}
-        before = replace(since, by_account={**since.by_account, **kept})
-    else:
-        release = await change_release(cluster, announce)
+    release = await _change_beside(InFlight(cluster, feeds, busy), announce)
+    # That owner has changed its own balances, the pool's and those that fees go to.
+    idle = {trader.account for trader in (*traders, saver)}
+    since = await _read_holdings(cluster, [old], all_traders.traders)
+    kept = {place: amount for place, amount in before.by_account.items() if place[1] in idle}
+    before = replace(since, by_account={**since.by_account, **kept})
     announce("a large withdrawal is queued, and one that would leave too little margin is refused")
     await all_traders.request_withdrawals([saver], WITHDRAWAL_PPM)
     await all_traders.request_withdrawals(traders[:1], PPM)
@@ -164,6 +164,8 @@ async def _change_beside(owner: InFlight, announce: Announce) -> dict[str, Any]:
 def _failed(report: Mapping[str, Any]) -> list[str]:
     """Return the assertions about the changes of rules and vaults that do not hold."""
     checks = {
+        "a split committee skipped at most one view a second": report.get("split_views_per_s", 0)
+        <= 1,
         "the new rules closed no position": not report["positions_changed"],
         "every account's holdings are unchanged": report["owned_otherwise"]
         == 0

@@ -15,7 +15,7 @@ from keeper.network.deploy.contracts import ExistingContracts, listed_chain
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.plan_parameters import could_be_measured
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 
 StartBlocks = Mapping[ChainId, Header]
 """The block of each EVM chain from which keepers read its events."""
@@ -60,7 +60,7 @@ def network_of(
         tuple(sorted(listed, key=lambda chain: chain.id)),
         raw,
         plan.committee_size,
-        rule_set=RULE_SETS[-1],
+        rule_set=RULE_SET,
         generation=GENERATION_2,  # every contract version after the first
     )
 

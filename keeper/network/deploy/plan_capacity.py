@@ -15,7 +15,6 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import (
     HOUR_S,
@@ -23,7 +22,6 @@ from keeper.settings.parameters.capacity import (
     queue_size,
     with_liquidation_limit,
 )
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import clock
 from keeper.snapshot.clearing import credit, release, transfer
 from keeper.snapshot.competition.bids import MAX_BIDS
@@ -220,22 +218,16 @@ def describe(
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     parameters: Parameters,
-    deployed: NetworkSpec | None = None,
 ) -> dict[str, str]:
-    """Return a row for each chain's capacity, and one for the limit on liquidated value.
-
-    A deployed network is described by the rule set with which it was founded.
-    """
-    rows, rule_set = {}, deployed.rule_set if deployed else RULE_SETS[-1]
+    """Return a row for each chain's capacity, and one for the limit on liquidated value."""
+    rows = {}
     for chain in plan.chains:
         rates = per_hour(plan, timings[chain.id], parameters, chain.id)
         parts = [f"{rates['Award']:,} liquidations", f"{rates['Credit']:,} credits"]
         parts = parts if chain.markets else []
         parts += [f"{rates['Release']:,} withdrawals"] if chain.tokens else []
         if parts:
-            rows[f"capacity of chain {chain.id}"] = (
-                f"{', '.join(parts)} an hour under rule set {rule_set}"
-            )
+            rows[f"capacity of chain {chain.id}"] = f"{', '.join(parts)} an hour"
         if chain.markets:
             example = _example(rates["Award"], timings[chain.id], parameters)
             rows[f"liquidations on chain {chain.id}"] = example

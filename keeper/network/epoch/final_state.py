@@ -27,6 +27,7 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import NO_BOOK, Snapshot
 from keeper.snapshot.rotation import is_closed
+from keeper.snapshot.state import OutdatedError
 from p2p.consensus.application import Candidate
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Finalized
@@ -113,6 +114,8 @@ class FinalState:
         """Views whose state no queried peer supplied, with a description of their responses."""
         self._unreliable: frozenset[bytes] = frozenset()
         """Peers whose last multi-part response was invalid. They are asked last."""
+        self.outdated: OutdatedError | None = None
+        """Set once a quorum has certified a later release's state. No state is fetched then."""
         self._backoff = 1
         self._unlogged_restores, self._restore_logs = 0, Schedule()
         self._rule_failures: tuple[str, ...] = ()
@@ -240,6 +243,13 @@ class FinalState:
         A running derivation is awaited. The child of a fetched state must be derived from scratch,
         so a keeper that fetched whenever a derivation is slow would never catch up.
         """
+        try:
+            await self._fetch_missing()
+        except OutdatedError as error:
+            self.outdated, self.missing = error, {}
+            log.error("outdated", why=str(error))
+
+    async def _fetch_missing(self) -> None:
         waited: dict[bytes, int] = {}
         while True:
             await aligned_sleep(POLL_S)

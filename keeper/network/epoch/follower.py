@@ -42,6 +42,7 @@ from keeper.network.runners.standby.wiring import add_standby
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.policy_runtime.control import control_of
 from keeper.settings.config import Config
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
 from keeper.snapshot.derive import Snapshot
@@ -227,7 +228,7 @@ class FollowerWork:
         """Return this epoch's part of the status page."""
         own = FollowerStatus(
             epoch=self._epoch.number,
-            rule_set=self.setting.rule_set,
+            rule_set=RULE_SET,
             members=self.committee.size,
             final_view=self.state.view,
             sealed_view=self.state.sealed_view,

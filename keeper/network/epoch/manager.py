@@ -28,7 +28,6 @@ from keeper.contracts.records.committee import (
     committee_of,
     first_bonds,
     first_rotation,
-    rule_set_of,
     unique_by_peer_id,
 )
 from keeper.network.components import NodeComponents
@@ -62,7 +61,7 @@ from keeper.network.sync.newest_state import AdoptableState
 from keeper.node.earlier_home import mark_imported, mark_restored_if_imported
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.rotation import Rotation, is_closed, rotation_of
 from p2p.consensus.journal import Journal
 from p2p.frost.keys import KeyShare
@@ -408,7 +407,7 @@ class EpochManager:
                 "copy network.json again from the network's deployer",
             )
         self.committee = committee
-        if rule_set_of(self.parts.network, committee) not in RULE_SETS:
+        if self.parts.network.rule_set > RULE_SET:
             self.phase, self.work = "outdated", None  # until a newer release is started
             await trio.sleep(POLL_S)
             return

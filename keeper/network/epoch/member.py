@@ -46,6 +46,7 @@ from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.policy_runtime.control import control_of
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
@@ -364,7 +365,7 @@ class MemberWork:
         session, newest = self.session, self.snapshots.newest
         value: dict[str, Any] = MemberStatus(
             epoch=session.committee.epoch,
-            rule_set=session.setting.rule_set,
+            rule_set=RULE_SET,
             began=session.start.view,
             member=session.me,
             members=session.committee.size,

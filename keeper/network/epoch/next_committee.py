@@ -38,7 +38,6 @@ from keeper.network.epoch.ceremony import (
 from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.objects import NextCommitteeStatus
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
 from p2p.consensus.journal import Journal
@@ -98,7 +97,6 @@ class NextCommitteeKeygen:
         if state is not None and state.selected:
             selected = state.next_committee(self._parts.network)
             is_running = state.in_ceremony(snapshot.header.tick) or state.closed
-            is_running = is_running and state.rule_set in RULE_SETS
         installed = self.records.installed_key(state.epoch + 1) if state and selected else 0
         ends_ceremony = installed not in (0, self._settled_key, self._key)
         self._settled_key = installed or (state.group_key if state else 0)

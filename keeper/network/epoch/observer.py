@@ -29,6 +29,7 @@ from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.margin.feeds import halted_chains
 from keeper.settings.network import NetworkSpec
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.feed_prices import differing_feeds, newest_prices
 from p2p.consensus.signing import VoteSigner, sign_observation
 from p2p.types import Committee, SignedObservation
@@ -50,18 +51,13 @@ class ChainObserver:
         bids: BidSource,
         key_status: Callable[[], NextKey | None],
         emit: Callable[[SignedObservation], None],
-        next_rule_set: int = 0,
         clock: Callable[[], float] = CLOCK.unix,
-        *,
-        reports_feeds: bool = False,
     ) -> None:
-        """`next_rule_set` is a supported rule set that the committee does not use yet, or 0."""
         self._network, self._committee, self._signer = network, committee, signer
         self.reports: Callable[[int], bytes] = lambda tick: b""
         """Returns the member's report of unfinalized events for a tick."""
         self._watchers, self._bids, self._key_status, self._emit = watchers, bids, key_status, emit
-        self._next_rule_set, self._clock = next_rule_set, clock
-        self._reports_feeds = reports_feeds
+        self._clock = clock
 
     async def run(self) -> None:
         """Observe at the start of every tick until cancelled."""
@@ -77,7 +73,7 @@ class ChainObserver:
             prices = await self._prices(lead_s)
             # The clock may have been set back meanwhile.
             await trio.sleep(min(2 * lead_s, max(0.0, start - self._clock())))
-            feeds = differing_feeds(self._network, prices) if self._reports_feeds else ()
+            feeds = differing_feeds(self._network, prices)
             self._emit(self.observe(tick, newest_prices(prices), feeds))
 
     async def _prices(self, timeout_s: float) -> dict[ChainId, tuple[SeenPrice, ...]]:
@@ -89,12 +85,11 @@ class ChainObserver:
                     for watcher in late:
                         nursery.start_soon(watcher.refresh)
         read = {chain: watcher.prices for chain, watcher in self._watchers.items()}
-        if self._reports_feeds:
-            times = {chain: self._watchers[chain].priced_at for chain in read if read[chain]}
-            halted = halted_chains(times, int(self._clock()))
-            live = {price.market for chain in read.keys() - halted for price in read[chain]}
-            for chain in halted:
-                read[chain] = tuple(price for price in read[chain] if price.market not in live)
+        times = {chain: self._watchers[chain].priced_at for chain in read if read[chain]}
+        halted = halted_chains(times, int(self._clock()))
+        live = {price.market for chain in read.keys() - halted for price in read[chain]}
+        for chain in halted:
+            read[chain] = tuple(price for price in read[chain] if price.market not in live)
         return read
 
     def observe(
@@ -108,7 +103,7 @@ class ChainObserver:
             prices,
             reports=self.reports(tick),
             next_key=self._key_status(),
-            rule_set=self._next_rule_set,
+            rule_set=RULE_SET,
             feeds=feeds,
         )
         capacity = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES  # bids that still fit

@@ -25,7 +25,6 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.clock import CLOCK
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.contracts.records.committee import rule_set_of
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.derivation_thread import DerivationThread
 from keeper.network.epoch.final_state import FinalState, ViewGauges, epoch_start
@@ -34,7 +33,6 @@ from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observation_share import ObservationShare
 from keeper.network.epoch.observer import BidSource, ChainObserver
 from keeper.node.earlier_home import restored_at
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -120,7 +118,6 @@ def setting_of(
         committee.quorum,
         rules,
         lambda state: is_closed(epoch, state),
-        rule_set=rule_set_of(parts.network, committee),
     )
 
 
@@ -237,10 +234,7 @@ class ConsensusSession:
             listeners.bids,
             listeners.key_status,
             self._on_observation,
-            # Announce the newest rule set that this keeper supports, unless it is already in use.
-            RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
             self._clock,
-            reports_feeds=True,
         )
         self._observer.reports = listeners.reports
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](

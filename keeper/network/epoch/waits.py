@@ -2,8 +2,7 @@
 
 A `Rotation` is the agreed state of the committee change: the `selected` members, the tick at which
 their ceremony `begins`, and the resulting `group_key`. Its `since` is the first tick of the current
-epoch. The seat price is the bond that a newcomer needs: half of the members' median bond, or 0
-before rule set 2.
+epoch. The seat price is the bond that a newcomer needs: half of the members' median bond.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -290,7 +289,6 @@ class SeatWaits:
             for spec in self._network.chains
             if spec.id in self._tables
         ]
-        key = b""
         key = group_key_of(self._network, self._tables, state.epoch - 1)
         waits_for_coins = self._network.has_bitcoin_chain
         if (

@@ -11,8 +11,8 @@ from keeper.contracts.records.positions import pool_account
 from keeper.margin.cover import CHARGE_AFTER_S, RESERVED_PPM, CoverLevel, PoolCover, cover_text
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.network import NetworkSpec
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.clearing.valuation import covers_in
-from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 
 _GRADES = ("pool_insolvent", "pool_cover")
 

@@ -511,16 +511,17 @@ _NETWORK = {
         "Set `p2p.announce` to the new address, or to a DNS name.",
     ),
     "outdated": AlertKind(
-        SOON, MAY_FAIL, "outdated", "A new release is needed.",
-        "The release supports the rule set again",
-        "The network uses a rule set that this release lacks. An announced one is only a note.",
+        ACT, FAILS, "outdated", "A new release is needed.",
+        "The release has the network's rules again",
+        "The network runs a later rule set than this release has, so the keeper cannot follow it.",
         "Install a newer release.",
     ),
-    "unsafe_rules": AlertKind(
-        SOON, NOTE, "unsafe_rules", "The rule set is unsafe.",
-        "The network has changed its rule set",
-        "Under the rule set in force, an owner can take the money of insurance and of lenders.",
-        "Upgrade all keepers, and ask the governor to announce the next rule set.",
+    "rules_differ": AlertKind(
+        SOON, MAY_FAIL, "rules_differ", "Members run different releases.",
+        "All members run the same rules again",
+        "The named members run another rule set. It is only a note while a quorum runs this"
+        " keeper's. Nothing is sealed while no release has a quorum.",
+        "Upgrade all members to the same release.",
     ),
     "leaving": AlertKind(
         SOON, NOTE, "leaving", "Your keeper is leaving.", "Your keeper is no longer leaving",

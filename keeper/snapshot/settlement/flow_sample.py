@@ -21,12 +21,13 @@ from keeper.contracts.records.escrow import PREPARED_TOPIC, STAGE_LOCKED, decode
 from keeper.contracts.records.events import Piece, well_formed
 from keeper.contracts.records.request_index import per_piece
 from keeper.settings.network import ChainSpec
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot import dust
 from keeper.snapshot.decisions import Context
 
 SAMPLE = 128
 """Legs per chain up to which all are read, and flows per chain that a sample has."""
-LARGE_MULTIPLE = dust.MIN_CAPITAL_UUSD // dust.DUST_UUSD
+LARGE_MULTIPLE = MIN_CAPITAL_UUSD // dust.DUST_UUSD
 """A large leg holds this many dust thresholds, about 100 dollars. No view ranks smaller ones."""
 MAX_LARGEST = 64
 """Undecided flows that every view reads for their size: half of those that it evaluates.

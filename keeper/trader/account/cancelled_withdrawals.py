@@ -1,8 +1,7 @@
 """Count the cancelled and replaced withdrawals that keepers can still deduct from the health.
 
-Keepers grant a request when it is final, even if it has been cancelled since. From rule set 6 on,
-they deduct it until the cancellation is final. Rule sets 4 and 5 deduct it until its release's
-expiry is final.
+Keepers grant a request when it is final, even if it has been cancelled since. They deduct it
+until the cancellation is final.
 """
 
 from collections.abc import Iterator
@@ -19,7 +18,6 @@ from keeper.settings.waits import DECISION_S, wait_text
 from keeper.snapshot.outcomes import RequestState
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.figures import Statement
-from keeper.trader.account.sealed import balance_key
 from keeper.trader.connection.session import Connection, hex_of
 from keeper.trader.connection.waits import waits_on
 
@@ -34,7 +32,7 @@ class _EndedRequest(NamedTuple):
 
 def cancelled_withdrawals(connection: Connection, statement: Statement) -> tuple[Statement, str]:
     """Return the statement without those tokens, and a warning if there are any."""
-    if not (statement.state.positions):
+    if not statement.state.positions:
         return statement, ""
     after, amounts, longest_s = statement, [], 0
     for leg in statement.newest.legs:
@@ -63,7 +61,7 @@ def _deduction(
     """Return the most that keepers can deduct from one balance, and for how many seconds."""
     deducted = longest_s = 0
     for ended in _ended_requests(statement, balance, token):
-        amount = ended.amount + (0)
+        amount = ended.amount
         left_s = _left_s(connection, statement, balance, ended.block)
         if left_s <= 0 or amount > balance.size:
             continue
@@ -81,11 +79,6 @@ def _ended_requests(statement: Statement, balance: Leg, token: Token) -> Iterato
     for request in sealed.requests or ():
         if (request.chain, request.vault, request.token) == place:
             amount, may_be_granted = request.amount, request.state is RequestState.ACCEPTED
-    for leg in ():
-        if leg.key == balance.key:  # keepers list no ended request, but their balance lacks it
-            lacking = sealed.balances.get(balance_key(leg), 0) - leg.size
-            if (earlier := lacking - (amount if may_be_granted else 0)) > 0:
-                yield _EndedRequest(earlier, cut, may_be_granted=True)
     logs = statement.events.get(chain)
     topics = WITHDRAW_REQUESTED_TOPIC, word(token.address)
     for log in logs.since(0 if sealed.requests is None else cut + 1) if logs else ():
@@ -106,5 +99,4 @@ def _left_s(connection: Connection, statement: Statement, balance: Leg, block: i
     depth, head = max(1, chain.finality_depth), statement.heads[chain.id].number
     age_s = (head - block) * waits.final_s // depth
     # The second time is longer while finality lags.
-    left_s = max(waits.longest_final_s - age_s, blocks * waits.final_s // depth) + DECISION_S
-    return left_s
+    return max(waits.longest_final_s - age_s, blocks * waits.final_s // depth) + DECISION_S

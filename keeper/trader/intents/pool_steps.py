@@ -15,7 +15,7 @@ from keeper.common.amounts import dollars
 from keeper.common.errors import FlowkeeperError
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.pool import WISHED_TOPIC, PoolRequest, logged_request
-from keeper.snapshot.dust import MIN_CAPITAL_UUSD
+from keeper.settings.rules import MIN_CAPITAL_UUSD
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader.account.statement import Missing, Statement, read_statement

@@ -1,4 +1,4 @@
-"""Load release 0.6.0 beside today's code, so that its keepers can run on the same virtual time.
+"""Load release 0.7.0 beside today's code, so that its keepers can run on the same virtual time.
 
 Its sources come from git. Only the names of its three packages are changed, in their imports.
 """
@@ -21,8 +21,8 @@ import typer
 from keeper.node import supervisor
 from scripts.benches._baseline import checkout
 
-REVISION = "9f973d89fabf239c4cabe2f9c9f364f5ae79d353"
-_SUFFIX = "_0_6_0"
+REVISION = "cbb8971969ade62bc1ab70601287ac4b116c2b62"
+_SUFFIX = "_0_7_0"
 _PACKAGES = "keeper", "p2p", "policies"
 _IMPORT = re.compile(
     r'(?m)(^\s*from |^\s*import |files\("|import_module\(f?")(keeper|p2p|policies)\b'

@@ -160,7 +160,6 @@ def _setting(run: Plain) -> EpochSetting:
         quorum,
         tuple(by_name[name] for name in run["rules"]),
         partial(is_closed, epoch),
-        rule_set=run["rule_set"],
     )
 
 

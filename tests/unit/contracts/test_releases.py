@@ -6,7 +6,6 @@ import pytest
 
 from keeper.contracts import artifact
 from keeper.contracts.releases import CURRENT_VERSION, defects, describe, release_of
-from keeper.devnet import previous_release
 from keeper.network.deploy.creation import (
     Arguments,
     Delays,
@@ -14,7 +13,7 @@ from keeper.network.deploy.creation import (
     chain_creations,
     successor_creations,
 )
-from keeper.settings.network import CONTRACTS, ChainSpec
+from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from tests.support.released_contracts import COMMITS, released_code, released_creation, sample_code
 
@@ -28,12 +27,6 @@ def test_released_contracts_are_recognised(name, version):
     same_as_now = code == sample_code(artifact(name).bytecode)
     same_later = (version, name) in ((1, "Intents"), (3, "Bonds"))
     assert release_of(name, code) == (CURRENT_VERSION if same_as_now else version + same_later)
-
-
-@pytest.mark.parametrize("name", [name for name in CONTRACTS if name != "Standby"])
-def test_the_upgrade_scenario_deploys_the_released_creation_code(name):
-    assert previous_release.creation_code(name) == released_creation(name, 3)
-    assert release_of(name, released_code(name, 3)) in (3, 4, CURRENT_VERSION)
 
 
 def test_immutables_do_not_matter_but_every_byte_of_code_does():

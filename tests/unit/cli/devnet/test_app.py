@@ -66,10 +66,10 @@ def test_an_option_that_the_scenario_would_ignore_is_refused(scenario, option, n
     assert f"does not support {name}" in error
 
 
-def test_an_upgrade_needs_a_known_release_and_a_program(tmp_path):
-    assert "need --scenario upgrade" in str(up("--from-release", "0.2.0").exception)
-    for option, value in (("--from-release", "0.1.0"), ("--old-keeper", str(tmp_path))):
-        assert up("--scenario", "upgrade", option, value).exception.where == option
+def test_an_old_keeper_needs_the_scenario_upgrade_and_a_program(tmp_path):
+    assert "only the scenario upgrade" in str(up("--old-keeper", str(tmp_path)).exception)
+    refused = up("--scenario", "upgrade", "--old-keeper", str(tmp_path)).exception
+    assert "is not a program" in str(refused)
 
 
 def test_an_invalid_price_change_names_the_option_that_was_given(monkeypatch):
