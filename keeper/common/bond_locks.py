@@ -1,7 +1,7 @@
 """Compute what a liquidation locks of a bond. The network's rules and the backtests both use this.
 
 Prices and values are in µUSD, and bonds and locks in the bond's smallest unit. Snapshots depend on
-these results, so a change needs a new rule set.
+these results, so a change raises `RULE_SET`.
 """
 
 from typing import Protocol

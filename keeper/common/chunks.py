@@ -8,8 +8,8 @@ chunks around it, their groups and the root, so two versions of a large value sh
 A chunk ends after msgpack's prefix of a 32-byte value, such as an account, if the checksum of the
 bytes before it is a multiple of 32. Other data is cut at the maximum size.
 
-The root's id is a function of the bytes alone. Rule set 4 uses it as the state's hash, so no
-constant of this module may change.
+The root's id is a function of the bytes alone. It is the agreed state's hash, so no constant of
+this module may change.
 """
 
 from collections.abc import Iterable, Sequence

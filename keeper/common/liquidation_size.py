@@ -12,7 +12,7 @@ If h·m ≤ b, no partial close can reach the target, and the liquidation is cal
 (auto-deleveraging) takes a remaining loss from profitable accounts. Sizes are rounded up, so that
 they reach the target. The venue rounds a seizure down.
 
-The network's rules and the backtests both use this, so a change needs a new rule set.
+The network's rules and the backtests both use this, so a change raises `RULE_SET`.
 """
 
 from dataclasses import dataclass

@@ -8,7 +8,7 @@ The price is what the auction's winner pays. The numbers below are percentages.
 
 A member takes part in a view if the proposal carries its report of the chains. A view's members are
 a bit set over their indices. Shares are rounded down. See docs/explanation/auctions.md.
-The network's payouts and the backtests both use this, so a change needs a new rule set.
+The network's payouts and the backtests both use this, so a change raises `RULE_SET`.
 """
 
 from collections.abc import Mapping

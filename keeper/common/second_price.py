@@ -4,8 +4,8 @@
     price: the second bid, at least the reserve
 
 A keeper that has won more than its share of the last awards yields to the next bidder whose bid is
-within `rival_ppm` of its own, which is 0 from rule set 5 on. Snapshots depend on these results, so
-a change needs a new rule set.
+within `rival_ppm` of its own, which is 0 except in stored records of older auctions. Snapshots
+depend on these results, so a change raises `RULE_SET`.
 """
 
 from collections import Counter
@@ -55,7 +55,7 @@ class AuctionOutcome:
 
 
 def scaled_bid(price: int, seen_bonus: int, bonus: int) -> int:
-    """Return what a bid for a liquidation counts as from rule set 5 on, rounded up, µUSD.
+    """Return what a bid for a liquidation counts as, rounded up, µUSD.
 
     Args:
         price: the bid.

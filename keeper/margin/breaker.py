@@ -20,8 +20,7 @@ rules ignore them. `insurance_ppm` is the limit on bad debt, as a share of the i
     curse      a chain violated its finality                   governance lifts it
     negative   traders owe more than insurance can pay         negative_gate_blocks have passed
     cascade    insurance covers too little of a simulated      readings are normal for hold_s
-               fall's bad debt; before rule set 5, also if
-               the multiplier is above 1
+               fall's bad debt
     outflow    too much of an asset left within a time window  the window has passed
     exposure   too much value depends on one bridge class      it is within the cap for hold_s
     pause      governance paused                               unpaused, after the grace period
@@ -124,10 +123,7 @@ DESCRIPTIONS: dict[TripRule, str] = {
     TripRule.NEGATIVE: (
         "traders owe more than insurance can pay, so withdrawals would shift the loss to others"
     ),
-    TripRule.CASCADE: (
-        "a simulated fall would leave more bad debt than insurance covers, or, before rule set 5,"
-        " liquidations would cause a liquidation cascade"
-    ),
+    TripRule.CASCADE: "a simulated fall would leave more bad debt than insurance covers",
     TripRule.OUTFLOW: "an asset's net outflow from a venue exceeds the limit",
     TripRule.EXPOSURE: "too much value depends on one class of bridge",
     TripRule.PAUSE: "governance paused, or the grace period after a pause has not ended",

@@ -195,7 +195,7 @@ def gain_ratios_bps(book: Book, legs: Ints) -> Ints:
 def deleveraging_queue(book: Book, key: RateKey, *, is_long: bool) -> Ints:
     """Return the legs on one side of a venue's market: the largest gain first, then by account.
 
-    From rule set 5 on the gain counts per dollar, which splitting an account does not change.
+    The gain counts per dollar, which splitting an account does not change.
     """
 
     def rank() -> Ints:
@@ -205,4 +205,4 @@ def deleveraging_queue(book: Book, key: RateKey, *, is_long: bool) -> Ints:
         ranked: Ints = legs[(-gains).argsort(kind="stable")]
         return ranked
 
-    return book.cached(f"deleveraging queue {key[1:]} {is_long} {True}", (), rank)
+    return book.cached(f"deleveraging queue {key[1:]} {is_long}", (), rank)

@@ -36,13 +36,13 @@ class TickFile:
     board: Board = ()
     usual_ages: Mapping[ChainId, int] = field(default_factory=dict)
     """The seconds of a Bitcoin-family chain's age that its breaker does not count."""
-    ignores_cascade_multiplier: bool = False
-    """Whether the cascade breaker reads only simulated bad debt, as from rule set 5 on."""
+    ignores_cascade_multiplier: bool = True
+    """False only in files up to 0.4.0, whose cascade breaker read more than simulated bad debt."""
 
 
 @dataclass(frozen=True, slots=True)
 class _DumpFile:
-    """The file's fields in order."""
+    """The file's fields in order. The defaults are those of the releases that lacked a field."""
 
     magic: str
     version: int
@@ -72,7 +72,7 @@ def dump(tick: TickFile) -> bytes:
             VERSION,
             tick.parameters.encode(),
             *contents,
-            marks.fixed_latency,
+            not marks.counts_ages,
             marks.payable,
             tick.usual_ages,
             tick.ignores_cascade_multiplier,
@@ -100,8 +100,8 @@ def load(raw: bytes, where: str = "") -> TickFile:
             file.funding,
             parameters.margin,
             file.ages,
-            file.fixed_latency,
             file.payable,
+            counts_ages=not file.fixed_latency,
         )
         breakers = file.board, file.usual_ages, file.ignores_cascade_multiplier
         return TickFile(parameters, marks, positions.load(file.book), *breakers)

@@ -145,7 +145,7 @@ class Engine:
     @cached_property
     def live(self) -> "Engine":
         """The engine for new credit and withdrawals, whose λ includes each chain's state age."""
-        return Engine(self.marks.live()) if self.marks.fixed_latency else self
+        return self if self.marks.counts_ages else Engine(self.marks.live())
 
     def rows(self, legs: Iterable[Leg]) -> list[Row]:
         """Return legs with their rates.

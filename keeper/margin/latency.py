@@ -8,8 +8,7 @@
 Scaling by √time alone understates the price jumps of crash days, so J adds a fixed amount per
 bucket. Above the last bucket λ is 100 %: funds unreachable for that long count as worthless.
 
-For new credit and withdrawals, L also includes the age of the chain's agreed block. Before rule
-set 3 it does so for the maintenance requirement too.
+For new credit and withdrawals, L also includes the age of the chain's agreed block.
 """
 
 from bisect import bisect_left

@@ -61,8 +61,8 @@ class Rate(NamedTuple):
 class Marks:
     """The prices, funding indices and state ages of one tick, and the rates derived from them.
 
-    With `fixed_latency`, as from rule set 3 on, λ does not depend on the ages. Margins then change
-    only with prices, funding and holdings, and `live` gives the marks for credit and withdrawals.
+    λ does not depend on the ages, so margins change only with prices, funding and holdings. Only
+    the `live` marks, which judge credit and withdrawals, have `counts_ages`.
     `payable` has, for each chain whose pool is insolvent, the ppm of a gain that the pool can pay.
 
     Invariants: a key's rate never changes; `rates` and `venues` list the entries resolved so far,
@@ -75,10 +75,11 @@ class Marks:
         funding: Mapping[tuple[ChainId, bytes, bytes], int],
         parameters: MarginParameters,
         ages: Mapping[ChainId, int],
-        fixed_latency: bool = False,
         payable: Mapping[ChainId, int] | None = None,
+        *,
+        counts_ages: bool = False,
     ) -> None:
-        self.fixed_latency, self.payable = fixed_latency, payable or {}
+        self.counts_ages, self.payable = counts_ages, payable or {}
         self.prices, self.funding, self.parameters, self.ages = prices, funding, parameters, ages
         self.venues: list[tuple[ChainId, bytes]] = []
         self._venue_of: dict[tuple[ChainId, bytes], int] = {}
@@ -87,7 +88,8 @@ class Marks:
 
     def live(self) -> "Marks":
         """Return the marks whose λ includes the age of each chain's state."""
-        return Marks(self.prices, self.funding, self.parameters, self.ages, payable=self.payable)
+        inputs = self.prices, self.funding, self.parameters, self.ages, self.payable
+        return Marks(*inputs, counts_ages=True)
 
     def replace(
         self,
@@ -98,7 +100,8 @@ class Marks:
         """Return these marks with other prices or payable shares."""
         prices = self.prices if prices is None else prices
         payable = self.payable if payable is None else payable
-        return Marks(prices, self.funding, self.parameters, self.ages, self.fixed_latency, payable)
+        inputs = prices, self.funding, self.parameters, self.ages, payable
+        return Marks(*inputs, counts_ages=self.counts_ages)
 
     def rate(self, leg: Leg) -> Rate:
         """Return the rate of a leg.
@@ -121,7 +124,7 @@ class Marks:
         parameters = self.parameters
         if chain not in parameters.chain_of or chain not in self.ages:
             raise Unpriced(f"chain {chain} has no parameters or no state age")
-        age_s = 0 if self.fixed_latency else self.ages[chain]
+        age_s = self.ages[chain] if self.counts_ages else 0
         time_s = time_to_act(parameters.chain_of[chain], age_s)
         return latency_haircut(parameters.latency, parameters.underlying_of[underlying], time_s)
 

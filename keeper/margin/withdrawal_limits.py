@@ -8,8 +8,8 @@
 
 The Breaker's window begins with the first deposit or payment after the last window. The keepers
 measure the same outflow in windows whose start no chain shows, and stop all withdrawals of a token
-if one is exceeded. A *part* is therefore sized so that it fits into a window with any start. From
-rule set 6 on, the keepers' windows omit the releases that the Breaker limits.
+if one is exceeded. A *part* is therefore sized so that it fits into a window with any start. The
+keepers' windows omit the releases that the Breaker limits.
 
 All contract versions have these limits. Amounts are in the token's smallest unit, and times are the
 chain's timestamps. Every result assumes that nobody else deposits or withdraws meanwhile.

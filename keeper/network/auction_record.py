@@ -64,8 +64,6 @@ def auctions_of(
     rules = auction_parameters(parameters)
     ticks = {block.view: block.tick for block, _, _ in blocks}
     missed = {record.keeper: record for record in after.missed}
-    if not network.contracts.award_names_bonus:
-        pass
     auctions = []
     for award in (
         *_liquidations(before, after, blocks),
@@ -137,7 +135,7 @@ def _concluded_rounds(
 def _liquidations(
     before: AwardState, after: AwardState, blocks: Sequence[Payload]
 ) -> Iterator[AuctionRecord]:
-    """Yield the liquidation awards. `max_bonus_ppm` is 0 if an award names its own bonus."""
+    """Yield the liquidation awards."""
     # An award of a skipped view may have ended. Its task is then taken from the previous state.
     tasks = {task.id: task for task in (*before.tasks, *(award.task for award in after.awards))}
     for header, decisions, _ in blocks:

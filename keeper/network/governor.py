@@ -124,7 +124,7 @@ class Governor:
         return await self._calls("unpause", [(scope,)] if await self._read("paused", scope) else [])
 
     async def propose(self, proposal: bytes) -> GovernorCalls:
-        """Return the call that proposes parameters or announces a rule set."""
+        """Return the call that proposes parameters."""
         return await self._calls("propose_parameters", [(proposal,)])
 
     async def hand_over(self, nominee: bytes) -> GovernorCalls:

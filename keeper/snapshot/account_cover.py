@@ -28,7 +28,7 @@ MIN_WARNED_RISE_PPM = 10_000
 def account_cover(
     book: Book, states: Mapping[str, bytes], account: bytes, time: int
 ) -> Json[AccountCover] | None:
-    """Return an account's pools and places; None before rule set 4 or without its margin.
+    """Return an account's pools and places; None without pools or without its margin.
 
     `states` are the rule states of the book's snapshot, and `time` is its unix second.
     """

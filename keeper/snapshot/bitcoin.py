@@ -50,8 +50,8 @@ def has_unmoved_coins(
     with which their owner can withdraw alone. Otherwise a deposit to an old address could delay
     every committee rotation.
 
-    From rule set 3 on, only coins under `previous_key` count. Older ones can no longer move, and a
-    ledger learns of the current key only some blocks after the epoch has begun.
+    Only coins under `previous_key` count. Older ones can no longer move, and a ledger learns of the
+    current key only some blocks after the epoch has begun.
     """
     from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, decode_coins  # as above
     from keeper.chain.bitcoin.vault import NO_EXIT_KEY
@@ -72,7 +72,7 @@ def has_unmoved_coins(
 
 
 def signing_keys(context: Context, spec: ChainSpec, table: Table) -> frozenset[bytes] | None:
-    """Return a ledger's keys that are not retired, or None if the rules treat none as retired."""
+    """Return a ledger's keys that are not retired, or None while the hub does not show them."""
     from keeper.chain.bitcoin.ledger import VAULT_KEY_TOPIC  # slow import
 
     keys = [group_key_of(context.network, context.tables, context.epoch - age) for age in (0, 1)]

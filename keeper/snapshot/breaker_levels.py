@@ -6,8 +6,8 @@
 
 The relevant scopes are the global one, the chain itself, and those that the caller names, such as
 an account's markets. The stricter level applies while a change is in flight: a tightening counts as
-soon as it is decided, and a loosening only once the chain shows it. From rule set 3 on, a trip
-counts even without such a decision: Bitcoin has no contract to send it to, and slots can be full.
+soon as it is decided, and a loosening only once the chain shows it. A trip counts even without such
+a decision: Bitcoin has no contract to send it to, and slots can be full.
 
 `Graded` is the contract's event for a new level. As in an electrical breaker, CLOSED means that the
 action is unrestricted. `context.tables` hold each chain's latest contract events, and `pieces`
@@ -100,8 +100,9 @@ def reliable_legs(
 
     A chain is unreliable if it broke finality or its cut is older than `state_hard_age_s`. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
-    counts only as far as the members can spend it and their bonds cover it. Under rule set 3, a
-    gain at an insolvent pool secures nothing either. Later, the engine counts its payable share.
+    counts only as far as the members can spend it and their bonds cover it. The engine counts the
+    payable share of a gain at an insolvent pool. With the contracts whose pools have no cover, such
+    a gain secures nothing.
     """
     unreliable = _unreliable_chains(context)
     reliable, drops_gains = [], not context.covers

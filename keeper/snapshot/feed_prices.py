@@ -1,10 +1,13 @@
-"""From rule set 5 on, agree on each feed's answer, and then compare the feeds of each asset.
+"""Agree on each feed's answer, and then compare the feeds of each asset.
 
     members' readings ─▶ median per feed ─▶ fresh and not excluded ─▶ keeper.margin.feeds ─▶ price
 
 A price needs a quorum of members that each have a fresh reading of some feed. A feed counts if more
 than f of them read it, so Byzantine members can neither invent a feed nor hide one. A member that
 lacks a feed votes with another of the asset, so they never are the majority of a median.
+
+Without that quorum, the market is stale. It keeps its last agreed price, and the circuit breakers
+decide which actions stop.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -36,8 +36,8 @@ RECOVERY_S = 3_600
 MAX_RECIPIENTS = 4_096
 """Maximum affected accounts that are tracked. Each costs the attacker a transaction."""
 QUEUED_KEY = "forged queue"
-"""Key in the agreed state of the forged transfers that wait in a vault's queue (rule set 3). Only
-`Given` names their receivers, and tables drop it after one view."""
+"""Key in the agreed state of the forged transfers that wait in a vault's queue. Only `Given` names
+their receivers, and tables drop it after one view."""
 MAX_QUEUED = 1_024
 """Queued forged transfers remembered, the largest first. They take about 170 kB of the state."""
 UNSPENT_KEY = "unspent"
@@ -131,7 +131,7 @@ def advance(
     tables: Mapping[ChainId, Table],
     legitimate: Iterable[bytes],
     now_s: int,
-    queued_state: bytes | None = None,
+    queued_state: bytes = b"",
     replaying: Collection[ChainId] = (),
 ) -> Forgery:
     """Return the known forgeries after a view.
@@ -143,7 +143,7 @@ def advance(
         legitimate: leaves that consensus decided and that contracts may still accept. Read only if
             needed.
         now_s: the view's time.
-        queued_state: the parent's state under `QUEUED_KEY`; None before rule set 3.
+        queued_state: the parent's state under `QUEUED_KEY`.
         replaying: chains that may execute past decisions again, after reverting final blocks.
     """
     effects = [
@@ -155,7 +155,7 @@ def advance(
     ]
     known = frozenset(legitimate if effects else ())
     forged = tuple(effect for effect in effects if effect.leaf not in known)
-    queued, finished = ((), ()) if queued_state is None else _queue(queued_state, forged, tables)
+    queued, finished = _queue(queued_state, forged, tables)
     forged = tuple(dict.fromkeys((*forged, *finished)))
     recipients = {
         account: until for account, until in _CODEC.decode(state).items() if until > now_s

@@ -65,7 +65,7 @@ class LegSources:
         tables: the records of each chain at the cut.
         ledger: the parent's encoded ledger of settled profits and losses.
         corrections: account → collateral to add, negative to subtract (see recovery.py).
-        dust: the dust filter; None under rule set 1.
+        dust: the dust filter, if any.
         releases: account → the releases in flight to deduct (see `deducted_releases`).
     """
 

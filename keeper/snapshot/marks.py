@@ -10,9 +10,6 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import MarginParameters
 from keeper.snapshot.decisions import AgreedPrice, CutBlock
 
-FIXED_LATENCY_KEY = "fixed latency"
-"""Present in the agreed state from rule set 3 on, so that readers compute its margins and hash."""
-
 
 def marks_of(
     network: NetworkSpec,
@@ -27,4 +24,4 @@ def marks_of(
         chain: max(0, ceil_div(now_ms - ref.timestamp * 1000, 1000)) for chain, ref in cut.items()
     }
     answers = {market: price.price_e8 for market, price in prices.items()}
-    return Marks(answers, funding(network, tables), parameters, ages, True)
+    return Marks(answers, funding(network, tables), parameters, ages)

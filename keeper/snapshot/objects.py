@@ -57,14 +57,14 @@ class QueuePlace(ApiObject):
 
     chain: int  # the venue's chain ID
     market: str  # the market's symbol
-    place: int  # 1 is closed first; from rule set 5 on, equal gains per dollar share a place
-    positions: int  # those on its side, and from rule set 5 on the other markets' larger sides
+    place: int  # 1 is closed first; equal gains per dollar share a place
+    positions: int  # those on its side, and the other markets' larger sides
     ahead_uusd: int  # the notional of those before it
     on_larger_side: bool  # only the larger side is closed
 
 
 class AccountCover(ApiObject):
-    """The further keys of a `SealedAccount` from rule set 4 on."""
+    """The further keys of a `SealedAccount` on a network with pools."""
 
     time: int  # the snapshot's time, in Unix seconds
     pools: list[Json[AccountPool]]  # by chain
@@ -181,10 +181,10 @@ class AccountBasis(ApiObject):
     balances: list[Json[CutBalance]]  # those that are not 0
     free_uusd: int | None  # the free collateral after credits and payments; null without a price
     lendable_uusd: int  # the largest loan that keepers would accept
-    loans: list[Json[AccountLoan]]  # from rule set 4 on
+    loans: list[Json[AccountLoan]]
     requests: list[Json[AccountRequest]]  # those at the cut, and reported requests for credit
     coin_payments: list[Json[CoinPayment]]  # by chain
-    charges: list[Json[AwardCharge]]  # oldest first, from rule set 6 on
+    charges: list[Json[AwardCharge]]  # oldest first
     flow_legs: list[Json[LockedLeg]]  # at most 16
     funding: list[Json[FundingIndex]]  # one for each position
 
@@ -282,7 +282,7 @@ class SealedStandby(ApiObject):
 
 
 class PoolStatus(ApiObject):
-    """A venue's liquidity pool. Before rule set 4, its rates are 0 and its other figures null."""
+    """A venue's liquidity pool. With contracts that lack pools, its figures are 0 or null."""
 
     chain: int  # the venue's chain ID
     capacity_uusd: int | None  # the capital that positions may reserve

@@ -1,8 +1,8 @@
 """Name the states of an owner's requests, and the reasons for which the rules do not serve one.
 
-No outcome is hashed or agreed, so every rule set has them. A request for credit or a withdrawal
-stays open while it is refused, and its reason follows from the newest view. A request to a pool is
-judged once, so a keeper remembers that outcome.
+No outcome is hashed or agreed. A request for credit or a withdrawal stays open while it is refused,
+and its reason follows from the newest view. A request to a pool is judged once, so a keeper
+remembers that outcome.
 """
 
 from collections.abc import Iterable

@@ -146,15 +146,15 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
     """Return the outstanding decisions of this epoch that this view contains again.
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
-    decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. From
-    rule set 3 on, flows' outcomes, curses and pools' credits are repeated if they can need votes.
+    decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. Flows'
+    outcomes, curses and pools' credits are repeated if they can need votes.
     """
     if context.view % REPEAT_VIEWS:
         return []
     network, epoch = context.network.id, context.epoch
-    kinds = KINDS_NEEDING_VOTES | (
-        {kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE, CREDIT_LEAF)}
-    )
+    kinds = KINDS_NEEDING_VOTES | {
+        kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE, CREDIT_LEAF)
+    }
     repeats = (
         decision
         for decision in context.outstanding

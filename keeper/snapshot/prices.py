@@ -1,14 +1,8 @@
-"""Agree on each market's price: the lower median of the committee members' fresh answers.
-
-An answer is an oracle price as one member reports it: the newest of the market's feeds. From rule
-set 5 on, feed_prices.py replaces this agreement.
+"""Judge the age and the spread of oracle answers.
 
 A price is fresh if its publication time is within the maximum age before the tick, and no further
 after it than the allowed clock skew. Many feeds publish only when the price moves or their
 heartbeat elapses, so a price stays valid until then.
-
-With fewer than a quorum of fresh answers, the market is stale. It keeps its last agreed price, and
-the circuit breakers decide which actions stop.
 """
 
 from collections.abc import Sequence

@@ -6,7 +6,7 @@ are its balances, positions and debts.
 legs of this view ─┬─ unchanged ───▶ the same entry, nothing is hashed
                    ├─ changed ─────▶ sequence + 1, new leaf
                    ├─ new account ─▶ next index, in id order
-                   └─ none left ───▶ from rule set 2 on, the last entry takes over its index
+                   └─ none left ───▶ the last entry takes over its index
 
 Versions of the registry share their unchanged pieces (keeper/common/rows.py), each encoded once.
 """
@@ -126,7 +126,6 @@ def register(
         tree: the parent's tree; None if its state was stored or fetched from a peer.
         legs: this view's legs.
         changed: the accounts whose legs may differ from the parent's; None if any may.
-        drops_empty: whether accounts without legs leave the registry.
     """
     known: Mapping[bytes, RegisteredAccount] = before
     if changed is None:
@@ -147,9 +146,7 @@ def register(
         return before, tree
     accounts, gone = [*tree.accounts, *added], list[bytes]()
     if leaving:
-        gone = [account for account in entries if account not in legs]
-        if len(gone) < leaving:  # rule set 1 has kept empty accounts
-            gone = [account for account in accounts if account not in legs]
+        gone = [account for account in changed if account in known and account not in legs]
         free = sorted(index for account in gone if (index := known[account].index) < len(legs))
         last = sorted(account for account in accounts[len(legs) :] if account in legs)
         for account, index in zip(last, free, strict=True):

@@ -163,11 +163,9 @@ def _is_tracked(context: Context, stolen: int) -> bool:
     A key's grace period can outlast several epochs. An epoch before the previous one
     therefore stays until every chain has revoked its key.
     """
-    return stolen >= context.epoch - 1 or (
-        any(
-            spec.contract("Committee") and stolen not in revoked(spec, table)
-            for spec, table in context.chains_at_cut()
-        )
+    return stolen >= context.epoch - 1 or any(
+        spec.contract("Committee") and stolen not in revoked(spec, table)
+        for spec, table in context.chains_at_cut()
     )
 
 

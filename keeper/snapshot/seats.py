@@ -1,8 +1,8 @@
 """Compute the bond that a committee seat requires, and the cost of buying seats.
 
 Every member has one vote, so a seat must cost about as much as the sitting members have at stake.
-From rule set 2 on, a newcomer needs half of the median member's bond. The up to f Byzantine members
-cannot move the median outside the range of the other members' bonds.
+A newcomer needs half of the median member's bond. The up to f Byzantine members cannot move the
+median outside the range of the other members' bonds.
 """
 
 from collections.abc import Sequence

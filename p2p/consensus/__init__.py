@@ -6,5 +6,5 @@ Terms:
     certificate: a quorum's votes of one kind: notarize, nullify or finalize.
     slot: ten ticks.
     skip view: a slot's unused view, to which a stalled committee can move.
-    config: the hash that identifies a committee, its parameters and its rule set.
+    config: the hash that identifies a committee and its parameters.
 """

@@ -16,10 +16,10 @@ A payment of the vault names its decision in an OP_RETURN output: leaf ‖ recei
 Only the committee's key can sign an input with the replace-by-fee sequence `RBF_SEQUENCE`, because
 the owner's script forbids that sequence.
 
-Payments decided under rule set 2 have the lock time `RULES_2_LOCK_TIME`. Their outputs count under
-the current and the previous committee's key, and the part of their inputs that did not count yet
-goes on maturing. The lock time marks them because this module does not know which rule set is in
-force, and the records of earlier payments must stay identical in every release.
+Payments have the lock time `PAYMENT_LOCK_TIME`. Their outputs count under the current and the
+previous committee's key, and the part of their inputs that did not count yet goes on maturing. The
+first release's payments have the lock time 0, and their records must stay identical in every
+release.
 """
 
 from collections import Counter
@@ -48,8 +48,8 @@ MAX_UTXO_AGE_S: Final = 75 * 86_400
 """An output that has not moved for this long no longer counts as collateral."""
 INPUT_VSIZE, SPEND_VSIZE = 58, 240
 """Virtual bytes of one further input, and of a payment with one input."""
-RULES_2_LOCK_TIME: Final = 1
-"""Lock time of payments under rule set 2. It is a block height long past, so it locks nothing."""
+PAYMENT_LOCK_TIME: Final = 1
+"""The lock time of payments. It is a block height long past, so it locks nothing."""
 FEE_RATE_BLOCKS: Final = 6
 """Blocks whose median gives the fee rate."""
 MIN_RATE: Final = 1000
@@ -290,8 +290,8 @@ class BitcoinLedger:
             del self._utxos_by_account[utxo.account][utxo.coin.outpoint]
         touched = {utxo.account for utxo, _ in spent}
         is_vault_payment = bool(spent) and all(sequence == RBF_SEQUENCE for _, sequence in spent)
-        uses_rules_2 = is_vault_payment and transaction.lock_time == RULES_2_LOCK_TIME
-        for utxo, _ in spent if uses_rules_2 else ():
+        tracks_change = is_vault_payment and transaction.lock_time == PAYMENT_LOCK_TIME
+        for utxo, _ in spent if tracks_change else ():
             if utxo.deposited is not None and utxo.deposited in self._deposits:
                 immature = self._immature.setdefault(utxo.deposited, Counter())
                 immature[utxo.account] += utxo.coin.value
@@ -312,7 +312,7 @@ class BitcoinLedger:
                 continue
             committee, account, owner = derivation
             coin = VaultUtxo(Outpoint(txid, index), output.value, committee, owner, time)
-            counts = uses_rules_2 or committee == self.keys[-1]
+            counts = tracks_change or committee == self.keys[-1]
             utxo = _AccountUtxo(coin, account, None if is_vault_payment else height, counts)
             self._utxos[coin.outpoint] = utxo
             self._utxos_by_account.setdefault(account, {})[coin.outpoint] = utxo

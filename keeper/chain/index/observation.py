@@ -5,8 +5,8 @@
     commitments  the bid commitments received by gossip; `reveals` has the hashes of revealed bids
     next_key     the progress of the next committee's key generation, if one is running
     rule_set     the number of the rules of the keeper's release; releases up to 0.7.0 may omit it
-    reports      from rule set 5 on, unfinalized events, encoded by keeper/snapshot/reports
-    feeds        from rule set 5 on, the feeds whose reading is not their market's in `prices`
+    reports      unfinalized events, encoded by keeper/snapshot/reports
+    feeds        the feeds whose reading is not their market's in `prices`
 
 Bids are committed, then revealed.
 

@@ -155,7 +155,7 @@ def exclude_feed(
 ) -> None:
     """Leave a broken feed out of its asset's price, and stop entry at the venue that reads it.
 
-    The call goes to the hub. Keepers obey it once it is final, from rule set 5 on.
+    The call goes to the hub. Keepers obey it once it is final.
     """
     require_key_or_print(key, call_format)
     connection = connect(network, home, rpc, key, api)

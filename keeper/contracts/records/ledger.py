@@ -35,7 +35,7 @@ from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, queued
 class PendingTransfer:
     """A sealed transfer in flight, and the ledger entries that apply once it is executed.
 
-    `is_in_kind` marks a leaving lender's share of a volatile token (rule set 6).
+    `is_in_kind` marks a leaving lender's share of a volatile token.
     """
 
     leaf: bytes
@@ -57,13 +57,12 @@ class LossLedger:
         nonce: the next transfer's number, so that no two leaves are equal.
         window: the number of the last period whose profits and losses were netted.
         pool_shares: venue's chain → its liquidity pool's shares, once a provider has used it.
-        credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
-            ledger records this so that every reader of a stored state computes the same legs.
-        default_market: the market that an unsettled leg names at a venue that has not traded yet
-            (rule set 3). While it is empty, such a venue has no unsettled legs.
-        borrowing: venue's chain → the state of its pool's borrowing fee (rule set 4).
+        unused: holds the place of a field in stored states.
+        default_market: the market that an unsettled leg names at a venue that has not traded yet.
+            While it is empty, such a venue has no unsettled legs.
+        borrowing: venue's chain → the state of its pool's borrowing fee.
         owed_in_kind: the µUSD of lenders' claims that volatile tokens pay, and that have no
-            transfer because it has expired, was stopped or found no place (rule set 6).
+            transfer because it has expired, was stopped or found no place.
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
@@ -72,7 +71,7 @@ class LossLedger:
     nonce: int = 0
     window: int = 0
     pool_shares: OmitDefault[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
-    credits_queued: OmitDefault[bool] = False
+    unused: OmitDefault[bool] = False
     default_market: OmitDefault[bytes] = b""
     borrowing: OmitDefault[Mapping[ChainId, BorrowingIndex]] = field(default_factory=dict)
     owed_in_kind: OmitDefault[Mapping[Inline[Key], BigInt]] = field(default_factory=dict)
@@ -88,7 +87,7 @@ class LossLedger:
     def in_transit(self) -> dict[Key, int]:
         """Return µUSD per receiver that has left its payer and waits in a vault's queue."""
         amounts: dict[Key, int] = {}
-        for transfer in self.queued if self.credits_queued else ():
+        for transfer in self.queued:
             _add(amounts, tuple(entry for entry in transfer.entries if entry[1] > 0))
         return amounts
 

@@ -123,11 +123,11 @@ class PoolShares:
             debts, or 0 if it does not.
         committed: deposits that the pool has taken and whose shares are not priced yet, and
             withdrawals that are not queued yet, in order. Each waits until its `at` is final.
-        prices: while a lender waits, the prices since the venue's final block (rule set 5).
+        prices: while a lender waits, the prices since the venue's final block.
         stale_since: the time since which much of the pool's value has been in tokens with a stale
-            price, or 0 if it is not (rule set 7).
+            price, or 0 if it is not.
         stopped_feeds: the markets whose positions `Perps.wind_down` may close far from the agreed
-            price, or may have closed since the venue's final block (rule set 7).
+            price, or may have closed since the venue's final block.
     """
 
     answered: int = 0
@@ -200,19 +200,18 @@ class PoolShares:
             if lender.leaving
         }
 
-    def pay_queue(
-        self, value: int, free: int, *, small_first: bool = False
-    ) -> tuple["PoolShares", dict[bytes, int]]:
+    def pay_queue(self, value: int, free: int) -> tuple["PoolShares", dict[bytes, int]]:
         """Pay all queued withdrawals in the same proportion; return the pool and µUSD per lender.
+
+        If too little is free for all, the claims of at most free / number of claims are paid in
+        full, so that a large claim does not delay them.
 
         Args:
             value: the pool's value if no bad debt is ever paid.
             free: the part of it that open positions do not need.
-            small_first: if too little is free for all, pay in full the claims that are at most
-                free / number of claims, so that a large claim does not delay them.
         """
         claims = self.withdrawal_queue(value)
-        if small_first and free * MIN_PAYOUT_DIVISOR < sum(claims.values()):
+        if free * MIN_PAYOUT_DIVISOR < sum(claims.values()):
             claims = {
                 account: claim for account, claim in claims.items() if claim * len(claims) <= free
             }
@@ -247,7 +246,7 @@ class BorrowingIndex:
         yield_ppm: a year's fees at that rate, as a share of the pool's value.
         reserved: the µUSD that traders keep lenders from withdrawing.
         capacity: the µUSD that positions may reserve, without the queued withdrawals.
-        target_ppm: the rate towards which `rate_ppm` is rising, or 0 (rule set 5).
+        target_ppm: the rate towards which `rate_ppm` is rising, or 0.
     """
 
     since: int

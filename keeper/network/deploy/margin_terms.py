@@ -1,4 +1,4 @@
-"""Fit the margins of the set "main" to the delay that keepers really have, as from rule set 5 on.
+"""Fit the margins of the set "main" to the delay that keepers really have.
 
 Margins cover a chain's finality and the execution of a liquidation. They cover no bridge, because
 clearing moves no collateral between chains. A venue asks for the same initial margin as keepers,

@@ -49,9 +49,8 @@ def per_hour(
     """Return kind → the awards, credits and releases that one chain can sustain in an hour."""
     competition, views = parameters.competition, 1000 * HOUR_S // plan.tick_ms
     turn_s, in_flight_s = _turn_s(timing, parameters), _in_flight_s(timing, parameters)
-    held, held_s = competition.open_awards, in_flight_s
-    held = min(held, sends_in_turn(turn_s, timing.block_ms))
-    held_s = min(held_s, competition.start_blocks + turn_s)
+    held = min(competition.open_awards, sends_in_turn(turn_s, timing.block_ms))
+    held_s = min(in_flight_s, competition.start_blocks + turn_s)
     by_keepers = plan.committee_size * held * HOUR_S // held_s
     by_views = {
         "Award": min(
@@ -61,11 +60,9 @@ def per_hour(
         "Release": release.MAX_PER_VIEW * views,
     }
 
-    def places(kind: str) -> int:
-        return queue_size(parameters, kind, chain)
-
     return {
-        kind: min(most, places(kind) * HOUR_S // in_flight_s) for kind, most in by_views.items()
+        kind: min(most, queue_size(parameters, kind, chain) * HOUR_S // in_flight_s)
+        for kind, most in by_views.items()
     }
 
 

@@ -54,7 +54,7 @@ _MEASURED = {"bond_per_unit": 10} | dict.fromkeys((
 
 
 def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
-    """Return the shared parameters of a network that is founded with a rule set.
+    """Return the shared parameters with which a network is founded.
 
     Raises:
         ConfigError: the set's file cannot be used.
@@ -171,7 +171,7 @@ def _json(path: Path) -> Any:
 def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return parameters whose time limits allow for the slowest chain's finality.
 
-    The margins are those up to rule set 4. `with_margin_terms` gives the later ones.
+    `with_margin_terms` then fits the margins to the venues.
     """
     slowest = max(timing.final_s for timing in timings.values())
     lifetime, outage = 2 * slowest + 600, 4 * slowest + _MIN_OUTAGE_S

@@ -4,8 +4,7 @@
                                        or a peer's record ─┘                      in observations
 
 Both current members and followers can be selected, and the consensus state decides when the
-ceremony ends. A keeper whose software lacks the next epoch's rule set does not take part and does
-not become a member.
+ceremony ends.
 
 After a return to an older state, a chain may still hold a key of the selected committee, which
 anyone can activate. Its members then take that key from its record instead of generating another.

@@ -290,9 +290,8 @@ class SeatWaits:
             if spec.id in self._tables
         ]
         key = group_key_of(self._network, self._tables, state.epoch - 1)
-        waits_for_coins = self._network.has_bitcoin_chain
         if (
-            waits_for_coins
+            self._network.has_bitcoin_chain
             and self._time(self._tick) < began + COIN_WAIT_S
             and has_unmoved_coins(chains, began, key)
         ):

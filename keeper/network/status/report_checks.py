@@ -9,7 +9,7 @@ from keeper.common.units import ChainId
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.node.monitoring.node_checks import chain_error_text
 from keeper.settings.rules import MIN_CAPITAL_UUSD
-from keeper.snapshot.reports.facts import MAX_CONFIRMED, FactKind, agreed_in, max_answers
+from keeper.snapshot.reports.facts import MAX_ANSWERS, MAX_CONFIRMED, FactKind, agreed_in
 from keeper.snapshot.reports.member import least_confirmed_uusd
 from keeper.snapshot.state import SnapshotState
 
@@ -24,7 +24,7 @@ def answers_condition(state: SnapshotState, left_out: int) -> Condition:
     """Return whether answers to margin calls have room, given the accounts that a report lacks."""
     answers = sum(key[0] is not FactKind.CONFIRMED for key in agreed_in(state.rules).facts)
     risk = "The smallest accounts can be liquidated although they have answered their margin calls"
-    if answers < max_answers():
+    if answers < MAX_ANSWERS:
         cause = f"the deposits and trades of {count(left_out, 'account')} wait for room in a report"
         step = Remedy("Tell traders near liquidation to answer early, because answers count late.")
         return check("answers_full", "", f"{cause}. {risk}" if left_out else "", step)

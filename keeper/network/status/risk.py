@@ -125,7 +125,7 @@ def tick_of(network: NetworkSpec, initial: Parameters, snapshot: Snapshot) -> Ti
     board = breakers.decode(snapshot.state.rules["breakers"]).board
     usual_ages = {chain.id: usual_age_s(chain) for chain in network.chains if chain.ledger}
     book = snapshot.book
-    return TickFile(parameters, book.marks, book.positions, board, usual_ages, True)
+    return TickFile(parameters, book.marks, book.positions, board, usual_ages)
 
 
 def gives_same_report(tick: TickFile, other: TickFile) -> bool:

@@ -24,7 +24,7 @@ class BreakerParameters:
             a debt that the insurance fund cannot pay.
         cascade_ppm, cascade_probe_ppm: the breaker trips if liquidations would cause more than
             `cascade_ppm` of further fall per unit of fall, in simulated moves up to the second.
-            From rule set 5 on, only `keeper audit risk` uses that figure.
+            Only `keeper audit risk` uses that figure.
         insurance_ppm, insurance_probe_ppm, bad_debt_begin: the limit on bad debt after a simulated
             price drop, relative to the insurance fund. Less than `bad_debt_begin` µUSD never trips.
         step_ppm, step_delay_s, step_expiry_s: the maximum size, minimum delay and expiry of a

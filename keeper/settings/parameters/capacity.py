@@ -1,7 +1,7 @@
 """Compute how much a network can do with a parameter set: its queues and its liquidation limit.
 
 A decision is in flight from the view that makes it until a final block shows it executed or
-expired. From rule set 4 on, each chain has a queue for each kind of decision in flight:
+expired. Each chain has a queue for each kind of decision in flight:
 
     size of a queue = its kind's rate · (the chain's finality + the time to deliver a decision)
 """
@@ -32,7 +32,7 @@ MAX_IN_FLIGHT: Mapping[str, int] = {
     "Stop": 64,  # vetoes a forged payment
     "Stay": 256,  # challenges an exit (a withdrawal without keepers); many may come at once
 }
-"""By kind, the size of the smallest queue. Before rule set 4, all chains share this many places."""
+"""By kind, the size of the smallest queue."""
 OTHER_KINDS = frozenset({"Penalty", "FlowOutcome", "Filled", "Unfilled", "Stay"})
 """The kinds whose rate is `others_per_hour`. Kinds without a rate keep the smallest queue. They are
 rare or, like the claims of standby orders, can be caused in any number for a dollar each."""
@@ -45,7 +45,7 @@ HOUR_S = 3_600
 
 
 def queue_size(parameters: Parameters, kind: str, chain: ChainId) -> int:
-    """Return how many decisions of a kind an EVM chain may have in flight under rule set 4."""
+    """Return how many decisions of a kind an EVM chain may have in flight."""
     clearing, chains = parameters.clearing, parameters.margin.chain_of
     rates = {
         "Transfer": clearing.transfers_per_hour,

@@ -20,7 +20,7 @@ class ClearingParameters:
         netting_ticks: realised PnL is netted over this many ticks before it is transferred.
         transfer_minimum: µUSD; a smaller amount is carried forward.
         credits_per_hour, releases_per_hour, transfers_per_hour, others_per_hour: the rates that
-            size each chain's queues from rule set 4 on (capacity.py).
+            size each chain's queues (capacity.py).
         borrowing_kink_ppm: the utilization of a pool above which its borrowing rate rises steeply.
         borrowing_kink_rate_ppm, borrowing_max_rate_ppm: the yearly rate on a position's notional at
             that utilization, and at 100 %.

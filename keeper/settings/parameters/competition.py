@@ -30,14 +30,14 @@ class CompetitionParameters:
         open_awards: the awards that one keeper may hold at once (snapshot/competition/turns.py).
         recent_awards, share_ppm, rival_ppm: a keeper that won more than `share_ppm` of the last
             `recent_awards` yields to the next bidder if that bid is within `rival_ppm` of its own.
-            From rule set 5 on, `rival_ppm` counts as 0.
+            The rules take `rival_ppm` as 0.
         standing_health_ppm: keepers may bid in advance on accounts below this health factor.
         insurance_ppm, committee_ppm, consistency_ppm, protocol_ppm: the split of a task's price.
             The consistency pool rewards keepers that execute the awards they win.
         reward_ticks: ticks between two payments of rewards.
         gas_allowance: the maximum µUSD of gas refunded for one execution. A keeper that spends less
             also gets half of the difference, up to the amount that it spent.
-        awards_per_hour: the rate that sizes each chain's queue of awards from rule set 4 on.
+        awards_per_hour: the rate that sizes each chain's queue of awards.
     """
 
     reserve_ppm: int

@@ -1,7 +1,8 @@
-"""Judge a proposed parameter set under a rule set.
+"""Judge a proposed parameter set.
 
-change_limits.py has the limits of all rule sets. This module adds those of rule set 3. The reason
-for a refusal becomes part of the agreed state, so do not reword the messages.
+change_limits.py limits the size of a change, and this module refuses values with which the network
+could not work. The reason for a refusal becomes part of the agreed state, so do not reword the
+messages.
 """
 
 from collections.abc import Iterator
@@ -12,10 +13,7 @@ from keeper.settings.parameters.parameter_set import Parameters
 
 def refused_proposal(old: Parameters, new: Parameters) -> str | None:
     """Return the reason for which keepers refuse the new set, or None."""
-    refusal = refused_change(old, new)
-    if refusal is not None:
-        return refusal
-    return next(_unworkable_values(old, new), None)
+    return refused_change(old, new) or next(_unworkable_values(old, new), None)
 
 
 def _unworkable_values(old: Parameters, new: Parameters) -> Iterator[str]:

@@ -1,9 +1,9 @@
-"""Charge open positions a borrowing fee for the pool's capital that they reserve (rule set 4).
+"""Charge open positions a borrowing fee for the pool's capital that they reserve.
 
     each netting   index += rate · time; the pool's utilization sets the next rate
     each period    a collection begins: every open position pays notional · the index's growth
 
-From rule set 5 on, a rate above the kink's rises gradually towards that target, and falls at once.
+A rate above the kink's rises gradually towards that target, and falls at once.
 
 A fee is a ledger entry by which the account owes the pool. Margins, the pool's value, transfers
 and write-offs therefore treat it like any realised loss, and no contract knows of it.
@@ -100,7 +100,7 @@ def _repriced(
     """Return the index with the rate and the yield that follow from a pool's use."""
     book, utilization = context.book, utilization_ppm(use.reserved, use.capacity)
     curve = RateCurve.of(context.parameters.clearing)
-    rate = target = curve.rate_ppm(utilization)
+    target = curve.rate_ppm(utilization)
     rate = min(target, max(curve.kink_rate_ppm, index.rate_ppm))
     notional = _total_notional(book, chain) if rate else 0
     earned = rate * notional // use.value if use.value >= PPM else 0

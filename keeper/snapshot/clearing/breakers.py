@@ -89,7 +89,7 @@ class BreakerRule(DecisionRule):
         inputs = [
             *readings.lifted_curses(context, board, chain_levels, sealed),
             *readings.finality_breaks(context, cuts),
-            *readings.pauses(context, board),
+            *readings.pauses(context),
             *readings.feed_readings(context, board),
             *readings.readings_of(context, samples),
             *outflow.readings(context, windows),
@@ -157,8 +157,8 @@ def is_cursed(states: Mapping[str, bytes], chain: ChainId) -> bool:
 def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
     """Return the changes that fit among the decisions in flight, in order.
 
-    A key thief can stop any number of invented scopes. From rule set 3 on, their resets leave half
-    of the slots free, so that they delay no trip and no reset of a chain, market or token.
+    A key thief can stop any number of invented scopes. Their resets leave half of the slots free,
+    so that they delay no trip and no reset of a chain, market or token.
     """
     changes, kind = sorted(changes, key=lambda change: change.order), BREAKER_CHANGE.name
     if changes:

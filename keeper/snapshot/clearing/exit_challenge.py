@@ -80,7 +80,7 @@ def without_exiting_collateral(
     """Return the legs without the collateral that an account with obligations is exiting with.
 
     A challenge can come too late: keepers read a successor vault only once its migration begins,
-    and an exit there may be ready by then. Rule sets before 3 count that collateral.
+    and an exit there may be ready by then.
     """
     if not _has_obligations(context, account, limits):
         return legs
@@ -89,11 +89,12 @@ def without_exiting_collateral(
         for spec, records in context.vaults_at_cut()
         if account in exits(spec, records)
     }
-    return [leg for leg in legs if (leg.chain, leg.venue) not in exiting or (leg.quote < 0)]
+    # An unsettled result also has the vault's address as its venue.
+    return [leg for leg in legs if (leg.chain, leg.venue) not in exiting or leg.quote < 0]
 
 
 def _rank(context: Context, spec: ChainSpec, account: bytes, ready: int) -> tuple[int, int]:
-    """Return an exit's sort key: the earliest first, but from rule set 3 on urgent ones by size.
+    """Return an exit's sort key: the earliest first, but urgent ones by size.
 
     Otherwise more exits of small accounts than keepers can challenge would let a large one pass.
     """

@@ -3,7 +3,7 @@
 A venue opens public liquidation some time after both the pool's credit and the last heartbeat have
 expired. A heartbeat depends on nothing but consensus: it needs no price, no final block and none of
 the slots for credits. It is sent only when the credit at the cut is about to expire, so a network
-without faults pays for none. Contract version 4 and rule set 3 have heartbeats.
+without faults pays for none. Contracts take heartbeats from version 4 on.
 """
 
 from keeper.contracts.leaves import HEARTBEAT_LEAF

@@ -38,7 +38,7 @@ def max_leverage_ppm(
     margin = parameters.margin
     dollar = margin.asset_of[parameters.clearing.settlement_assets[0]]
     prices = {**prices, dollar.symbol: 10**PRICE_DECIMALS}
-    engine = Engine(Marks(prices, {}, margin, {chain: age_s}))
+    engine = Engine(Marks(prices, {}, margin, {chain: age_s}).live())
     size = EXAMPLE_USD * 10**dollar.decimals
     legs = [Leg(chain, _VAULT, dollar.symbol, LegKind.COLLATERAL, size)]
     equity = engine.margin(engine.rows(legs)).initial_equity

@@ -8,9 +8,9 @@ contract counts only the payments that it is asked to allow. This module sees ev
 including exits, the withdrawals that need no keeper. Queued tokens belong to large payments that
 wait out a delay in the vault.
 
-The contract's window begins at another time, so a release can fit there and exceed this one. From
-rule set 6 on, the keepers' own releases therefore do not count where the contract limits them.
-Exits and forged releases count everywhere.
+The contract's window begins at another time, so a release can fit there and exceed this one. The
+keepers' own releases therefore do not count where the contract limits them. Exits and forged
+releases count everywhere.
 
 `BigInt` (an int of any size) and `Inline[T]` (a T without a list of its own) only set the encoding.
 """

@@ -11,7 +11,7 @@ left the vault are a bad debt, which insurance pays; the vault's hourly limit bo
 
 An effect is what a contract logged for a forged decision: `source` paid `amount` to `account`. The
 source is zero if there is no payer. A large decision first waits in its vault's queue, where the
-committee can veto it. From rule set 3 on, its receiver owes it if it finishes nevertheless.
+committee can veto it. Its receiver owes it if it finishes nevertheless.
 """
 
 from collections import Counter
@@ -74,9 +74,9 @@ def _bonus_entries(
 ) -> Iterator[tuple[Key, int]]:
     """Yield the entries that reverse forged liquidation bonuses, which are PnL at Perps.
 
-    An older Awards contract logs any bonus that the thief's own venue reports. Rule set 3 reverses
-    it only as far as Perps shows an unsettled profit of the payee and an unsettled loss of the
-    payer, so the reversal gives no account a debt or a claim.
+    An older Awards contract logs any bonus that the thief's own venue reports. It is reversed only
+    as far as Perps shows an unsettled profit of the payee and an unsettled loss of the payer, so
+    the reversal gives no account a debt or a claim.
     """
     booked = Counter(ledger.in_flight())
 
@@ -99,7 +99,7 @@ def _bonus_entries(
 
 
 def pot_entries(context: Context, ledger: LossLedger) -> Iterator[tuple[Key, int]]:
-    """Yield the entries that reverse the auction prices of forged awards (rule set 3).
+    """Yield the entries that reverse the auction prices of forged awards.
 
     The venue's pot owes them back. Anyone can split the pot with `Perps.distribute`, before or
     after keepers book that debt, and the debt then passes to the accounts that got the shares.

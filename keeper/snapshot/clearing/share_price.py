@@ -1,4 +1,4 @@
-"""Value a pool's shares with the positions and the prices of one moment (rule set 5).
+"""Value a pool's shares with the positions and the prices of one moment.
 
 Keepers know the positions of the venue's final block, which is one finality period old. At the
 newest price, a lender would gain or lose on positions that have been closed since. While a lender

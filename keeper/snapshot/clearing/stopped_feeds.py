@@ -1,4 +1,4 @@
-"""Keep a pool's shares from being priced while `Perps.wind_down` would change them (rule set 7).
+"""Keep a pool's shares from being priced while `Perps.wind_down` would change them.
 
 Keepers value a position at the agreed price. Three days after its venue's feed has stopped, anyone
 can close it at that feed's last price instead. A market's *swing* is the most by which this can

@@ -52,13 +52,13 @@ def encode_covers(covers: Covers) -> bytes:
 
 
 def covers_in(states: Mapping[str, bytes]) -> Covers:
-    """Return the covers among a snapshot's rule states. There are none before rule set 4."""
+    """Return the covers among a snapshot's rule states."""
     return _CODEC.decode(states[COVER_KEY]) if COVER_KEY in states else {}
 
 
 def with_covers(context: Context) -> Context:
     """Return a view's inputs with the pools' covers, and with the book at their payable shares."""
-    if not (context.network.contracts.has_pools):
+    if not context.network.contracts.has_pools:
         return context
     paid = pool_payments(context.network, context.parameters, context.outstanding)
     context = replace(context, pool_payments=paid)

@@ -1,4 +1,4 @@
-"""Decide when a pool pays in volatile tokens (rule set 6).
+"""Decide when a pool pays in volatile tokens.
 
     a leaving lender    gets its share of each first, so the others' price risk stays the same
     a winner            gets them after the pool's dollars, and only if its budget allows it
@@ -6,8 +6,8 @@
 Such a token secures less than the gain that it pays. A gain that positions, credits or debts need
 therefore stays a claim in dollars.
 
-From rule set 7 on, a lender also gets its fraction of the tokens with a stale price. Its claim and
-the transfer both value them at the last agreed price, so the quantity does not depend on it.
+A lender also gets its fraction of the tokens with a stale price. Its claim and the transfer both
+value them at the last agreed price, so the quantity does not depend on it.
 """
 
 from collections import Counter
@@ -69,7 +69,7 @@ class VolatilePayments:
         A debtor without a position is not liquidated when its tokens fall, so insurance would pay.
         """
         context = self._context
-        if not (self._is_volatile(source)):
+        if not self._is_volatile(source):
             return 0
         legs = [leg for leg in context.legs.get(account, ()) if leg.kind is LegKind.PERP]
         if account in self._system_accounts or any(leg.size for leg in legs):
@@ -81,7 +81,7 @@ class VolatilePayments:
     ) -> bool:
         """Return whether tokens may pay µUSD of a gain at a chain's venue, and count them if so."""
         context = self._context
-        if not (self._is_volatile(source)):
+        if not self._is_volatile(source):
             return True
         if account in self._system_accounts:  # a pool's credit is its limit, and needs no margin
             return True

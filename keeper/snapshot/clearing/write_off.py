@@ -3,8 +3,8 @@
 The debtor is a margin account that cannot pay its trading loss. Insurance, the liquidity pool and
 other traders bear what is written off (transfer.py).
 
-Under rule set 1 any holding, position or incoming payment postpones the whole write-off. From rule
-set 2 on each postpones only its own value, so dust cannot keep a bad debt open.
+A holding, position or incoming payment postpones the write-off of only its own value, so dust
+cannot keep a bad debt open.
 """
 
 from collections import Counter
@@ -24,7 +24,7 @@ def has_positions(context: Context, account: bytes) -> bool:
     """
     positions = _positions(context, account)
     if not positions:
-        return bool(positions)
+        return False
     try:
         rows = context.engine.rows(positions)
     except Unpriced:

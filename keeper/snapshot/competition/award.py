@@ -74,9 +74,8 @@ bonus cannot pay it. An award then survives a price fall of a fifth.
 
 
 def auction_parameters(parameters: Parameters) -> CompetitionParameters:
-    """Return the parameters by which a rule set ranks bids."""
-    governed = parameters.competition
-    return replace(governed, rival_ppm=0)
+    """Return the parameters by which bids are ranked. A keeper yields only to an equal bid."""
+    return replace(parameters.competition, rival_ppm=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,8 +146,7 @@ class CompetitionStep:
         tasks, won = self._award(tasks, bids, free_bonds, held)
         awards += won
         cooling_down = penalties.cooling_down()
-        max_charges = None
-        if max_charges is None and len(penalties.due) >= MAX_MERGED_CHARGES:
+        if len(penalties.due) >= MAX_MERGED_CHARGES:
             free_bonds = FreeBonds({}, free_bonds.largest)
         order_step.auction(bids, free_bonds, cooling_down)
         duty_step.auction(bids, free_bonds, cooling_down)
@@ -165,7 +163,7 @@ class CompetitionStep:
             recent=tuple(self.recent[-self.rules.recent_awards :]),
             missed=tuple(record for _, record in sorted(penalties.missed.items())),
             windows=tuple((*key, *value) for key, value in sorted(self.sizer.window_usage.items())),
-            charges=tuple(penalties.due[:max_charges]),
+            charges=tuple(penalties.due),
             in_flight=tuple(penalties.in_flight),
             nonce=self.before.nonce + len(issued),
             epoch=self.context.epoch,
@@ -186,8 +184,8 @@ class CompetitionStep:
         held: HeldAwards,
     ) -> tuple[list[LiquidationTask], list[OpenAward]]:
         """Return tasks that stay open, and the awards of this view."""
-        most = MAX_AWARDS_PER_VIEW
-        most -= max(0, len(self.decisions) - MAX_VOIDS_PER_VIEW)
+        # Attestations beyond the voids' places count against this rule's share of a view.
+        most = MAX_AWARDS_PER_VIEW - max(0, len(self.decisions) - MAX_VOIDS_PER_VIEW)
         queues = Queues(self.context, "Award", most)
         won: list[OpenAward] = []
 
@@ -222,8 +220,7 @@ class CompetitionStep:
     ) -> OpenAward | None:
         chain, limit = task.target.chain, task.value * max_bonus_ppm(self.context, task) // PPM
         standing = range(task.bonus * MIN_STANDING_PPM // PPM, limit + 1)
-        bonus = task.bonus
-        rows = bids.for_task(task.target.subject, task.view, task.reserve, standing, bonus)
+        rows = bids.for_task(task.target.subject, task.view, task.reserve, standing, task.bonus)
         if not rows:
             return None
         witnesses = (vector.bidder for vector, _ in rows if vector.view >= task.view)

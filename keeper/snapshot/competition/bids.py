@@ -45,8 +45,8 @@ _COMMITMENT = type_hash(
 class Bid:
     """A bidder's price for the right to execute one subject, µUSD.
 
-    From rule set 5 on, a bid for a liquidation names the `bonus` for which it was made, and counts
-    as that share of the awarded bonus.
+    A bid for a liquidation names the `bonus` for which it was made, and counts as that share of the
+    awarded bonus.
     """
 
     subject: bytes

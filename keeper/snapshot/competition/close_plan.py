@@ -1,4 +1,4 @@
-"""Choose how much of each position of one unhealthy account to close, from rule set 3 on.
+"""Choose how much of each position of one unhealthy account to close.
 
     1. count every open award as executed
     2. close net exposure, first in the position where that frees the most requirement
@@ -8,9 +8,9 @@ An underlying's net exposure is its long less its short notional over all venues
 that, or closing the smaller side, usually raises the requirement. Every bonus follows from the
 account's actual health, and is deducted before the next step. A hedge requires less margin than two
 such bonuses, so step 3 caps them. Closing one side lowers the health, so the rate of an earlier
-award caps the later ones in its underlying. From rule set 4 on, no rate exceeds the account's
-equity divided by its notional, so that it can pay for closing everything. Every cap has the same
-floor, without which no keeper would bid. Values are in µUSD, and an `index` names a leg.
+award caps the later ones in its underlying. No rate exceeds the account's equity divided by its
+notional, so that it can pay for closing everything. Every cap has the same floor, without which no
+keeper would bid. Values are in µUSD, and an `index` names a leg.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -90,7 +90,6 @@ class ClosePlan:
         legs, margin: the account in the snapshot.
         awarded: index → the close of an open award.
         caps_bonus: whether the venues pay the bonus that an award names.
-        within_equity: whether the account's equity caps every bonus.
         gas_doublings: how often the least bonus for gas is doubled, because no keeper has bid.
         awarded_rates: underlying → the bonus in ppm of an earlier award.
     """
@@ -104,7 +103,6 @@ class ClosePlan:
         awarded: Mapping[int, PositionClose],
         *,
         caps_bonus: bool = True,
-        within_equity: bool = False,
         gas_doublings: int = 0,
         awarded_rates: Mapping[int, int] | None = None,
     ) -> None:
@@ -122,7 +120,7 @@ class ClosePlan:
         }
         self._awarded_rates = awarded_rates or {}
         self._affordable_ppm = PPM
-        if caps_bonus and within_equity:
+        if caps_bonus:
             notional = sum(notional_of(engine, self._legs[index]) for index in self._underlyings)
             self._affordable_ppm = self._margin.equity * PPM // max(1, notional)
         self._has_both_sides = len({legs[index].size > 0 for index in self._underlyings}) > 1

@@ -1,4 +1,4 @@
-"""Divide a chain's cap on compensation among the owners that were missed together (rule set 4).
+"""Divide a chain's cap on compensation among the owners that were missed together.
 
 Misses are together if they were requested within the window of the earliest one. They wait until
 every request of that time is filled or missed, so the order in which they become final is

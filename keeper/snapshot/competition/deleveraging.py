@@ -3,7 +3,7 @@
     cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
                        └─ awarded, and one side of a hedge ─▶ a task for the other side
 
-From rule set 5 on, a pool's markets share one queue by gain per dollar (deleveraging_shares.py).
+A pool's markets share one queue by gain per dollar (deleveraging_shares.py).
 
 These tasks are auctioned and executed like liquidations, and the pool refunds their bonuses
 (clearing/deleveraging_refunds.py). Open awards count as executed.

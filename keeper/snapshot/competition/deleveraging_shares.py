@@ -1,4 +1,4 @@
-"""Divide a pool's deleveraging among the positions of all its markets (rule set 5).
+"""Divide a pool's deleveraging among the positions of all its markets.
 
 The highest gain per dollar is closed first, and positions with the same one shrink in the same
 proportion. Neither depends on an account's size. A market is closed only down to a net value of 0,

@@ -183,11 +183,9 @@ class DutyStep:
         for duty, outcome in outcomes.items():
             result = DutyResult(duty.order, duty.keeper, duty.start, duty.end, outcome)
             order = self._book.get(duty.order)
-            if order and outcome is DutyOutcome.MISSED:
-                pass
-            elif order and outcome is DutyOutcome.SERVED:
+            if order and outcome is DutyOutcome.SERVED:
                 self._record(_with_premium(duty, order, result, premiums))
-            else:
+            elif not order or outcome is not DutyOutcome.MISSED:  # a miss is recorded when charged
                 self._record(result)
         if outcomes or len(premiums) < len(self.roster.premiums):
             duties = tuple(duty for duty in self.roster.duties if duty not in outcomes)

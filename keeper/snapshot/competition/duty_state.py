@@ -1,4 +1,4 @@
-"""Define the agreed state of the duties for standby orders (from rule set 3 on).
+"""Define the agreed state of the duties for standby orders.
 
     DutyTask ─▶ DutyAward ─▶ DutyResult, and a premium or a penalty
     open for bids    a duty       kept for display
@@ -178,8 +178,7 @@ class StandbyState:
         results: the latest duties that ended, oldest first.
         capacity: the value of further locks that can get a duty.
         halts: loan's chain → the first and last second of its latest halt.
-        compensated: loan's chain → the end of the latest period in which owners were compensated,
-            and the sum of those penalties (rule set 3).
+        unused: holds the place of a field in stored states.
         last_view_s: the time of the latest view, while there are duties.
         misses: those whose penalties wait for other requests' outcomes (compensation.py).
     """
@@ -189,7 +188,7 @@ class StandbyState:
     results: tuple[DutyResult, ...] = ()
     capacity: BigInt = 0
     halts: Mapping[ChainId, Inline[tuple[int, int]]] = field(default_factory=dict)
-    compensated: Mapping[ChainId, Inline[tuple[int, BigInt]]] = field(default_factory=dict)
+    unused: Mapping[ChainId, Inline[tuple[int, BigInt]]] = field(default_factory=dict)
     last_view_s: int = 0
     misses: OmitDefault[tuple[MissedDuty, ...]] = ()
 

@@ -5,8 +5,8 @@ if it does not execute.
 
 bid rounds    end with their committee; no bidder is fined for a reveal that the next one missed
 tasks         stay open for new bids
-awards        expire with their key; a winner whose window is cut short is not liable, nor from
-              rule set 3 on one whose turn the change may have interrupted
+awards        expire with their key; a winner whose window is cut short is not liable, nor
+              one whose turn the change may have interrupted
 orders        stay awarded, but their winners are not liable, because keepers restart their work
 duties        continue, because a rescue does not depend on the committee
 voids         are sealed again

@@ -1,4 +1,4 @@
-"""Define the agreed state of order auctions (from rule set 2 on).
+"""Define the agreed state of order auctions.
 
 Keepers compete to fill a user's cross-chain order by bidding a rebate, which they pay to the user.
 

@@ -1,4 +1,4 @@
-"""Auction cross-chain orders in the rounds of the liquidation auction (from rule set 2 on).
+"""Auction cross-chain orders in the rounds of the liquidation auction.
 
 Keepers bid a rebate that they will pay to the order's user. The best bidders (ranks) get turns to
 fill it. Each names a payee, the address that receives the order's input. A winner is liable while
@@ -55,22 +55,22 @@ from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orde
 from keeper.snapshot.settlement.order_book import OrderStage, fill_payee, order_book
 
 MAX_TASKS = 64
-"""Maximum orders open for bids. Keepers fill the others in turn (network/runners/filling). From
-rule set 3 on, the largest inputs get the places, because an input must be locked, whereas the
-spread of an order that cannot be filled costs nothing. Before, the largest spreads get them.
+"""Maximum orders open for bids. Keepers fill the others in turn (network/runners/filling). The
+largest inputs get the places, because an input must be locked, whereas the spread of an order that
+cannot be filled costs nothing.
 
 Flood: anyone can open orders, whose input is locked meanwhile. The smallest get no auction, and so
 no rebate.
 """
 TASK_VIEWS = 60
-"""Views after which keepers stop bidding for a task. From rule set 3 on it then loses its place."""
+"""Views after which keepers stop bidding for a task. It then loses its place."""
 MAX_EVALUATED, MAX_PASSED = 128, 1_024
 """Orders that a view evaluates for a place, and orders that are remembered to have lost theirs.
 
 Flood: anyone can open orders, whose input is locked meanwhile. The smallest are evaluated last.
 """
 MIN_INPUT_UUSD = 10 * 10**6
-"""From rule set 3 on, a smaller order is not auctioned: its rebate would be a few cents."""
+"""A smaller order is not auctioned: its rebate would be a few cents."""
 MAX_OPEN = 256
 """Maximum awards and owed rebates together, which keeps the agreed state below 100 kB.
 

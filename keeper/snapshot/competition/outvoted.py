@@ -1,4 +1,4 @@
-"""Compute what an owner gains when its venue liquidates it at an outvoted feed (rule set 6).
+"""Compute what an owner gains when its venue liquidates it at an outvoted feed.
 
     each view in which an award is valid ─▶ AwardPrices
     a final execution at an outvoted answer ─▶ a debt (clearing/outvoted_charges.py)

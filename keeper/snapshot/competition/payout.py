@@ -4,15 +4,14 @@
     consistency account ─▶ keepers by executions as rank 0 against no-shows, over all time
     protocol account    ─▶ winners, for the gas of their executions and half of the gas saved
                         ─▶ members, a fixed amount for every decision that they relayed
-                        ─▶ members, what exceeds a reserve for these refunds (rule set 6)
+                        ─▶ members, what exceeds a reserve for these refunds
 
 Payouts happen every `reward_ticks` time steps, as `Transfer` decisions from the pool's own vault
 balances. Amounts left over by rounding or the minimum stay in the pool. A gas refund is a debt of
 the protocol account, so an unpaid part carries over to the next payout.
 
-From rule set 6 on, a payout fixes the shares of every token (reward_shares.py). A share then waits
-until its transfer has a place and its token a sound price. Later payouts divide only the rest.
-single_view_payouts.py has the algorithm of earlier rule sets.
+A payout fixes the shares of every token (reward_shares.py). A share then waits until its transfer
+has a place and its token a sound price. Later payouts divide only the rest.
 """
 
 from collections import Counter
@@ -22,7 +21,6 @@ from functools import cache
 from itertools import product
 
 from keeper.contracts.port import Records
-from keeper.contracts.records.committee import installed
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, balance, queued_leaves
@@ -56,16 +54,13 @@ RESERVED_TRANSFERS = MAX_IN_FLIGHT["Transfer"] // 4
 """The places of a chain's queue that rewards leave for traders' profits and losses."""
 
 
-def expected_shares(
-    state: bytes, funds: RewardFunds, members: Sequence[bytes]
-) -> list[RewardShare]:
+def expected_shares(state: bytes, funds: RewardFunds) -> list[RewardShare]:
     """Return the shares that wait for a transfer, and those that a payout of the rest would add.
 
-    No rule reads this estimate. `members` are those of the state's epoch.
+    No rule reads this estimate.
     """
     payouts = decode_payouts(state)
     earnings = entitlements(payouts, payouts.track_records)
-    earnings = replace(earnings, views=_views(payouts, members))
     kept, new = _divide_rest(funds, earnings, payouts.waiting)
     return [*kept, *new]
 
@@ -111,27 +106,14 @@ class PayoutRule(DecisionRule):
         return _with_failed(context, decode_payouts(state)).encode()
 
 
-def _views(state: PayoutState, members: Sequence[bytes]) -> Counter[bytes]:
-    """Return the views by address, given the members of the state's epoch."""
-    views = Counter(state.views)
-    if len(members) == len(state.counts):
-        views.update(dict(zip(members, state.counts, strict=True)))
-    return views
-
-
 def _count_view(context: Context, state: PayoutState) -> PayoutState:
-    """Add this view to the members' views, and take over the counts of an earlier rule set."""
-    members, hub = context.members, context.network.chain(context.network.hub)
-    if state.counts and state.epoch != context.epoch:
-        records = context.tables.get(hub.id)
-        epoch = None if records is None else installed(hub, records, state.epoch)
-        members = epoch.members if epoch else ()
-    views = _views(state, members)
+    """Add this view to the members' views."""
+    views = Counter(state.views)
     views.update({context.members[observation.member] for observation in context.observed})
     former = sorted(views.keys() - context.members, key=lambda keeper: (-views[keeper], keeper))
     for keeper in former[MAX_FORMER_MEMBERS:]:
         del views[keeper]
-    return replace(state, epoch=context.epoch, counts=(), views=dict(sorted(views.items())))
+    return replace(state, epoch=context.epoch, views=dict(sorted(views.items())))
 
 
 def _funds(context: Context) -> RewardFunds:

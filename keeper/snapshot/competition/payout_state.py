@@ -1,4 +1,4 @@
-"""Hold the agreed state of the payout rule, and make its transfers under any rule set."""
+"""Hold the agreed state of the payout rule, and make its transfers."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -29,21 +29,21 @@ class PayoutState:
     """The rule's state.
 
     Args:
-        epoch: the epoch to whose members `counts` refers.
-        counts: views per member since the last payment, before rule set 6.
+        epoch: that of the last view.
+        views_by_seat: only in stored states, where migration.py turns it into `views`.
         window: the last period that was paid for.
         nonce: the number of the next payment.
         refunded: keeper → µUSD of gas refunded over all time, sorted.
         track_records: keepers' records from chains whose tables drop old events; other chains keep
             them.
-        views: from rule set 6 on, present or former member → its views since the last payment.
+        views: present or former member → its views since the last payment.
         gas: µUSD of all refunds that were earned up to the last payout.
         waiting: the shares that have no transfer yet, in the order of service.
         sent: the shares in flight or in a vault's queue, by the leaf of their transfer.
     """
 
     epoch: int = 0
-    counts: tuple[int, ...] = ()
+    views_by_seat: tuple[int, ...] = ()
     window: int = 0
     nonce: int = 0
     refunded: tuple[tuple[bytes, BigInt], ...] = ()

@@ -1,4 +1,4 @@
-"""Divide the balances of the reward accounts among the keepers (rule set 6).
+"""Divide the balances of the reward accounts among the keepers.
 
 Each balance is divided in its own token, so a wrong price moves no reward from one keeper to
 another. A price only decides whether a share is worth a transfer, and converts gas refunds.

@@ -2,8 +2,8 @@
 
     collecting ─▶ late ─▶ revealing ─▶ vectors of bids, and a fine for each missing reveal
 
-Anyone can commit before a round opens, and so be faster than every honest keeper. From rule set 3
-on, only f + 1 members, of which one is honest, can therefore shorten an auction:
+Anyone can commit before a round opens, and so be faster than every honest keeper. Only f + 1
+members, of which one is honest, can therefore shorten an auction:
 
 - A round closes once they have committed to it, and otherwise after `COMMIT_VIEWS`.
 - A round without them does not conclude ahead of a round that closed no later.
@@ -149,12 +149,12 @@ class RoundStep:
         """Return a round's valid vectors, and fine each bidder that did not reveal one."""
         bodies = dict(round_.opened)
         vectors = []
-        for bidder, commitment in round_.frozen:
+        for bidder, _ in round_.frozen:
             vector = decode_reveal(bodies.get(bidder, b""))
             if vector is not None and (vector.view, vector.bidder) == (round_.view, bidder):
                 vectors.append(vector)
             else:
-                self._fine(bidder, commitment, round_.view)
+                self._fine(bidder, round_.view)
         return vectors
 
     def freeze(self, free_bonds: FreeBonds, revealing: list[Round]) -> tuple[int, ...]:
@@ -170,25 +170,21 @@ class RoundStep:
             if not closes:
                 waiting.append(view)
                 continue
-            for bidder, commitment in frozen.equivocations:
-                self._fine(bidder, commitment, view)
+            for bidder, _ in frozen.equivocations:
+                self._fine(bidder, view)
             if frozen.commitments:
-                closed = context.view
-                revealing.append(Round(view, frozen.commitments, closed=closed))
-        if waiting:
-            # Only final views count, because a silent leader makes view numbers advance at once.
-            return tuple(
-                view if view in waiting else 0 for view in views[views.index(waiting[0]) :]
-            )
-        return tuple(waiting[1 - COMMIT_VIEWS :])
+                revealing.append(Round(view, frozen.commitments, closed=context.view))
+        if not waiting:
+            return ()
+        # Only final views count, because a silent leader makes view numbers advance at once.
+        return tuple(view if view in waiting else 0 for view in views[views.index(waiting[0]) :])
 
-    def _fine(self, bidder: bytes, commitment: bytes, view: int) -> None:
+    def _fine(self, bidder: bytes, view: int) -> None:
         """Fine a bidder for a round.
 
-        `Bonds` charges a keeper once for each id. Before rule set 3 the id is the commitment, so a
-        bidder that commits to the id of a larger penalty pays only the fine.
+        `Bonds` charges a keeper once for each id. The bidder must not choose it, or it could
+        commit to the id of a larger penalty and pay only the fine.
         """
-        offence = commitment
         offence = keccak(b"fine" + self.context.epoch.to_bytes(4) + view.to_bytes(8))
         amount = self.rules.no_reveal_penalty * self.rules.bond_per_unit
         self._charge_turn(Charge(offence, bidder, amount, bytes(20)))

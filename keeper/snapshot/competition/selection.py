@@ -64,7 +64,7 @@ def required_closes(
 
     If more accounts are liquidatable than there can be tasks, those with the largest `mmr`
     are chosen. No keeper closes a position that pays less than its gas, so small ones would
-    otherwise occupy all slots forever. From rule set 4 on, the chains choose theirs in turn.
+    otherwise occupy all slots forever. The chains choose theirs in turn.
 
     Args:
         context: the view's inputs.
@@ -202,13 +202,10 @@ class _Selection:
         # An account looks unhealthy until its awards are final, even if they close enough.
         elif account not in self._with_award:
             return True
-        return any(self._planned_closes(account, dict(self.windows)))
+        return any(self.closes_of(account, dict(self.windows)))
 
     def closes_of(self, account: bytes, capacity_left: Capacity) -> Iterator[RequiredClose]:
         """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
-        return self._planned_closes(account, capacity_left)
-
-    def _planned_closes(self, account: bytes, capacity_left: Capacity) -> Iterator[RequiredClose]:
         context = self.context
         engine = self.engine
         legs = context.legs[account]
@@ -247,7 +244,6 @@ class _Selection:
             context.margins[account],
             pending,
             caps_bonus=context.network.contracts.award_names_bonus,
-            within_equity=True,
             gas_doublings=self.gas_doublings.get(account, 0),
             awarded_rates=awarded_rates,
         )

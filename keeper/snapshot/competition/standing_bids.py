@@ -6,7 +6,7 @@
 A bid names a position (its subject) and not a task, so such a standing bid also applies to the
 real task, which is then awarded in the view in which the account becomes liquidatable. The
 hypothetical task is the smallest possible at current prices. If the members' bids are far below the
-real bonus, or exceed it before rule set 5, an ordinary round follows.
+real bonus, an ordinary round follows.
 
 System accounts belong to no trader, such as a venue's pool, and are never liquidated.
 """

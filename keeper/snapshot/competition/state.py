@@ -23,7 +23,7 @@ from keeper.snapshot.competition.outvoted import AwardPrices
 from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
 
 MAX_MERGED_CHARGES = 8_192
-"""Rules that merge penalties drop none. While this many wait, twice the most duties, they award no
+"""No penalty is dropped. While this many wait, twice the most duties, the rule awards no
 order or duty, since only those add a penalty for a further beneficiary."""
 
 
@@ -43,7 +43,7 @@ class Round:
         frozen: (bidder, commitment), sorted.
         opened: (bidder, revealed bids), sorted.
         age: the views since the commitments were frozen.
-        closed: the view that froze them, from rule set 3 on.
+        closed: the view that froze them.
     """
 
     view: int
@@ -71,12 +71,12 @@ class OpenAward:
         open_at: the end of the last rank's turn.
         last: the award's expiry.
         liable: whether the winner can be slashed: in every view since the award, the account was
-            unhealthy, liquidations were allowed, and the state of its chain was not stale. From
-            rule set 3 on, a recovery after the winner's turn counts only if the position is closed.
+            unhealthy, liquidations were allowed, and the state of its chain was not stale. A
+            recovery after the winner's turn counts only if the position is closed.
         void_until: the expiry of a pending decision that voids the award because the account has
             recovered, or 0 if there is none.
         is_backed: whether members have enough ranks to execute it in the winner's place (turns.py).
-        prices: from rule set 6 on, what shows an execution at an outvoted feed (outvoted.py).
+        prices: what shows an execution at an outvoted feed (outvoted.py).
     """
 
     task: LiquidationTask
@@ -144,11 +144,11 @@ class AwardState:
 
     Args:
         collecting: the view whose round takes commitments now, or 0.
-        late: older rounds that still take commitments, oldest first. From rule set 3 on, each
-            entry stands for one final view, and is 0 if that view's round is not open.
+        late: older rounds that still take commitments, oldest first. Each entry stands for one
+            final view, and is 0 if that view's round is not open.
         revealing: rounds that wait for reveals, oldest first.
         tasks: tasks that are not awarded yet, riskiest first.
-        awards: open awards, oldest first. Before rule set 4 they are sorted by task id.
+        awards: open awards, oldest first.
         recent: winners of the last awards, newest last.
         missed: each keeper's recent failures to execute an award or to reveal a bid.
         windows: usage of the rate limit on liquidations, as (chain, market, period number, µUSD
@@ -160,7 +160,7 @@ class AwardState:
         excused: blocks whose signers are not slashed, as after a finality failure (false_heads.py).
         orders: the auctions of cross-chain orders, which share the rounds (orders.py).
         standby: the duties for standby orders, which share them too (duties.py).
-        rates: the caps on the bonuses of hedged accounts, from rule set 3 on (task_size.py).
+        rates: the caps on the bonuses of hedged accounts (task_size.py).
         stale_views: for each market with tasks, the views since its price was last fresh.
         hedges: the hedges of which deleveraging has closed one side (deleveraging.py).
     """

@@ -108,7 +108,7 @@ class LiquidationTask:
         bonus: what closing it pays, µUSD.
         reserve: minimum price, µUSD.
         lock: bond the winner puts at stake, in the bond's smallest unit.
-        age: from rule set 3 on, the views for which it was open while keepers could take awards.
+        age: the views for which it was open while keepers could take awards.
         pool: for automatic deleveraging, the chain of the pool that refunds the bonus; otherwise 0.
         is_short: for automatic deleveraging, whether the position is a short.
         awaits: for the other side of a hedge, the tasks of its first side that are not final yet.
@@ -203,7 +203,7 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
     includes_bonus = context.network.contracts.award_names_bonus
     bonus = value * part.bonus_ppm // PPM if includes_bonus else min_bonus
-    min_bonus = min(min_bonus, bonus)
+    min_bonus = min(min_bonus, bonus)  # the bonus for a hedge can be below the usual minimum
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     names_position = context.network.contracts_on(target.chain).award_names_position
     return LiquidationTask(

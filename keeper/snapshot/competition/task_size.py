@@ -140,7 +140,7 @@ class TaskSizer:
         """Return market → consecutive stale views, where tasks go on at the last price.
 
         A faulty leader can make a price stale in each of its views, by attaching too few answers.
-        From rule set 3 on, that neither restarts a task's auction nor resets its age.
+        That neither restarts a task's auction nor resets its age.
         """
         context = self.context
         counts = {
@@ -194,8 +194,8 @@ class TaskSizer:
     def _max_task_value(self, free_bonds: FreeBonds, old: LiquidationTask | None) -> int | None:
         """Return the largest value of a task, µUSD; None if unlimited.
 
-        The largest bond may be partly locked, or belong to the position's owner. From rule set 3
-        on, the limit of a task without an award therefore halves, until every free bond covers it.
+        The largest bond may be partly locked, or belong to the position's owner. The limit of a
+        task without an award therefore halves, until every free bond covers it.
         """
         largest = self._covered_value(free_bonds.largest)
         halvings = old.age // HALVING_VIEWS % (MAX_HALVINGS + 1) if old else 0
@@ -215,8 +215,7 @@ class TaskSizer:
     def _window_number(self, chain: ChainId) -> int:
         blocks = self.context.parameters.liquidation.window_blocks
         # A chain that finalizes nothing still executes awards, so the limit must refill meanwhile.
-        time_on = clock.now_on
-        return time_on(self.context, chain) // blocks
+        return clock.now_on(self.context, chain) // blocks
 
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
         """Return the µUSD per chain and market left under this window's liquidation rate limit.

@@ -20,7 +20,7 @@ MAX_WEIGHT = 100_000 * PPM
 class TrackRecord:
     """A keeper's all-time record: awards executed, awards missed, and gas to refund in µUSD.
 
-    From rule set 4 on, an award counts as its bonus in µUSD. Earlier ones keep their count of 1.
+    An award counts as its bonus in µUSD.
     """
 
     executed: int = 0

@@ -10,8 +10,6 @@ is honest, and executes it in the winner's place.
 In a fall, the members' bids cover only some tasks in each round. The other tasks wait for them,
 because an outsider could otherwise take those unbacked. A keeper also wins no more on a chain than
 it can send in its turn.
-
-Before rule set 4, every award counts until it is final.
 """
 
 from collections import Counter
@@ -68,8 +66,7 @@ class HeldAwards:
 
     def __init__(self, context: Context, awards: Iterable[OpenAward]) -> None:
         self._limit = context.parameters.competition.open_awards
-        self._by_turn = True
-        self._now = {chain: clock.now_on(context, chain) for chain in context.cut if self._by_turn}
+        self._now = {chain: clock.now_on(context, chain) for chain in context.cut}
         self._held, self._unbacked = Counter[bytes](), Counter[tuple[ChainId, bytes]]()
         self._unbacked_on, self._backed = Counter[ChainId](), 0
         self._in_turn = Counter[tuple[ChainId, bytes]]()
@@ -81,11 +78,10 @@ class HeldAwards:
         """Count awards against their winners."""
         for award in awards:
             chain = award.task.target.chain
-            if not self._by_turn or self._now.get(chain, 0) < award.turn_end:
+            if self._now.get(chain, 0) < award.turn_end:
                 self._held[award.ranks[0]] += 1
-                if self._by_turn:
-                    self._add_to_turn(award)
-            if self._by_turn and not award.is_backed:
+                self._add_to_turn(award)
+            if not award.is_backed:
                 self._unbacked[chain, award.ranks[0]] += 1
                 self._unbacked_on[chain] += 1
 

@@ -22,6 +22,7 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.advances import next_advances, with_advances
 from keeper.snapshot.reports.answers import final_deposits
 from keeper.snapshot.reports.facts import (
+    MAX_ANSWERS,
     MAX_CONFIRMED,
     NO_FACT,
     STATE_KEY,
@@ -35,7 +36,6 @@ from keeper.snapshot.reports.facts import (
     agreed_in,
     decode_report,
     encode_agreed,
-    max_answers,
 )
 
 DOUBT_S = 20
@@ -163,7 +163,7 @@ def _beyond_limits(context: Context, facts: Facts, before: AgreedReports) -> lis
     """Return the least urgent answers and the newest confirmed deposits, if there are too many."""
     confirmed = [key for key in facts if key[0] is FactKind.CONFIRMED]
     confirmed.sort(key=lambda key: (key not in before.advances, key not in before.facts, key))
-    places = max_answers()
+    places = MAX_ANSWERS
     if len(facts) - len(confirmed) <= places:
         return confirmed[MAX_CONFIRMED:]
     ranks = {account: rank for rank, account in enumerate(endangered(context.book))}

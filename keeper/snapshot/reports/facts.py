@@ -26,11 +26,6 @@ larger deposits, and raise `backlog` when they turn a small one away.
 """
 
 
-def max_answers() -> int:
-    """Return how many facts of endangered accounts the agreed state holds."""
-    return MAX_ANSWERS
-
-
 class FactKind(IntEnum):
     """The events of a fact. `CONFIRMED` has the deposits with their chain's `confirmations`."""
 

@@ -23,6 +23,7 @@ from keeper.snapshot.reports.agreement import endangered, reported_chains
 from keeper.snapshot.reports.answers import deposits_in
 from keeper.snapshot.reports.events import RecentEvents, Stake
 from keeper.snapshot.reports.facts import (
+    MAX_ANSWERS,
     MAX_CONFIRMED,
     NO_FACT,
     REPORT_CODEC,
@@ -33,7 +34,6 @@ from keeper.snapshot.reports.facts import (
     MemberReport,
     SeenRequest,
     agreed_in,
-    max_answers,
 )
 
 MAX_REPORT_BYTES, COMMITTEE_BYTES = 6 * 1024, 96 * 1024
@@ -243,7 +243,7 @@ def _new_answers(snapshot: Snapshot, chains: _Chains, is_dust: _DustTest) -> _En
     )
     agreed = agreed_in(snapshot.state.rules).facts
     answers = (entry for entry in seen if entry[0] in agreed or not is_dust(*entry))
-    places = max_answers()
+    places = MAX_ANSWERS
     new = [(key, fact) for key, fact in islice(answers, places) if key not in agreed]
     # In a crash, most trades are executed awards, which the rules count already.
     awarded = {

@@ -14,10 +14,9 @@ settler's own fallback. Members pay the gas of every attestation, and an unknown
 that arbitrarily high. Nothing is attested from a chain that broke finality until governance lifts
 its halt.
 
-From rule set 3 on, overdue fills come first and then the largest orders. Dust is left to the
-settler's fallback too, so worthless orders delay no other and cost members no gas. The attestation
-of an auctioned order also names its rebate, if the settler can pay it (competition/orders.py). See
-docs/explanation/flows.md.
+Overdue fills come first and then the largest orders. Dust is left to the settler's fallback too, so
+worthless orders delay no other and cost members no gas. The attestation of an auctioned order also
+names its rebate, if the settler can pay it (competition/orders.py). See docs/explanation/flows.md.
 The rule also attests to the amounts that standby orders owe (standby_claims.py).
 """
 

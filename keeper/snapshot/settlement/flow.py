@@ -60,8 +60,8 @@ STALL_S = 3_600
 unknown which payer was late, so none is penalized.
 """
 COMMIT_WITHIN_S = 3 * 86_400
-"""From rule set 3 on, a flow that is undecided this long after its deadline aborts. A leg can
-escape six days after the deadline, so its payer could take it back while the others commit.
+"""A flow that is undecided this long after its deadline aborts. A leg can escape six days after the
+deadline, so its payer could take it back while the others commit.
 """
 MAX_FLOWS = 512
 """Maximum outcomes stored. Half the slots are reserved for commits, so aborts cannot fill all.
@@ -265,9 +265,7 @@ class FlowRule(DecisionRule):
         )
         aborts = sum(row.outcome == ABORT for row in rows)
         for row in _by_priority(context, list(filter(None, outcomes_now)), largest):
-            # Before rule set 3, commits also count against the places for aborts.
-            taken = aborts
-            fits = len(rows) < MAX_FLOWS and (row.outcome == COMMIT or taken < MAX_FLOWS // 2)
+            fits = len(rows) < MAX_FLOWS and (row.outcome == COMMIT or aborts < MAX_FLOWS // 2)
             if fits and (
                 allowed := apply_limits(context, row, waiting[row.flow], windows, openings)
             ):
@@ -297,8 +295,8 @@ def _by_priority(
 ) -> Iterable[FlowRow]:
     """Return shuffled outcomes in the order in which they get the free places.
 
-    From rule set 3 on, the largest flows, the commits and the aborts take turns, so that no flood
-    of one kind takes all places. Before, commits come first.
+    The largest flows, the commits and the aborts take turns, so that no flood of one kind takes all
+    places.
     """
     commits, aborts = ([row for row in rows if row.outcome == at] for at in (COMMIT, ABORT))
     by_flow = {row.flow: row for row in rows}

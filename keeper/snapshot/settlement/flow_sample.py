@@ -1,4 +1,4 @@
-"""Choose the flows that a view reads, so that worthless ones cost it no work (rule set 3).
+"""Choose the flows that a view reads, so that worthless ones cost it no work.
 
 Anyone can pledge a leg for gas alone. While a chain's escrow has few open legs, a view reads them
 all. Otherwise it reads the decided flows, and a sample of those with a *substantial* leg: about a

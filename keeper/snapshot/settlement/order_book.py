@@ -32,8 +32,8 @@ from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.decisions import AgreedPrice, CutBlock
 
 DUST_UUSD = 250_000
-"""From rule set 3 on, keepers ignore orders with a smaller input, which `Intents.escape` refunds.
-It is a quarter of the settler's minimum, so that an order survives a fall of its token's price."""
+"""Keepers ignore orders with a smaller input, which `Intents.escape` refunds. It is a quarter of
+the settler's minimum, so that an order survives a fall of its token's price."""
 OVERDUE_S = 3 * 86_400
 """A filled order is overdue this long after its deadline. Its user can escape with the input after
 seven days, so it must then precede larger orders, which cost only their gas while they are new."""

@@ -253,5 +253,5 @@ def standby_book(context: Context) -> StandbyBook:
 
 
 def has_standby(context: Context) -> bool:
-    """Return whether the network's contracts and rules serve standby orders."""
+    """Return whether the network's contracts serve standby orders."""
     return any(at.contract("Standby") for at in context.network.chains)

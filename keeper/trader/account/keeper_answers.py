@@ -205,7 +205,7 @@ def sealed_by(
 
 def _marks(newest: Newest, sealed: SealedState) -> Marks:
     ages = {**sealed.ages, **newest.ages}
-    return Marks(newest.prices, {}, sealed.parameters.margin, ages, True)
+    return Marks(newest.prices, {}, sealed.parameters.margin, ages)
 
 
 def _common_part(connection: Connection, origin: str, answer: _Answer) -> SealedState:

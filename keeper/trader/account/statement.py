@@ -4,9 +4,9 @@
     the chains' heads ──────────────────────────▶ Newest ──────┼─▶ one reading for each source
     events above the cut, with pending trades ─────────────────┘
 
-The keepers' own functions judge each reading, under the rule set in force. Two keepers that agree
-decide. Otherwise the chains' own reading is compared too, and `unknown` says so. A sale needs the
-`confirmed` reading, so that one lying keeper cannot cause it.
+The keepers' own functions judge each reading. Two keepers that agree decide. Otherwise the chains'
+own reading is compared too, and `unknown` says so. A sale needs the `confirmed` reading, so that
+one lying keeper cannot cause it.
 """
 
 from collections import Counter
@@ -242,7 +242,6 @@ def _marks(newest: Newest, sealed: SealedState) -> Marks:
         {**funding, **newest.funding},
         sealed.parameters.margin,
         {**sealed.ages, **newest.ages},
-        True,
         sealed.payable,
     )
 

@@ -24,7 +24,6 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
 
     Stale and excluded feeds, and those of halted chains, count only if an asset has no others. The
     client has no previous price, so of two feeds that disagree the lower is the `median`.
-    Before rule set 5, keepers compare no feeds, and the newest answer is the price.
     """
     hub, age_s = connection.spec.chain(connection.spec.hub), parameters.breakers.oracle_age_s
     listed = [(chain.id, feed) for chain in connection.chains for feed in chain.feeds]

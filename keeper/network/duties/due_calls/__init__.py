@@ -1,4 +1,4 @@
-"""Send every contract call that is due and open to anyone, under any rule set.
+"""Send every contract call that is due and open to anyone.
 
     venue.py     Perps.trigger, fill                 ─┐
     payouts.py   Escrow.pay, compensate               ├─▶ schedule.py ─▶ sender.py
