@@ -21,7 +21,6 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import GENERATION_1
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, Context, CutBlock
@@ -135,7 +134,6 @@ def view_of(
         governance_state=b"",
         block_rates=b"",
         epoch=1,
-        rule_set=NEWEST_RULE_SET,
         view=VIEW,
         tick=VIEW,
         now_ms=1_000 * now,

@@ -12,9 +12,9 @@ BUSY_RATE = 40_000
 MAX_BLOCKS = 200
 
 
-def calm_ledger(name: str, rule_set: int) -> CoinEnv:
+def calm_ledger(name: str) -> CoinEnv:
     """Return a ledger with a plan's finality depth."""
-    env = CoinEnv(name, depth=FINALITY_DEPTH, rate=CALM_RATE, rule_set=rule_set)
+    env = CoinEnv(name, depth=FINALITY_DEPTH, rate=CALM_RATE)
     env.spec = replace(env.spec, finality_depth=FINALITY_DEPTH)
     return env
 
@@ -28,9 +28,9 @@ def offers(env: CoinEnv) -> Iterator[tuple[Spend, ...]]:
         env.block()
 
 
-def blocks_until_mined(name: str, rule_set: int) -> int:
+def blocks_until_mined(name: str) -> int:
     """Return the number of the first block after the broadcast that takes the withdrawal."""
-    env = calm_ledger(name, rule_set)
+    env = calm_ledger(name)
     env.block(env.pay((0, COIN)))
     env.decide(b"\x01" * 32, "Release", 0, COIN // 10, b"\x99" * 20)
     for block, package in enumerate(offers(env), 1):

@@ -33,7 +33,7 @@ from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import balance
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import Context, CutBlock, Decision
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
 from tests.support.bitcoin_vault import LTC
@@ -66,7 +66,6 @@ class CoinEnv:
     decisions: list[Decision] = field(default_factory=list)
     state: bytes = b""
     paid: int = 0
-    rule_set: int = NEWEST_RULE_SET
 
     def __post_init__(self) -> None:
         self.network, self.keys = NETWORKS[self.name], list(KEYS)
@@ -78,7 +77,7 @@ class CoinEnv:
             500,
             HUB.id,
             (self.spec, HUB),
-            rule_set=NEWEST_RULE_SET,
+            rule_set=RULE_SET,
             generation=GENERATION_2,
         )
         self.epoch, self.hub = 1, initial_table(folds=True)
@@ -164,8 +163,6 @@ class CoinEnv:
         ]
         context = SimpleNamespace(
             network=self.net,
-            rule_set=self.rule_set,
-            rules=rules_of(self.rule_set),
             epoch=self.epoch,
             tables={HUB.id: self.hub},
             outstanding=tuple(self.decisions),

@@ -8,7 +8,7 @@ from typing import Any
 from keeper.common.units import ChainId
 from keeper.settings import template
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 
 
 def write_home(
@@ -38,9 +38,7 @@ def write_home(
     (home / "keeper.toml").write_text(text)
     named = {chain: (token,) for chain, token in (tokens or {}).items()}
     specs = tuple(ChainSpec(chain, (), named.get(chain, ())) for chain in sorted(endpoints))
-    spec = NetworkSpec(
-        network, 1_700_000_000_000, 500, specs[0].id, specs, rule_set=NEWEST_RULE_SET
-    )
+    spec = NetworkSpec(network, 1_700_000_000_000, 500, specs[0].id, specs, rule_set=RULE_SET)
     (home / "network.json").write_text(json.dumps(spec.to_json()))
 
 

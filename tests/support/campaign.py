@@ -23,7 +23,6 @@ from keeper.contracts.records.vault import queued_leaves
 from keeper.devnet.litecoind import UNITS_PER_COIN, with_litecoin
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
 from tests.support.campaign_absence import Absence
 from tests.support.campaign_attackers import Attackers
 from tests.support.campaign_backing import check_backing
@@ -78,20 +77,13 @@ class Campaign(ModelledNetwork):
 
     Args:
         seed: of all random choices.
-        rule_set: the keepers' rules.
         commit: the release whose contracts are deployed; empty for the working tree's.
         attacks: names from `ATTACKS` and `INCIDENTS`; the seed chooses them if none are given.
     """
 
-    def __init__(
-        self,
-        seed: int,
-        rule_set: int = RULE_SETS[-1],
-        commit: str = "",
-        attacks: Collection[str] | None = None,
-    ) -> None:
+    def __init__(self, seed: int, commit: str = "", attacks: Collection[str] | None = None) -> None:
         self.random = Random(seed)
-        possible = [name for name in ATTACKS if name != "standby" or (rule_set > 2 and not commit)]
+        possible = [name for name in ATTACKS if name != "standby" or not commit]
         chosen = [name for name in possible if self.random.random() < 0.6]
         if not commit:
             incidents = Random(f"incidents {seed}")
@@ -108,7 +100,7 @@ class Campaign(ModelledNetwork):
         ]
         mining_delay_s = partial(self.random.choice, [0, HOUR, 3 * HOUR])
         self.coins = Coins(self, PEOPLE, mining_delay_s) if "coins" in self.attacks else None
-        super().__init__(chains, rule_set)
+        super().__init__(chains)
         self.invariants, self.lenders = Invariants(self), Lenders(self, LEAVE_S)
         self.thief, self.attackers = Thief(self), Attackers(self)
         self.risks = InsuredRisks(self)

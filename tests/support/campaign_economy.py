@@ -1,6 +1,6 @@
 """A hub and two venues with a deployment's limits, for tests of who gains and who pays.
 
-    net = Economy(rule_set=3)
+    net = Economy()
     net.lend(LARGE, "lender", 1_000_000)
     net.settle()
     net.enter((LARGE, "trader", -500_000))
@@ -40,7 +40,6 @@ from keeper.network.duties.venue_head import VenueHead
 from keeper.network.runners.auction.deleveraging_checks import is_complete
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.competition.deleveraging import is_near
@@ -64,7 +63,6 @@ class Economy(ModelledNetwork):
     """See the module.
 
     Args:
-        rule_set: the keepers' rules.
         final_s: the time after which a block of any chain is final.
         insurance: the insurance fund's first balance.
         terms: the contracts' arguments.
@@ -73,7 +71,6 @@ class Economy(ModelledNetwork):
 
     def __init__(
         self,
-        rule_set: int = RULE_SETS[-1],
         final_s: int = SLOW_S,
         insurance: int = 100_000,
         terms: Terms = DEPLOYED,
@@ -105,7 +102,7 @@ class Economy(ModelledNetwork):
         self._listed: dict[DueCall, int] = {}
         deployed = [self._deploy(at, terms) for at in CHAINS]
         deployed = [(env, self._described(at, spec)) for at, (env, spec) in enumerate(deployed)]
-        super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed], rule_set)
+        super().__init__([Chain(*one, Fraction(1), final_s) for one in deployed])
         if insurance:
             self.fund(HUB, self.insurance, insurance * USD)
         for at, chain in enumerate(self.chains):
@@ -142,9 +139,6 @@ class Economy(ModelledNetwork):
             immutable += [chain.spec, chain.table, *chain.blocks]
         return deepcopy(self, {id(value): value for value in immutable})
 
-    def adopt(self, rule_set: int) -> None:
-        """Derive the next views under a later rule set."""
-        self.setting = replace(self.setting, rule_set=rule_set)
 
     # --- time
 

@@ -48,13 +48,13 @@ class LendingEconomy(FeedEconomy):
     Positions pay no borrowing fee, which a lender who stays would rightly earn alone.
     """
 
-    def __init__(self, rule_set: int) -> None:
+    def __init__(self) -> None:
         self.token_price = 2_000.0
         self.stopped_at: dict[tuple[int, bytes], int] = {}
         """(chain, market) → the time of the last round of a feed that has stopped."""
         self.is_switched_off = False
         """The venue's feed gives no answer at all."""
-        super().__init__(rule_set, 3)
+        super().__init__(3)
         self.does_upkeep = True
 
     def _parameters(self) -> Parameters:
@@ -148,9 +148,9 @@ class LendingEconomy(FeedEconomy):
 
 
 @played_once
-def lent(rule_set: int, notional: int) -> LendingEconomy:
+def lent(notional: int) -> LendingEconomy:
     """Return a network with two equal lenders, a long, and an owner of a long and a short."""
-    net = LendingEconomy(rule_set)
+    net = LendingEconomy()
     for who in ("leaver", "stayer"):
         net.lend(LARGE, who, LENT)
     net.settle()
@@ -202,9 +202,9 @@ class Gains:
     unserved: tuple[str, ...]
 
 
-def gains_in(story: Story, rule_set: int) -> Gains:
+def gains_in(story: Story) -> Gains:
     """Play a story, after which everybody leaves."""
-    net = lent(rule_set, story.notional)
+    net = lent(story.notional)
     if story.token_share:
         net.give_token(2 * LENT * story.token_share)
         net.wait()
@@ -240,9 +240,9 @@ def gains_in(story: Story, rule_set: int) -> Gains:
     return Gains(stayer, net.holds("leaver") - stayer, newcomer - LENT, owner, unserved)
 
 
-def hedge_gain(rule_set: int, notional: int, move: float) -> float:
+def hedge_gain(notional: int, move: float) -> float:
     """Return the owner's gain if the feed resumes directly after it has wound down its loser."""
-    net = lent(rule_set, notional)
+    net = lent(notional)
     _begin(net, Story(Fault.STOPPED_VENUE, move))
     net.let_retire()
     net.wind_down_first("short" if move > 0 else "long")
@@ -291,9 +291,8 @@ def _leave_together(net: LendingEconomy) -> tuple[float, float]:
 class EqualLendersRun:
     """One seed's story. `play` returns each violated property with a detail."""
 
-    def __init__(self, seed: int, rule_set: int) -> None:
+    def __init__(self, seed: int) -> None:
         draw, fault = Random(seed), list(Fault)[seed % len(Fault)]
-        self.rule_set = rule_set
         move = draw.choice([-0.08, -0.006, 0.006, 0.08])
         if fault is Fault.STOPPED_VENUE:
             ends_s = draw.choice([0, 6 * HOUR, FEED_RETIRED_S + 60, FEED_RETIRED_S + 24 * HOUR])
@@ -306,7 +305,7 @@ class EqualLendersRun:
 
     def play(self) -> dict[str, str]:
         """Compare everybody's dollars."""
-        gains, violated = gains_in(self.story, self.rule_set), {}
+        gains, violated = gains_in(self.story), {}
         if gains.unserved or max(abs(gains.leaver), abs(gains.newcomer)) > TOLERANCE * LENT:
             violated["equal lenders"] = f"{gains} in {self.story}"
         if gains.owner > 0:

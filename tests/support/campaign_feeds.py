@@ -23,9 +23,9 @@ VENUES = (SMALL, LARGE)
 class FeedEconomy(Economy):
     """A network whose feeds are on both venues' chains and, if there are three, on the hub."""
 
-    def __init__(self, rule_set: int, feeds: int, terms: Terms = DEPLOYED) -> None:
+    def __init__(self, feeds: int, terms: Terms = DEPLOYED) -> None:
         self.fed = CHAINS[-feeds:]
-        super().__init__(rule_set, terms=terms)
+        super().__init__(terms=terms)
 
     def _described(self, at: int, spec: ChainSpec) -> ChainSpec:
         own = {feed.market: feed.address for feed in spec.feeds} | {USDC: keccak(USDC)[:20]}
@@ -47,12 +47,12 @@ class FeedEconomy(Economy):
 
 
 @played_once
-def trading(rule_set: int, feeds: int) -> FeedEconomy:
+def trading(feeds: int) -> FeedEconomy:
     """Return a network with positions of $30,000, named like "long 1 0": side, chain and rank.
 
     Rank 0 has the least collateral that opens it, and each further rank has $600 more.
     """
-    net, positions = FeedEconomy(rule_set, feeds), []
+    net, positions = FeedEconomy(feeds), []
     for at in VENUES:
         net.lend(at, "lender", 1_000_000)
         for side, notional, ranks in (("long", 30_000, 3), ("short", -30_000, 2)):
@@ -68,9 +68,9 @@ def trading(rule_set: int, feeds: int) -> FeedEconomy:
 class FeedRun:
     """One seed. `liquidated` counts the tasks of accounts that are truly unhealthy."""
 
-    def __init__(self, seed: int, rule_set: int) -> None:
+    def __init__(self, seed: int) -> None:
         self.random, self.liquidated = Random(seed), 0
-        self.net = trading(rule_set, 2 + seed % 2)
+        self.net = trading(2 + seed % 2)
         self.fault = ("jump", "drift", "freeze")[seed % 3]
 
     def play(self) -> dict[str, str]:

@@ -74,7 +74,7 @@ class Lenders:
     def _check_status(self, at: int, actor: str, since: int) -> None:
         """Check what a keeper says about a request that is still open."""
         run, snapshot = self.run, self.run.snapshot
-        if snapshot.cache is None or run.network.rule_set < 6:
+        if snapshot.cache is None:
             return
         for row in run.pool_requests(at, actor):
             if row.kind is not RequestKind.LEAVE or row.time < since:

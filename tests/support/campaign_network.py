@@ -26,6 +26,7 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.network.epoch.member import rules
 from keeper.settings.network import GENERATION_2, NetworkSpec
+from keeper.settings.rules import RULE_SET
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import account_requests
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
@@ -77,7 +78,7 @@ def _committed(snapshot: Snapshot) -> set[tuple[int, PoolRequest]]:
 class ModelledNetwork(ABC):
     """See the module. The first chain is the hub, and `at` is always an index into `chains`."""
 
-    def __init__(self, chains: list[Chain], rule_set: int) -> None:
+    def __init__(self, chains: list[Chain]) -> None:
         self.chains, self.counts = chains, Counter[str]()
         self.now, self.view_number, self.tick = START, 0, 0
         self.report_delay_s = 0
@@ -90,7 +91,7 @@ class ModelledNetwork(ABC):
         """The same, or when a breaker last held anything back."""
         self.parameters, specs = self._parameters(), tuple(chain.spec for chain in self._followed)
         place = (NETWORK, START * 1_000, 500, specs[0].id, specs, self.parameters.encode())
-        self.network = NetworkSpec(*place, rule_set=rule_set, generation=GENERATION_2)
+        self.network = NetworkSpec(*place, rule_set=RULE_SET, generation=GENERATION_2)
         self.council = SoloCommittee()
         self.chains[0].index(self.council.bond(self.chains[0].env))
         self.setting = self._setting()
@@ -325,7 +326,7 @@ class ModelledNetwork(ABC):
             return False
         self.vectors = [make_vector(view, hub.actor(name), bids[name], bytes(32)) for name in bids]
         self.let_pass(1)
-        while view in self.auctions.late and self.setting.rule_set >= 3:
+        while view in self.auctions.late:
             self.let_pass(1)
         self.bodies = {vector.commitment: vector.encode() for vector in self.vectors}
         self.let_pass(1)
@@ -339,7 +340,6 @@ class ModelledNetwork(ABC):
             *(self.network, self.parameters, keccak(b"digest"), epoch, self.council.configs[epoch]),
             *(members, faults(len(members)), quorum(len(members)), rules(self.network)),
             lambda agreed: is_closed(epoch, agreed),
-            rule_set=self.network.rule_set,
         )
 
     def _keep(self) -> None:

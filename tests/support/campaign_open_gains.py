@@ -34,10 +34,10 @@ class _Outbid(Economy):
 class OpenGainRun:
     """One seed's owner. `play` returns the violated property with a detail."""
 
-    def __init__(self, seed: int, rule_set: int) -> None:
+    def __init__(self, seed: int) -> None:
         version = (DEPLOYED.version, 4)[seed // 2 % 2]  # the rules alone must suffice
         self.draw, terms = Random(seed), replace(DEPLOYED, threshold_ppm=5_000, version=version)
-        self.net = _Outbid(rule_set, (SLOW_S, FAST_S)[seed % 2], INSURANCE, terms)
+        self.net = _Outbid((SLOW_S, FAST_S)[seed % 2], INSURANCE, terms)
         self.round_trips = 0
 
     def play(self) -> dict[str, str]:

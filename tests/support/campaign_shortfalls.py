@@ -26,8 +26,8 @@ POOL, ALLOWANCE = 100_000, 15_000
 class UncoveredPoolRun:
     """The price rises until a pool's cover is below 1, and no keeper bids for its deleveraging."""
 
-    def __init__(self, seed: int, rule_set: int) -> None:
-        self.draw, self.net = Random(seed), Economy(rule_set, (SLOW_S, FAST_S)[seed % 2])
+    def __init__(self, seed: int) -> None:
+        self.draw, self.net = Random(seed), Economy((SLOW_S, FAST_S)[seed % 2])
 
     def play(self) -> dict[str, str]:
         """Return the violated property with a detail."""

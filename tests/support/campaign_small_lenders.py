@@ -22,8 +22,8 @@ TOLERANCE_PPM = 100
 class SmallLendersRun:
     """One seed's pool and lenders. `play` returns the violated property with a detail."""
 
-    def __init__(self, seed: int, rule_set: int) -> None:
-        self.draw, self.net = Random(seed), Economy(rule_set, (SLOW_S, FAST_S)[seed % 2])
+    def __init__(self, seed: int) -> None:
+        self.draw, self.net = Random(seed), Economy((SLOW_S, FAST_S)[seed % 2])
         self.lenders = [f"small {number}" for number in range(self.draw.choice([1, 4, 10]))]
         self.delay = ("slow chain", "stale price", "none")[seed % 3]
 

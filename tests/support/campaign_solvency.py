@@ -13,7 +13,7 @@ The checks read balances, positions and realised results from the contracts.
 from collections import defaultdict
 from random import Random
 
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy
 from tests.support.campaign_paths import FIRST_PRICE, PricePath, random_path
@@ -34,10 +34,10 @@ ROUNDING = 25
 class SolvencyRun:
     """One seed's pools, positions and path. `play` returns each violated property with a detail."""
 
-    def __init__(self, seed: int, rule_set: int, path: PricePath | None = None) -> None:
+    def __init__(self, seed: int, path: PricePath | None = None) -> None:
         self.draw = draw = Random(seed)
         self.insured = draw.choice([0, 100_000])
-        self.net = Economy(rule_set, (SLOW_S, FAST_S)[seed % 2], self.insured)
+        self.net = Economy((SLOW_S, FAST_S)[seed % 2], self.insured)
         self.net.does_upkeep, self.net.bid_share = True, draw.choice([0, 0.9])
         self.lent = {
             SMALL: draw.choice([200, 5_000, 50_000, 280_000]),
@@ -201,26 +201,3 @@ class SolvencyRun:
         return {at: self.net.pool(at) + self.gain(*lenders[at]) for at in VENUES}
 
 
-class UpgradeRun(SolvencyRun):
-    """The property "rule change": the newest rules liquidate nobody whose pools are solvent.
-
-    They begin at a random point of the path, and the price then stays constant.
-    """
-
-    def play(self) -> dict[str, str]:
-        """Follow a part of the path, change the rules, and check the awards that follow."""
-        net, steps = self.net, self.path.steps
-        self._open()
-        self.path = PricePath(steps[: self.draw.randint(1, len(steps))])
-        self._follow_path()
-        self._settle(3)
-        insolvent = [at for at in VENUES if net.pool(at) < net.open_gains(at, *TRADERS)]
-        exposed = {net.id(who) for who in TRADERS for at in insolvent if net.position(at, who)}
-        earlier = len(net.awards)
-        net.adopt(RULE_SETS[-1])
-        self._settle()
-        for award in net.awards[earlier:]:
-            is_excused = bool(award.task.pool) or award.task.target.account in exposed
-            detail = f"${award.task.value / USD:,.0f} were liquidated at solvent pools"
-            self._require(is_excused, "rule change", detail)
-        return self.violations

@@ -28,8 +28,8 @@ TRADERS = ("long", "short")
 class WaitingRun:
     """One seed's pool and positions. `play` returns each violated property with a detail."""
 
-    def __init__(self, seed: int, rule_set: int) -> None:
-        self.draw, self.net = Random(seed), Economy(rule_set, (SLOW_S, FAST_S)[seed % 2])
+    def __init__(self, seed: int) -> None:
+        self.draw, self.net = Random(seed), Economy((SLOW_S, FAST_S)[seed % 2])
         self.net.does_upkeep = True
         self.rate: float | None = None
         """The yearly rate that the lender earned on its unpaid claim, if it had to wait."""
@@ -68,8 +68,6 @@ class WaitingRun:
 
     def _check_status(self) -> None:
         """Check what a keeper says about the request, of which a part is still unpaid."""
-        if self.net.network.rule_set <= 3:  # it can end a request with less than the claim
-            return
         row = self.net.pool_requests(LARGE, "lender")[-1]
         if (row.state, row.reason) == (RequestState.WAITING, Refusal.NO_LIQUIDITY):
             self.net.counts["told why"] += 1

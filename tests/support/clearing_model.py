@@ -30,7 +30,7 @@ from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings import network
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
@@ -96,7 +96,7 @@ NETWORK = NetworkSpec(
     A,
     (chain_spec(A), chain_spec(B)),
     generation=network.GENERATION_2,
-    rule_set=NEWEST_RULE_SET,
+    rule_set=RULE_SET,
 )
 FIFTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 5), chain_spec(B, 5)))
 FOURTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 4), chain_spec(B, 4)))
@@ -222,7 +222,6 @@ class ClearingEnv:
     """See the module."""
 
     members: int = 4
-    rule_set: int = NEWEST_RULE_SET
     network: NetworkSpec = NETWORK
     rules: tuple[DecisionRule, ...] = (
         TransferRule(),
@@ -249,7 +248,6 @@ class ClearingEnv:
             faults,
             (self.members + faults) // 2 + 1,
             self.rules,
-            rule_set=self.rule_set,
         )
         self.snapshot: Snapshot = genesis(self.setting)
         self.number = self.tick = 0
@@ -377,7 +375,7 @@ class ClearingEnv:
         """Decide views until the newest round closes. Only f + 1 members close it at once."""
         newest = self.competition.collecting
         self.view()
-        while newest and newest in self.competition.late and self.setting.rule_set >= 3:
+        while newest and newest in self.competition.late:
             self.view()
 
     def auction(self, bids: dict[bytes, dict[bytes, int]]) -> Snapshot:

@@ -17,7 +17,6 @@ from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.decisions import AgreedPrice, Context, CutBlock, Decision
 from keeper.snapshot.marks import marks_of
 from tests.support.clearing_model import (
@@ -71,7 +70,7 @@ class Scene:
     def __init__(self, here: ChainId = B, other: ChainId = A) -> None:
         self.here, self.other = here, other
         self.network: NetworkSpec = NETWORK
-        self.parameters, self.rule_set = FLAT, NEWEST_RULE_SET
+        self.parameters = FLAT
         self.pool, self.other_pool = pool_account(NETWORK, here), pool_account(NETWORK, other)
         self.venue, self.vault = address(here, "Perps"), address(here, "Vault")
         self.chains = {chain: ModelChain(chain) for chain in sorted((here, other))}
@@ -95,7 +94,7 @@ class Scene:
         }
         tables = {chain: self.chains[chain].table for chain in cut}
         states = {LEDGER_STATE: self.ledger.encode(), **self.states}
-        legs, fixed = accounts(self.network, tables, states), rules_of(self.rule_set).fixed_latency
+        legs = accounts(self.network, tables, states)
         marks = marks_of(self.network, self.parameters.margin, self.prices, tables, cut, NOW * 1000)
         context = Context(
             network=self.network,
@@ -103,7 +102,6 @@ class Scene:
             governance_state=b"",
             block_rates=b"",
             epoch=1,
-            rule_set=self.rule_set,
             view=0,
             tick=403,
             now_ms=NOW * 1000,

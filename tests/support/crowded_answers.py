@@ -27,9 +27,9 @@ class Crowd(StrEnum):
 class ReportingNetwork(SlowNetwork):
     """A network with a new plan's margins, whose members report every block."""
 
-    def __init__(self, rule_set: int) -> None:
+    def __init__(self) -> None:
         parameters = with_margin_terms(main_parameters(FINAL_S, POOL_USD * USD), [B])
-        super().__init__(FINAL_S, rule_set=rule_set, pool_usd=POOL_USD, parameters=parameters)
+        super().__init__(FINAL_S, pool_usd=POOL_USD, parameters=parameters)
         self.events = [RecentEvents(spec, 0) for spec in self.network.chains]
         self.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
 
@@ -57,12 +57,12 @@ class ReportingNetwork(SlowNetwork):
         )
 
 
-def liquidated_despite_answers(rule_set: int, crowd: Crowd, size: int) -> int:
+def liquidated_despite_answers(crowd: Crowd, size: int) -> int:
     """Return how many of `ANSWERING` accounts are liquidated a minute after a large deposit.
 
     A first fall brings them near liquidation. A second one makes them unhealthy at the cut.
     """
-    net = ReportingNetwork(rule_set)
+    net = ReportingNetwork()
     position_usd = 3_840 if crowd is Crowd.LIQUIDATIONS else 3_440
     others = [net.open_long(number, 800, position_usd) for number in range(size)]
     small = [net.open_long(size + number, 600, 2_580) for number in range(ANSWERING)]

@@ -29,7 +29,7 @@ from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.breaker import BreakerLevel, RestrictedAction, chain_scope
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
@@ -115,9 +115,6 @@ class Net:
     """The next committee's key, as every member's observation reports it."""
     halted: frozenset[int] = frozenset()
     """Chains that stand still, clock and all."""
-    rule_set: int = NEWEST_RULE_SET
-    releases: dict[bytes, int] = field(default_factory=dict)
-    """The newest rule set of each member's release, if the member reports one."""
     parameters: Parameters = field(init=False)
     prices: dict[bytes, int] = field(default_factory=lambda: {ETH_USD: 2_000 * E8})
     tables: list[Table] = field(default_factory=list)
@@ -155,7 +152,7 @@ class Net:
             tuple(specs),
             rules,
             generation=GENERATION_2,
-            rule_set=NEWEST_RULE_SET,
+            rule_set=RULE_SET,
         )
         self.members = tuple(bytes([100 + i]) * 20 for i in range(4))
         self.snapshot: Snapshot = genesis(self.setting)
@@ -176,7 +173,6 @@ class Net:
             quorum=3,
             rules=self.rules,
             is_last=self.is_last,
-            rule_set=self.rule_set,
         )
 
     # --- chains
@@ -286,7 +282,7 @@ class Net:
         prices = tuple(SeenPrice(market, at, now) for market, at in sorted(self.prices.items()))
         body = ObservationBody(self.tick, tuple(heads), prices, next_key=self.named)
         observed = [
-            AttachedObservation(i, member, replace(body, rule_set=self.releases.get(member, 0)))
+            AttachedObservation(i, member, body)
             for i, member in enumerate(self.members)
         ]
         result = derive(self.setting, self, self.snapshot, self.number, self.tick, observed, {})

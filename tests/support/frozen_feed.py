@@ -68,9 +68,9 @@ class FrozenFeed(FeedEconomy):
 
 
 @played_once
-def hedged(rule_set: int, notional: int, version: int = CURRENT_VERSION) -> FrozenFeed:
+def hedged(notional: int, version: int = CURRENT_VERSION) -> FrozenFeed:
     """Return a network in which both positions are final, and their credits are still valid."""
-    net = FrozenFeed(rule_set, 3, replace(DEPLOYED, version=version))
+    net = FrozenFeed(3, replace(DEPLOYED, version=version))
     net.lend(LARGE, "lender", POOL_USD)
     net.settle()
     for who in OWNER:

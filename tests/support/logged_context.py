@@ -19,7 +19,6 @@ from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot import block_rate
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, make_vector
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, RevealedBids
@@ -69,7 +68,6 @@ def context(
         governance_state=b"",
         block_rates=block_rate.advance(b"", cut_at(dict.fromkeys(cut, NOW - BLOCK))),
         epoch=EPOCH,
-        rule_set=NEWEST_RULE_SET,
         view=VIEW,
         tick=(now * 1000 - GENESIS_MS) // network.tick_ms,
         now_ms=now * 1000,

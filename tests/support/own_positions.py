@@ -18,7 +18,6 @@ from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.derive import EpochSetting, genesis
 from keeper.transactions.calls import BatchCall
@@ -56,16 +55,7 @@ class OwnKeeper:
         spec, rules = forks.network, (TransferRule(),)
         parameters = Parameters.decode(spec.parameters)
         self.setting = EpochSetting(
-            spec,
-            parameters,
-            b"d" * 32,
-            1,
-            b"c" * 32,
-            (b"m" * 20,),
-            0,
-            1,
-            rules,
-            rule_set=NEWEST_RULE_SET,
+            spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules
         )
         self.committee = SoloCommittee(forks, self.setting, genesis(self.setting))
         self.forks, self.store = forks, Store(":memory:")

@@ -14,7 +14,7 @@ from keeper.devnet.drill.forks import constant_code
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.calls import BatchCall
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
@@ -56,7 +56,7 @@ async def deploy(
         parameters.encode(),
         1,
         generation=GENERATION_2,
-        rule_set=NEWEST_RULE_SET,
+        rule_set=RULE_SET,
     )
 
 

@@ -12,7 +12,6 @@ from keeper.common.hashing import keccak
 from keeper.common.standby import DUTY_S
 from keeper.common.units import PPM, ChainId
 from keeper.network.epoch.member import rules
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, BidVector
 from keeper.snapshot.competition.task import Target
 from policies.protection import ProtectionConfig
@@ -56,7 +55,7 @@ DAYS_PER_REQUEST = 180
 
 
 def _env() -> OrderEnv:
-    return OrderEnv(rule_set=RULE_SETS[-1], rules=rules(), network=CURRENT)
+    return OrderEnv(rules=rules(), network=CURRENT)
 
 
 def _penalties(env: OrderEnv) -> int:

@@ -22,7 +22,7 @@ from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.network.verify.contracts import contract_versions
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 
 NETWORK = keccak(b"creation")
 _IN_SOURCE_HASH = 30
@@ -72,7 +72,7 @@ async def outcome(anvil: Anvil, change: Change | None, lengths: dict[str, int]) 
         result, spec = (
             "refused",
             NetworkSpec(
-                NETWORK, 0, 500, chain.id, (chain,), parameters.encode(), rule_set=NEWEST_RULE_SET
+                NETWORK, 0, 500, chain.id, (chain,), parameters.encode(), rule_set=RULE_SET
             ),
         )
         await contract_versions(anvil.rpc, spec, chain)

@@ -16,7 +16,6 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.network.epoch.member import rules
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
 from tests.support.clearing_model import (
     BTC,
     ETH,
@@ -79,7 +78,7 @@ def _lag_s(timing: Timing, fault: str, now_s: int, start_s: int) -> int:
 def _run(timing: Timing, measured_s: int, fault: str) -> Iterator[str]:
     measured = dict.fromkeys((A, B), BlockTiming(timing.block_ms, measured_s))
     parameters = main_set(Parameters.devnet([A, B]), measured)
-    env = ClearingEnv(rule_set=RULE_SETS[-1], rules=rules(), parameters=parameters)
+    env = ClearingEnv(rules=rules(), parameters=parameters)
     chains = {chain: _Chain(chain, a_second=Fraction(10**6)) for chain in (A, B)}
     env.chains = dict(chains)
     env.bond(b"\x33" * 20)

@@ -26,7 +26,6 @@ from keeper.network.runners.routing.runner import build_routing_runner
 from keeper.settings import config, network
 from keeper.settings.keys import Keys
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import EpochSetting, genesis
 from policies.records.folder import RecordFolder
@@ -50,9 +49,7 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
         executor=executor, metrics=Metrics(), recorder=SimpleNamespace(put=record.append),
     )  # fmt: skip
     parameters = Parameters.devnet(list(chains))
-    setting = EpochSetting(
-        spec, parameters, spec.digest(), 1, bytes(32), (), 0, 1, (), rule_set=NEWEST_RULE_SET
-    )
+    setting = EpochSetting(spec, parameters, spec.digest(), 1, bytes(32), (), 0, 1, ())
     start = genesis(setting)
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
     snapshot = replace(start, state=replace(start.state, prices=prices))

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from itertools import pairwise
 
+from keeper.settings.rule_changes import SAFETY_RULES, field_texts
+
 from keeper.contracts.releases import DEFECTS
 from keeper.settings.contract_versions import CONTRACT_VERSIONS, Contracts
-from keeper.settings.rule_changes import SAFETY_RULES, field_texts
-from keeper.settings.rules import RULES, Rules
 
 
 def rule_sets() -> str:

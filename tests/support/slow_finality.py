@@ -34,7 +34,6 @@ from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import Pool, with_liquidation_limit
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Decision
@@ -122,14 +121,13 @@ class SlowNetwork(model.ClearingEnv):
         self,
         final_s: int,
         *,
-        rule_set: int = RULE_SETS[-1],
         members: int = 4,
         pool_usd: int = 100_000_000,
         bond_usd: int = 250_000,
         parameters: Parameters | None = None,
     ) -> None:
         parameters = parameters or main_parameters(final_s, pool_usd * USD)
-        super().__init__(members, rule_set, rules=rules(), parameters=parameters)
+        super().__init__(members, rules=rules(), parameters=parameters)
         self.slow_chains = {chain: SlowChain(chain, final_s) for chain in (A, B)}
         self.chains = dict(self.slow_chains)
         self.final_s, self.random, self.derive_s = final_s, Random(1), 0.0

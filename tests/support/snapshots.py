@@ -13,7 +13,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.network import GENERATION_1, GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Context, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import EpochSetting
@@ -43,7 +43,7 @@ SPEC = NetworkSpec(
             version=CURRENT_VERSION,
         ),
     ),
-    rule_set=NEWEST_RULE_SET,
+    rule_set=RULE_SET,
     generation=GENERATION_2,
 )
 FIRST_SPEC = replace(SPEC, chains=(replace(SPEC.chains[0], version=0),), generation=GENERATION_1)
@@ -99,18 +99,7 @@ def signed(member: int, seen: ObservationBody) -> SignedObservation:
 def setting(rules: tuple[DecisionRule, ...] = ()) -> EpochSetting:
     """Return the constants of a committee of four."""
     parameters = Parameters.devnet([CHAIN])
-    return EpochSetting(
-        SPEC,
-        parameters,
-        keccak(b"digest"),
-        1,
-        CONFIG,
-        MEMBERS,
-        1,
-        3,
-        rules,
-        rule_set=NEWEST_RULE_SET,
-    )
+    return EpochSetting(SPEC, parameters, keccak(b"digest"), 1, CONFIG, MEMBERS, 1, 3, rules)
 
 
 def application(tables: MemoryTables, rules: tuple[DecisionRule, ...] = ()) -> SnapshotApplication:

@@ -10,7 +10,6 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts import standby
 from keeper.contracts.standby import Lock, StandbyProgress, StandbyTerms
 from keeper.network.epoch.member import rules
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot.competition.duty_state import DutyAward, StandbyState
 from tests.support.clearing_model import USD, A, B, address, fields
 from tests.support.order_model import CURRENT, USER, OrderEnv
@@ -23,7 +22,7 @@ class StandbyEnv(OrderEnv):
     """See the module."""
 
     def __post_init__(self) -> None:
-        self.rule_set, self.rules, self.network = RULE_SETS[-1], rules(), CURRENT
+        self.rules, self.network = rules(), CURRENT
         super().__post_init__()
         self.terms: dict[bytes, StandbyTerms] = {}
         self.progress: dict[bytes, StandbyProgress] = {}

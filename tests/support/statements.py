@@ -7,7 +7,7 @@ from typing import Any
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol_text
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.settings.rules import RULE_SET
 from keeper.trader.account.newest import Newest
 from keeper.trader.account.recent import Events
 from keeper.trader.account.sealed import SealedState, balance_key
@@ -51,7 +51,7 @@ def unsettled(dollars: int) -> Leg:
 def connection_to(version: int = 5) -> Connection:
     """Return a connection without endpoints to chains that take 16 minutes to finality."""
     chains = tuple(replace(chain_spec(chain, version), finality_depth=480) for chain in (A, B))
-    spec = replace(NETWORK, chains=chains, parameters=PARAMETERS.encode(), rule_set=NEWEST_RULE_SET)
+    spec = replace(NETWORK, chains=chains, parameters=PARAMETERS.encode(), rule_set=RULE_SET)
     return Connection(spec, {}, bytes(20), None)
 
 
@@ -73,7 +73,6 @@ def statement_of(
     )
     heads = Newest(
         MarginAccountState(bytes(32), (), positions, (), None, None, None, None),
-        rules_of(NEWEST_RULE_SET),
         feeds={},
         prices={USDC: E8, ETH: 2_000 * E8, WETH: 2_000 * E8},
         ages={A: 960, B: 960},

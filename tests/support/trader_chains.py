@@ -23,7 +23,7 @@ from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.trader import Client
 from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.session import ContractCall
@@ -63,7 +63,7 @@ async def deploy_network(
         tuple(specs),
         parameters.encode(),
         generation=GENERATION_2,
-        rule_set=NEWEST_RULE_SET,
+        rule_set=RULE_SET,
     )
     (folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
     (folder / "key").write_text(KEY.hex())

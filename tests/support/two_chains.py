@@ -33,7 +33,7 @@ from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidP
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET, RULE_SETS, rules_of
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
@@ -162,9 +162,7 @@ class TwoChains:
             for index in self.indexes.values():
                 funds = ["0x" + signer.address.hex(), COINS]
                 await index.anvil.rpc.call("anvil_setBalance", funds)
-            bid_pool = BidPool(
-                self.network.id, 1, config, self._stake, rules=rules_of(NEWEST_RULE_SET)
-            )
+            bid_pool = BidPool(self.network.id, 1, config, self._stake)
             bidder = Bidder(self.network.id, 1, config, signer.address, self.parameters)
             share = shares[Identifier(number + 1)]
             self.keepers.append(Keeper(signer, secret, share, bid_pool, bidder))
@@ -181,7 +179,6 @@ class TwoChains:
         self.setting = EpochSetting(
             *(self.network, self.parameters, self.network.digest(), 1, config),
             *(tuple(m.address for m in members), faults, quorum, rules()),
-            rule_set=RULE_SETS[-1],
         )
         self.applications = [SnapshotApplication(self.setting, self) for _ in range(2)]
         for application in self.applications:
@@ -458,7 +455,7 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
             parameters.encode(),
             keepers,
             generation=GENERATION_2,
-            rule_set=NEWEST_RULE_SET,
+            rule_set=RULE_SET,
         )
         indexes = {spec.id: Index(anvils[spec.id], spec) for spec in specs}
         env = TwoChains(indexes, network, parameters)

@@ -26,7 +26,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Wei, symbol
 from keeper.devnet.chains import mnemonic_key
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.profit import TRANSFER
 from keeper.transactions.signer import Signer, UnsignedTransaction
@@ -111,7 +111,7 @@ class WarpEnv:
             ChainSpec(chain, (), (Token(USDC, end.token or end.router, 6),))
             for chain, end in ENDS.items()
         )
-        self.network = NetworkSpec(keccak(b"net"), 0, 500, HOME, specs, rule_set=NEWEST_RULE_SET)
+        self.network = NetworkSpec(keccak(b"net"), 0, 500, HOME, specs, rule_set=RULE_SET)
 
     def fund(self, chain: ChainId, owner: bytes, amount: int, coin: int = ETHER) -> None:
         """Give tokens and coin at the present head."""

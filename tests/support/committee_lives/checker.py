@@ -26,7 +26,7 @@ ADVICE_S, PAYMENT_S, REASON_S = 150, 60, 90
 LASTING = frozenset(
     {
         *("logs_unconfirmed", "unproven", "little_disk", "chain_waits"),  # the rig's machine
-        *("leaving", "stolen", "breaker", "behind", "unsafe_rules"),  # only time ends them
+        *("leaving", "stolen", "breaker", "behind"),  # only time ends them
     }
 )
 

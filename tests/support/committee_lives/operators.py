@@ -103,7 +103,7 @@ class Operators:
             card = f"--address /ip4/127.0.0.1/tcp/{member.p2p_port} --out {folder}/{member.index}"
             await self.run(member, f"network committee card {card}")
         cards = " ".join(f"{folder}/{member.index}" for member in members)
-        options = f"--epoch {status['epoch']} --rules {status['rule_set']} --out {plan}"
+        options = f"--epoch {status['epoch']} --out {plan}"
         await self.run(members[0], f"network committee create {cards} {options}")
         config, statuses = json.loads(plan.read_text())["config"], list[int]()
         line = f"network committee reshare {plan} --dealers {dealers} --config {config}"

@@ -26,8 +26,8 @@ from keeper.devnet import launch
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.editing import change_settings
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.keys import address_of
-from keeper.settings.rules import RULE_SETS
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from tests.support.anvil import pinned_anvil
@@ -99,7 +99,7 @@ class World(traders.World):
     began: float
 
     def __init__(self, chains: dict[ChainId, LazyChain]) -> None:
-        super().__init__(traders.Setting(RULE_SETS[-1], pool_usd=0), chains)
+        super().__init__(traders.Setting(CURRENT_VERSION, pool_usd=0), chains)
         self.circle = circle.Circle(list(chains.values()))
         self._user, self._rival = chains[CHAINS[0]].call("eth_accounts")[2:4]
         self._opened: dict[int, str] = {}

@@ -12,7 +12,6 @@ from itertools import accumulate, product
 from random import Random
 from typing import NamedTuple
 
-from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.campaign_chains import EXIT_S
 from tests.support.campaign_economy import HUB
 from tests.support.contracts import USD
@@ -97,11 +96,9 @@ def triples(world: World, count: int, seed: int = 0) -> list[Case]:
     return [tuple(map(Move, actions, accumulate(views))) for actions, views in sample]
 
 
-def check(
-    world: World, cases: Sequence[Case], rule_set: int = NEWEST_RULE_SET, share: float = PAIR_SHARE
-) -> Outcome:
+def check(world: World, cases: Sequence[Case], share: float = PAIR_SHARE) -> Outcome:
     """Play each case with an account of its own."""
-    prepared = PairNetwork(world, rule_set, owners=min(len(cases), BATCH_SIZE))
+    prepared = PairNetwork(world, owners=min(len(cases), BATCH_SIZE))
     outcome = Outcome()
     by_length = sorted(cases, key=lambda case: case[-1].view)
     for first in range(0, len(cases), BATCH_SIZE):

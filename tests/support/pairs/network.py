@@ -67,7 +67,7 @@ def _parameters_of(world: World) -> Parameters:
 class PairNetwork(Economy):
     """See the module."""
 
-    def __init__(self, world: World, rule_set: int, owners: int) -> None:
+    def __init__(self, world: World, owners: int) -> None:
         self.owners = tuple(f"owner {number}" for number in range(owners))
         self.world = world
         self.coins = (
@@ -99,7 +99,7 @@ class PairNetwork(Economy):
             order_delay_s=ORDER_DELAY_S,
             hourly_limit=1_000 * USD if world.queues_payments else DEPLOYED.hourly_limit,
         )
-        super().__init__(rule_set, insurance=4_000_000, terms=terms, govern=lambda _: parameters)
+        super().__init__(insurance=4_000_000, terms=terms, govern=lambda _: parameters)
         for chain, views in zip(self.chains, world.finality, strict=True):
             chain.final_s = views * STEP_S - 100
         self._prepare()

@@ -101,7 +101,6 @@ CASES: dict[str, tuple[str, ...]] = {
     "faults --story policy --only sweep --fault policy-does-not-load@* --first 1": (
         "alert policy",
     ),
-    "pairs --world usdc --rule-set 5": ("refusal pool open_request",),
     "trader_lives": ("function Breaker.propose_parameters",),
 }
 """The arguments of `scripts/bench` for one run → states that it enters."""

@@ -294,15 +294,9 @@ class Checker:
         self.outcome.requests += 1
         self.note(str(attempt))
         has_ended = attempt.state in ("completed", "refused", "failed", "refunded")
-        has_ended |= _HELD_BACK in attempt.reason and self._is_credit_slowed()
         is_explained = attempt.state == "completed" or attempt.reason
         self.require(has_ended and is_explained, "Advice", f"no effect and no reason: {attempt}")
 
-    def _is_credit_slowed(self) -> bool:
-        """Return whether a breaker does that, as one large position causes on rule set 4."""
-        getter = "grades(bytes32,uint8)", GLOBAL_SCOPE, int(RestrictedAction.INCREASE)
-        chains = self._world.chains
-        return any(chains[at].read(self._contract(at, "Breaker"), *getter) for at in VENUES)
 
     def check_effect(self, attempt: Attempt, has_effect: object) -> None:
         """Judge a request that has returned."""

@@ -9,7 +9,7 @@ import trio
 
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.outcomes import Refusal
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
@@ -36,8 +36,8 @@ from tests.support.trader_lives.world import (
     World,
 )
 
-RULE_SETS = (NEWEST_RULE_SET, 4, 5, NEWEST_RULE_SET, 6, NEWEST_RULE_SET, 6)
-TIDY_RULE_SETS = (6, 4, 5)
+CONTRACT_VERSIONS = (6, 4, 5, 6, 6, 6, 6)
+TIDY_CONTRACT_VERSIONS = (6, 4, 5)
 COLLATERALS = (("USDC",), ("WETH",), ("BTC",), ("USDC", "WETH"))
 SIZES_USD = (10_000, 2_000_000, 100, 300_000, 1_500)
 """The three lengths have no common divisor, so seeds in a row have every combination."""
@@ -64,7 +64,7 @@ class Start:
     """
 
     seed: int
-    rule_set: int
+    contract_version: int
     collateral: tuple[str, ...]
     size_usd: int
     is_tidy: bool = True
@@ -72,16 +72,16 @@ class Start:
     @classmethod
     def of(cls, seed: int, *, is_tidy: bool = False) -> "Start":
         """Return a seed's choices."""
-        rule_sets = TIDY_RULE_SETS if is_tidy else RULE_SETS
-        rule_set = rule_sets[seed % len(rule_sets)]
+        versions = TIDY_CONTRACT_VERSIONS if is_tidy else CONTRACT_VERSIONS
+        version = versions[seed % len(versions)]
         collateral = COLLATERALS[seed % len(COLLATERALS)]
-        return cls(seed, rule_set, collateral, SIZES_USD[seed % len(SIZES_USD)], is_tidy)
+        return cls(seed, version, collateral, SIZES_USD[seed % len(SIZES_USD)], is_tidy)
 
     @property
     def setting(self) -> Setting:
         """A network whose pools the owner can use to about a half."""
         return Setting(
-            self.rule_set,
+            self.contract_version,
             max(20_000, 5 * self.size_usd),
             has_bitcoin="BTC" in self.collateral,
             feeds=() if self.is_tidy else differing_feeds(self.seed),
@@ -518,7 +518,8 @@ class Life:
     async def _skipping_waits(self) -> AsyncIterator[None]:
         """Skip the time in which a trade waits for finality, or for a quiet feed's next round.
 
-        A credit waits for the first on rule set 4, and an order in a stopped market for the second.
+        A credit waits for the first on contracts of version 4, and an order in a stopped market
+        for the second.
         """
         has_returned = trio.Event()
 

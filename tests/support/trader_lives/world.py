@@ -73,12 +73,12 @@ MAX_START_S = 300
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A network. It has the contract version that was released with its rule set.
+    """A network.
 
     `feeds` are those of ether on the hub and at the venues. Without them, all publish at once.
     """
 
-    rule_set: int
+    contract_version: int
     pool_usd: int
     has_bitcoin: bool = False
     venue_block_s: int = HUB_BLOCK_S
@@ -304,24 +304,14 @@ class World:
         chains = " ".join(f"--chain {chain}={anvil.url}" for chain, anvil in anvils.items())
         await keeper(f"network new net.toml --empty {chains}")
         write_private("net.toml", self._completed(await trio.Path("net.toml").read_text()))
-        rule_set = self.setting.rule_set
-        parameters = plan_parameters.parameters
-
-        def founding(plan: NetworkPlan, timings: Any, _: int) -> Parameters:
-            return parameters(plan, timings, rule_set)
-
-        version = min(rule_set, CURRENT_VERSION)
-        with (
-            patch("keeper.network.deploy.deployment.CURRENT_VERSION", version),
-            patch.object(plan_parameters, "parameters", founding),
-        ):
+        version = self.setting.contract_version
+        with patch("keeper.network.deploy.deployment.CURRENT_VERSION", version):
             consent = "--quorum-can-take-bitcoin" * self.setting.has_bitcoin
             await keeper(f"network deploy net.toml --key founder.key {consent}")
         self.member = KeeperProcess(0, Path.cwd() / "member", free_port(), free_port())
         self.urls = KeeperUrl(self.member.http_port), KeeperUrl(self.member.http_port)
         description = json.loads(await trio.Path("net.json").read_text()) | {
             "committee_size": 1,
-            "rule_set": rule_set,
             "rpc": {str(chain): [anvil.url] for chain, anvil in anvils.items()},
             "api": [url.url for url in self.urls],
         }

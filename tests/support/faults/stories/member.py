@@ -30,7 +30,7 @@ from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import Delays
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.governance import announcement
 from keeper.snapshot.rotation import NO_EXPIRY
@@ -204,14 +204,7 @@ class Member(Story):
         }
 
     def alerted_faults(self, world: World) -> Mapping[str, AlertedFault]:
-        """Return bugs of the keeper, mistakes of its operator, and an unknown rule set."""
-
-        def announce(rule_set: int) -> None:
-            call = encode_call("Breaker", "propose_parameters", announcement(rule_set, 2**32))
-            breaker = self._cluster.contracts[0].contract("Breaker")
-            world.chains[0].send(_hex(self._admin), _hex(breaker), _hex(call))
-
-        unknown, known = (partial(announce, NEWEST_RULE_SET + step) for step in (1, 0))
+        """Return bugs of the keeper and mistakes of its operator."""
         return {
             "clock": AlertedFault(node_faults.slow_clock),
             "component": AlertedFault(partial(raising, GasBalanceMonitor, "conditions")),
@@ -219,7 +212,6 @@ class Member(Story):
             "keys_differ": AlertedFault(partial(self._change_on_hub, world), raised_s=90),
             "little_gas": AlertedFault(partial(self._little_gas, world.chains[0]), raised_s=120),
             "margin_engine": AlertedFault(partial(node_faults.wrong_vectorised_engine, world)),
-            "outdated": AlertedFault(partial(between, unknown, known)),
             "policy_settings": AlertedFault(partial(node_faults.misspelt_setting, world)),
             "rule": AlertedFault(partial(raising, AwardRule, "derive")),
             "stopping": AlertedFault(partial(node_faults.orderly_restart, world)),
