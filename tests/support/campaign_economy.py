@@ -139,7 +139,6 @@ class Economy(ModelledNetwork):
             immutable += [chain.spec, chain.table, *chain.blocks]
         return deepcopy(self, {id(value): value for value in immutable})
 
-
     # --- time
 
     def let_pass(self, seconds: int, *, fill: bool = True) -> None:

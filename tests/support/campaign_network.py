@@ -26,8 +26,8 @@ from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.network.epoch.member import rules
 from keeper.settings.network import GENERATION_2, NetworkSpec
-from keeper.settings.rules import RULE_SET
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot import account_requests
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing.breakers import decode

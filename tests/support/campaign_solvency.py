@@ -13,7 +13,6 @@ The checks read balances, positions and realised results from the contracts.
 from collections import defaultdict
 from random import Random
 
-from keeper.settings.rules import RULE_SET
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy
 from tests.support.campaign_paths import FIRST_PRICE, PricePath, random_path
@@ -199,5 +198,3 @@ class SolvencyRun:
     def _pools_with_lenders(self) -> dict[int, float]:
         lenders = {SMALL: (OWN_LENDER,), LARGE: LENDERS}
         return {at: self.net.pool(at) + self.gain(*lenders[at]) for at in VENUES}
-
-

@@ -281,10 +281,7 @@ class Net:
         now = (self.start_ms + self.tick * self.spec.tick_ms) // 1000
         prices = tuple(SeenPrice(market, at, now) for market, at in sorted(self.prices.items()))
         body = ObservationBody(self.tick, tuple(heads), prices, next_key=self.named)
-        observed = [
-            AttachedObservation(i, member, body)
-            for i, member in enumerate(self.members)
-        ]
+        observed = [AttachedObservation(i, member, body) for i, member in enumerate(self.members)]
         result = derive(self.setting, self, self.snapshot, self.number, self.tick, observed, {})
         assert not isinstance(result, MissingInputs)
         self.snapshot, _ = result

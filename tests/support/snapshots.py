@@ -86,7 +86,8 @@ class MemoryTables:
 def body(tick: int, heads: Sequence[SeenHead], price_e8: int = 100_000_000) -> ObservationBody:
     """Return an honest member's observation."""
     now = GENESIS_MS // 1000 + tick // 2
-    return ObservationBody(tick, tuple(heads), (SeenPrice(USDC, price_e8, now),))
+    prices = (SeenPrice(USDC, price_e8, now),)
+    return ObservationBody(tick, tuple(heads), prices, rule_set=RULE_SET)
 
 
 def signed(member: int, seen: ObservationBody) -> SignedObservation:

@@ -295,7 +295,8 @@ class TwoChains:
         prices = tuple(SeenPrice(m, price, stamp) for m, price in sorted(self.prices.items()))
         lie = self.lies.get(keeper.address)
         seen = heads if lie is None else tuple(lie(head) for head in heads)
-        body = ObservationBody(self.tick, seen, prices, *keeper.bid_pool.report())
+        bids = keeper.bid_pool.report()
+        body = ObservationBody(self.tick, seen, prices, *bids, rule_set=RULE_SET)
         return sign_observation(
             self.committee, keeper.signer, self.tick, body.roots(), observation.encode(body)
         )

@@ -22,11 +22,11 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.records.intents import OPEN_TOPIC, OpenOrder, decode_order
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import launch
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.editing import change_settings
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.keys import address_of
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole

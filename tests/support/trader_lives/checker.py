@@ -30,7 +30,6 @@ from keeper.contracts.records.perps import (
 )
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.devnet.results import EXECUTED_TOPIC
-from keeper.margin.breaker import GLOBAL_SCOPE, RestrictedAction
 from keeper.snapshot.clearing import pool_credit
 from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.decisions import Context
@@ -50,7 +49,6 @@ _CENTS = {"USDC": 10**4, "WETH": 10**13}
 """The budget of a `protect` that is only asked for its verdict. Such a deposit is no change."""
 _ABOUT_TRIGGERS = re.compile("stop loss|take profit|the stops")
 """Such a warning does not excuse a wrong health."""
-_HELD_BACK = "keepers do not serve the request: "
 """A command that times out with this reason leaves its intent open."""
 _TRANSFER = keccak(b"Transfer(address,address,uint256)")
 
@@ -296,7 +294,6 @@ class Checker:
         has_ended = attempt.state in ("completed", "refused", "failed", "refunded")
         is_explained = attempt.state == "completed" or attempt.reason
         self.require(has_ended and is_explained, "Advice", f"no effect and no reason: {attempt}")
-
 
     def check_effect(self, attempt: Attempt, has_effect: object) -> None:
         """Judge a request that has returned."""

@@ -9,7 +9,6 @@ import trio
 
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
-from keeper.settings.rules import RULE_SET
 from keeper.snapshot.outcomes import Refusal
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK

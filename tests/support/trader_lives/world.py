@@ -25,15 +25,12 @@ from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.multicall import install_multicall
-from keeper.network.deploy import plan_parameters
 from keeper.network.deploy.contract_calls import creation
-from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.trader.connection.call_data import call_data

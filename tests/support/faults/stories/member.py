@@ -30,15 +30,13 @@ from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import Delays
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SET
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.governance import announcement
 from keeper.snapshot.rotation import NO_EXPIRY
 from p2p.types import block_digest
 from tests.support.anvil import pinned_anvil
 from tests.support.contracts import compact, vote_digest
 from tests.support.faults import node_faults
-from tests.support.faults.alerted import AlertedFault, between, raising
+from tests.support.faults.alerted import AlertedFault, raising
 from tests.support.faults.anvil_client import NodeError
 from tests.support.faults.catalog import Event, Fault
 from tests.support.faults.chain import ARBITRUM_RULES, ChainRules, WorldChain
