@@ -2,7 +2,7 @@
 
 Code asks `network.contracts.NAME`, or `network.contracts_on(chain).NAME` for a change that came
 with version 4 or later, and never compares the number. No keeper needs to tell version 2 from 3.
-docs/reference/rule-sets.md is generated from the fields' docstrings.
+docs/reference/contract-versions.md is generated from the fields' docstrings.
 """
 
 from dataclasses import dataclass, replace

@@ -5,6 +5,7 @@ be of any earlier rule set. Every member migrates that parent alike, as part of 
 The rules themselves read only today's form.
 
 A field that a later release added needs no step here, because the codec gives it its default.
+Neither does a field that no rule reads any more: it stays in its place under the name `unused`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -13,7 +14,6 @@ from functools import partial
 
 from keeper.margin.breaker import TripRule
 from keeper.margin.feeds import EXCLUSION_PREFIX
-from keeper.snapshot import rotation
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition import state as auctions
 from keeper.snapshot.competition.payout_state import decode_payouts
@@ -34,7 +34,6 @@ def migrate(
         (3, "award", _oldest_award_first),
         (4, "breakers", _without_paused_feeds),
         (5, "payout", partial(_views_by_address, members_of)),
-        (7, rotation.NAME, _without_announcement),
     )
     for last, name, step in steps:
         if state.rule_set <= last and states.get(name):
@@ -65,9 +64,3 @@ def _views_by_address(members_of: MembersOf, raw: bytes) -> bytes:
     members, counts = members_of(payouts.epoch), payouts.views_by_seat
     views = zip(members, counts, strict=True) if len(members) == len(counts) else ()
     return replace(payouts, views_by_seat=(), views=dict(sorted(views))).encode()
-
-
-def _without_announcement(raw: bytes) -> bytes:
-    """The state listed the members that were ready for announced rules."""
-    current = rotation.decode(raw)
-    return replace(current, unused=()).encode() if current else raw

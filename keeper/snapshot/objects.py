@@ -181,7 +181,7 @@ class AccountBasis(ApiObject):
     balances: list[Json[CutBalance]]  # those that are not 0
     free_uusd: int | None  # the free collateral after credits and payments; null without a price
     lendable_uusd: int  # the largest loan that keepers would accept
-    loans: list[Json[AccountLoan]]
+    loans: list[Json[AccountLoan]]  # its shares of pools
     requests: list[Json[AccountRequest]]  # those at the cut, and reported requests for credit
     coin_payments: list[Json[CoinPayment]]  # by chain
     charges: list[Json[AwardCharge]]  # oldest first

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import parameters_page, python_pages, reference_pages, rule_sets_page
+from tests.support import contract_versions_page, parameters_page, python_pages, reference_pages
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
@@ -18,7 +18,7 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
         ("metrics", reference_pages.metrics),
         ("alerts", reference_pages.alerts),
         ("http-api", reference_pages.http_api),
-        ("rule-sets", rule_sets_page.rule_sets),
+        ("contract-versions", contract_versions_page.contract_versions),
         ("parameters", parameters_page.parameters),
         ("policy-types", python_pages.policy_types),
         ("client-methods", python_pages.client_methods),

@@ -1,15 +1,12 @@
-"""A pytest plug-in that adds the views which the tests derive to the pinned derivations.
+"""A pytest plug-in that pins the recorded views again, and adds those that the tests derive.
 
-It derives each test's inputs under the newest rule set, so the files of released sets never change.
-It keeps a view that takes a branch of the rules, makes a kind of decision, or depends on a field of
-`Rules`, as no view of the same file does. It only appends. docs/development/testing-tools.md has
-the command.
+It keeps a view that takes a branch of the rules, or makes a kind of decision, as no view of the
+same file does. docs/development/testing-tools.md has the command.
 """
 
 import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, replace
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -18,13 +15,13 @@ import pytest
 
 import keeper.snapshot.derive
 from keeper.common.errors import ConfigError
+from keeper.devnet import previous_release
 from keeper.settings.network import GENERATION_1, NetworkSpec
-from keeper.settings.rules import RULE_SETS, RULES
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, Tables, derive
 from tests.support.pinned.replay import (
-    PAIRS,
-    CutTables,
+    CONTRACTS,
     Derivation,
     Plain,
     path_of,
@@ -45,7 +42,6 @@ _TRACED = tuple(
     str(_KEEPER / folder)
     for folder in ("snapshot", "chain/bitcoin", *(f"margin/{name}" for name in _MARGIN_RULES))
 )
-_NEWEST, _NEWEST_CONTRACTS = RULE_SETS[-1], PAIRS[-1][1]
 
 
 def _contracts(network: NetworkSpec) -> str:
@@ -75,31 +71,6 @@ def _branches() -> Iterator[set[Hashable]]:
         sys.settrace(None)
 
 
-def _earlier_values() -> dict[str, Any]:
-    """Return the fields of `Rules` that the newest set changes, with their values before it."""
-    earlier = asdict(RULES[_NEWEST - 1])
-    return {name: old for name, old in earlier.items() if getattr(RULES[_NEWEST], name) != old}
-
-
-def _decisive_fields(view: Derivation, known: set[Hashable]) -> set[str]:
-    """Return the fields of `Rules` whose earlier value changes a view, except the known ones."""
-    rules, earlier, header = RULES[_NEWEST], _earlier_values(), view.snapshot.header
-    parent = replace(view.parent, cache=None)
-    inputs = (CutTables(view.tables), parent, header.view, header.tick, view.observed, view.bodies)
-    found = set()
-    for name in earlier.keys() - known:
-        RULES[_NEWEST] = replace(rules, **{name: earlier[name]})
-        try:
-            result = derive(view.setting, *inputs)
-            if isinstance(result, MissingInputs) or result[0].header != header:
-                found.add(name)
-        except (ArithmeticError, AssertionError, LookupError, ValueError):
-            found.add(name)
-        finally:
-            RULES[_NEWEST] = rules
-    return found
-
-
 class Recorder:
     """Stands in for `derive`, and collects the runs of one file."""
 
@@ -110,31 +81,27 @@ class Recorder:
         self.begin("")
 
     def load(self, contracts: str) -> None:
-        """Note what the files cover, and begin a new one with the previous rule set's inputs.
+        """Derive the file's views under today's rules, and note what they cover.
 
         A file of older contracts gets only the views that add to the file of the newest ones.
         """
-        self.contracts, path = contracts, path_of(_NEWEST, contracts)
-        newest, previous = path_of(_NEWEST, _NEWEST_CONTRACTS), path_of(_NEWEST - 1, contracts)
-        files = {file: read(file) for file in (path, newest) if file.exists()}
+        self.contracts, recorded = contracts, read(path_of(contracts))
         with _branches() as taken:
-            views = [view for runs in files.values() for run in runs for view in replay(run)]
-        self.runs = list(files.get(path, ()))
-        self.covered = taken.union(*(view.kinds for view in views))
-        self.covered.update(name for runs in files.values() for run in runs for name in run["pins"])
-        for run in read(previous) if previous.exists() and not self.runs else ():
-            self.begin(run["source"])
-            for view in replay(run):
-                self._record(view, tries_fields=False)
-        self.begin("")
+            derived = [list(replay(run)) for run in recorded]
+            newest = [list(replay(run)) for run in read(path_of(CONTRACTS[-1]))]
+        self.covered = taken.union(*(view.kinds for run in (*derived, *newest) for view in run))
+        for run, views in zip(recorded, derived, strict=True):
+            digests = [view["digest"] for view in run["views"]]
+            is_released = run["rule_set"] == RULE_SET == previous_release.RULE_SET
+            if is_released and digests != [view.digest for view in views]:
+                raise pytest.UsageError(f"rule set {RULE_SET} is released: raise RULE_SET first")
+            self.runs.append(plain_run(run["source"], views))
 
     def begin(self, test: str) -> None:
         """Start a test. An empty name turns the recording off."""
         self._test, self._calls = test, 0
         self._latest: dict[bytes, Derivation] = {}
-        """The test's own snapshot → the same view under the newest rule set."""
-        self._taken: set[Hashable] = set()
-        """The branches of this test. Only a view that adds one is derived again for each field."""
+        """The test's views by the hash of their header."""
 
     def __call__(
         self,
@@ -146,39 +113,26 @@ class Recorder:
         observed: Sequence[AttachedObservation],
         bodies: Mapping[bytes, bytes],
     ) -> tuple[Snapshot, dict[bytes, bytes]] | MissingInputs:
-        """Derive a view for the test, and then for the record."""
-        result = derive(setting, tables, parent, view, tick, observed, bodies)
+        """Derive a view for the test, and keep it if it is new."""
         self._calls += 1
         is_wanted = self._test and _contracts(setting.network) == self.contracts
-        if is_wanted and self._calls <= MAX_VIEWS and not isinstance(result, MissingInputs):
+        if not is_wanted or self._calls > MAX_VIEWS:
+            return derive(setting, tables, parent, view, tick, observed, bodies)
+        with _branches() as taken:
+            result = derive(setting, tables, parent, view, tick, observed, bodies)
+        if not isinstance(result, MissingInputs):
             at_cut = {ref.chain: tables.at(ref) for ref in result[0].header.cut}
             known = {chain: table for chain, table in at_cut.items() if table is not None}
             if sum(map(len, known.values())) <= MAX_RECORDS:
-                made = Derivation(setting, known, parent, observed, dict(bodies), result[0])
-                self._record(made)
+                made = Derivation(setting, known, parent, observed, result[1], result[0])
+                self._record(made, taken | made.kinds)
         return result
 
-    def _record(self, made: Derivation, *, tries_fields: bool = True) -> None:
-        header = made.snapshot.header
-        before = self._latest.get(made.parent.header.hash())
-        setting = replace(made.setting, rule_set=_NEWEST)
-        parent = before.snapshot if before else made.parent
-        inputs = (header.view, header.tick, made.observed, made.bodies)
-        try:
-            with _branches() as taken:
-                result = derive(setting, CutTables(made.tables), parent, *inputs)
-        except (ArithmeticError, AssertionError, LookupError, ValueError):
-            return  # some tests have rules of their own that raise
-        if isinstance(result, MissingInputs):
-            return
-        view = Derivation(setting, made.tables, parent, made.observed, result[1], result[0])
-        self._latest[header.hash()] = view
-        taken |= view.kinds
-        if tries_fields and not taken <= self._taken:
-            self._taken |= taken
-            taken |= _decisive_fields(view, self.covered)
+    def _record(self, view: Derivation, taken: set[Hashable]) -> None:
+        before = self._latest.get(view.parent.header.hash())
+        self._latest[view.snapshot.header.hash()] = view
         if not taken <= self.covered:
-            run = [before, view] if before and before.setting == setting else [view]
+            run = [before, view] if before and before.setting == view.setting else [view]
             self._keep(run, taken)
 
     def _keep(self, views: Sequence[Derivation], taken: set[Hashable]) -> None:
@@ -189,7 +143,7 @@ class Recorder:
         except (LookupError, ValueError, ConfigError):
             return
         if is_reproduced:
-            self.runs.append(run | {"pins": sorted(_earlier_values().keys() & taken)})
+            self.runs.append(run)
             self.covered |= taken
 
 
@@ -199,7 +153,7 @@ keeper.snapshot.derive.derive = _RECORDER
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the option that chooses the file."""
-    parser.addoption("--contracts", choices=sorted({kind for _, kind in PAIRS}), required=True)
+    parser.addoption("--contracts", choices=CONTRACTS, required=True)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -231,7 +185,6 @@ def pytest_runtest_setup(item: pytest.Function) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Write the file, and name the new fields of `Rules` on which none of its views depends."""
-    write(path_of(_NEWEST, _RECORDER.contracts), _RECORDER.runs)
-    unpinned = ", ".join(sorted(_earlier_values().keys() - _RECORDER.covered)) or "none"
-    terminalreporter.write_line(f"{len(_RECORDER.runs)} runs; fields without a view: {unpinned}")
+    """Write the file."""
+    write(path_of(_RECORDER.contracts), _RECORDER.runs)
+    terminalreporter.write_line(f"{len(_RECORDER.runs)} runs are pinned")

@@ -4,7 +4,6 @@ import lzma
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -18,20 +17,16 @@ from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.network.epoch.member import rules
 from keeper.settings.network import from_json
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import AttachedObservation, CutBlock
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, payload_bytes
 from keeper.snapshot.header import HEADER_CODEC
 from keeper.snapshot.rotation import is_closed
 from keeper.snapshot.state import decode_state
 
-PAIRS = (
-    *product((1, 2), ("1", "2-3")),
-    *product((3, 4, 5, 6, 7), ("1", "2-3", "4")),
-    (5, "5"),
-    *product((6, 7), ("5", "6")),
-)
-"""Each rule set with each contract version that it can meet. No rule can tell contract
-version 2 from version 3, version 4 came with rule set 3, and versions 5 and 6 with their own."""
+CONTRACTS = ("1", "2-3", "4", "5", "6")
+"""The contract versions that keepers serve. No rule can tell version 2 from version 3."""
+FOLDER = Path(__file__).resolve().parents[2] / "vectors" / "views"
 _ADDRESS_BYTES = 20
 
 Plain = dict[str, Any]
@@ -70,10 +65,9 @@ class CutTables:
         return self.tables.get(ref.chain)
 
 
-def path_of(rule_set: int, contracts: str) -> Path:
-    """Return the file of one of `PAIRS`."""
-    folder = Path(__file__).resolve().parents[2] / "vectors" / "views"
-    return folder / f"rules-{rule_set}-contracts-{contracts}.xz"
+def path_of(contracts: str) -> Path:
+    """Return the file of this release's views for one of `CONTRACTS`."""
+    return FOLDER / f"contracts-{contracts}.xz"
 
 
 def write(path: Path, runs: Sequence[Plain]) -> None:
@@ -97,7 +91,7 @@ def plain_run(source: str, views: Sequence[Derivation]) -> Plain:
         "epoch": [setting.digest, setting.epoch, setting.config],
         "committee": [setting.members, setting.faults, setting.quorum],
         "rules": [rule.name for rule in setting.rules],
-        "rule_set": setting.rule_set,
+        "rule_set": RULE_SET,
         "header": HEADER_CODEC.encode(parent.header),
         "state": parent.state.encode(),
         "views": [_plain_view(view) for view in views],
