@@ -1,12 +1,9 @@
 """Measure whether the bid that a sweep recommends is also good against other numbers of rivals."""
 
-from unittest.mock import patch
-
 from policies.api import LiquidationPolicy, MarketView, TaskQuote, setting
 from policies.backtest.sweep import sweep
 from policies.data.sources import Opening
-from policies.records.auction import AuctionRules
-from scripts.benches._figure import at_least, figure
+from scripts.benches._figure import at_least
 
 PERCENTS = [85, 91, 93, 95, 97, 99, 100]
 RIVALS = (1, 2, 3, 4)
@@ -39,7 +36,5 @@ def _worst_percent() -> float:
 
 
 def print_sweep() -> None:
-    """Print the figure, and as its baseline the same under the ranking of rule set 4."""
+    """Print the figure."""
     at_least("arena.sweep.best_setting", _worst_percent(), "% of the best profit", 90)
-    with patch("policies.backtest.trial.RULES", AuctionRules(rival_ppm=50_000)):
-        figure("arena.sweep.best_setting.rule_set_4", _worst_percent(), "% of the best profit")

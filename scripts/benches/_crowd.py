@@ -7,7 +7,6 @@ the first chain, and a fifth also hold ether. Three in ten are liquidated by a f
 The baseline runs this module too (_baseline.py).
 """
 
-import hashlib
 import random
 import time
 from contextlib import suppress
@@ -24,7 +23,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import MissingInputs, derive, payload_bytes
+from keeper.snapshot.derive import MissingInputs, derive
 from policies import api
 from policies.liquidation import Liquidation
 from tests.support import clearing_model as model
@@ -34,9 +33,8 @@ GAS = tuple(api.Gas(chain, 10**7, 2_000 * E8) for chain in (A, B))
 BOND = 10**23
 MAINTENANCE = 0.055
 """About the share of a position's value that an account must keep."""
-BASELINE_RULE_SET = 3
-BASELINE_NETWORK: NetworkSpec = getattr(model, "SECOND_NETWORK", model.NETWORK)
-"""The baseline's contracts, which are the default in its own test support."""
+BASELINE_OPTIONS: dict[str, Any] = {"rule_set": 3} if hasattr(model.ClearingEnv, "rule_set") else {}
+"""Selects the newest rules of the baseline, whose own test support has older ones by default."""
 
 
 class _Chain(model.ModelChain):
@@ -68,16 +66,15 @@ class Crowd(model.ClearingEnv):
     """Four members with many traders. Every decision is executed as soon as it may be.
 
     `derive_s` and `policy_view_s` are the CPU time of the last derivation and the last input of the
-    policy, and `payloads` is the hash of all agreed bytes.
+    policy.
     """
 
-    def __init__(self, traders: int, rule_set: int) -> None:
-        network = BASELINE_NETWORK if rule_set == BASELINE_RULE_SET else model.NETWORK
-        super().__init__(rule_set=rule_set, network=network, rules=rules())
-        self._chains = {chain: _Chain(chain, network) for chain in (A, B)}
+    def __init__(self, traders: int) -> None:
+        super().__init__(rules=rules(), **BASELINE_OPTIONS)
+        self._chains = {chain: _Chain(chain, self.network) for chain in (A, B)}
         self.chains = dict(self._chains)
         self._random, self._funding, self._waiting = random.Random(1), 0, list[Decision]()
-        self.payloads, self.liquidations = hashlib.sha256(), 0
+        self.liquidations = 0
         self.derive_s = self.policy_view_s = 0.0
         self._bidders = [
             Bidder(model.NETWORK_ID, 1, self.setting.config, member, self.parameters)
@@ -140,10 +137,9 @@ class Crowd(model.ClearingEnv):
             self.setting, self, self.snapshot, self.number, self.tick, observed, self.bodies
         )
         assert not isinstance(result, MissingInputs)
-        self.snapshot, bodies = result  # the time includes releasing the parent
+        self.snapshot, _ = result  # the time includes releasing the parent
         self.derive_s = time.process_time() - began
         assert not self.snapshot.failures, self.snapshot.failures
-        self.payloads.update(payload_bytes(self.snapshot, bodies))
         self.reveals = {member: set() for member in range(self.members)}
         self.commitments = {
             at: seen for at, seen in self.commitments.items() if at[0] > self.number - 4

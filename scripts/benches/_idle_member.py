@@ -34,7 +34,7 @@ from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings import config
 from keeper.settings.network import GENERATION_2, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.ledger import TransactionLedger
 from tests.support.anvil import pinned_anvil
 from tests.support.faults.runner import new_world, warm_up
@@ -84,7 +84,7 @@ async def _deploy(folder: Path, anvils: dict[ChainId, Anvil]) -> Cluster:
         tuple(specs),
         encoded,
         1,
-        rule_set=RULE_SETS[-1],
+        rule_set=RULE_SET,
         generation=GENERATION_2,
     )
     (folder / "network.json").write_text(json.dumps(spec.to_json()))

@@ -4,7 +4,7 @@ The order's request for credit waits for the deposit, which becomes final togeth
 Loans are served once in a netting period, so the tick of that period decides which comes first.
 One trader after another sends the three commands, until each tick has occurred.
 
-The argument is the rule set. Run this module as its own process: it replaces the clocks.
+Run this module as its own process: it replaces the clocks.
 """
 
 # ruff: noqa: E402
@@ -12,7 +12,6 @@ from tests.support.faults import clock
 
 clock.install()
 
-import sys
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -129,6 +128,4 @@ class LendingJourney(Journey):
 
 
 if __name__ == "__main__":
-    # A deployment founds its network with the last rule set that it knows.
-    with patch("keeper.network.deploy.descriptor.RULE_SETS", range(1, int(sys.argv[1]) + 1)):
-        play(LendingJourney, members=4, steps=STEPS)
+    play(LendingJourney, members=4, steps=STEPS)

@@ -1,26 +1,26 @@
 """Measure how fast four keepers work off a backlog when blocks are final after 16 minutes.
 
 The real rules, policy and bidder run with the set "main" on model chains with blocks of 1 s, in
-simulated time. Each figure has its baseline under rule set 3, with the fixed limit on liquidated
-value of its release.
+simulated time.
 """
 
 from statistics import median
 
-from keeper.settings.rules import RULE_SETS
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, B, trader
 from tests.support.slow_finality import SlowNetwork, main_parameters, planned_parameters
 
-FINAL_S, BASELINE = 960, 3
+FINAL_S = 960
 PLANNED_RATE = 30
+GOALS = {"credits": 4_480, "withdrawals": 5_120}
+"""Ten times what release 0.2.0 served in a finality period."""
 REQUESTS = 6_000
 """Requests of each kind: more than the goal, and fewer than the 9,360 that a queue holds."""
 
 
-def _network(rule_set: int, pool_usd: int) -> SlowNetwork:
-    parameters = main_parameters(FINAL_S, 0 if rule_set == BASELINE else pool_usd * USD)
-    return SlowNetwork(FINAL_S, rule_set=rule_set, pool_usd=pool_usd, parameters=parameters)
+def _network(pool_usd: int) -> SlowNetwork:
+    parameters = main_parameters(FINAL_S, pool_usd * USD)
+    return SlowNetwork(FINAL_S, pool_usd=pool_usd, parameters=parameters)
 
 
 def _fall(network: SlowNetwork, accounts: int, unhealthy: int, most_s: int) -> list[int]:
@@ -41,13 +41,10 @@ def _fall(network: SlowNetwork, accounts: int, unhealthy: int, most_s: int) -> l
 def last_liquidation() -> None:
     """Print the time until the last of 573 unhealthy accounts among 2,000 is liquidated."""
     name, pool_usd = "scale.backlog.last_of_573", 100_000_000
-    old, new = (
-        _fall(_network(at, pool_usd), 2_000, 573, 9_000) for at in (BASELINE, RULE_SETS[-1])
-    )
-    assert len(old) == len(new) == 573, "some accounts were not liquidated"
+    times = _fall(_network(pool_usd), 2_000, 573, 9_000)
+    assert len(times) == 573, "some accounts were not liquidated"
     figure(f"{name}.pool", pool_usd, "USD")
-    figure(f"{name}.baseline", old[-1], "s")
-    at_most(name, new[-1], "s", 65)
+    at_most(name, times[-1], "s", 65)
 
 
 def _burst(name: str, pool_usd: int, planned_rate: int, goal: int) -> SlowNetwork:
@@ -66,8 +63,6 @@ def burst_rate() -> None:
     """
     name, pool_usd = "scale.backlog.burst", 1_000_000_000
     figure(f"{name}.pool", pool_usd, "USD")
-    old = _fall(_network(BASELINE, pool_usd), 5_000, 5_000, FINAL_S)
-    figure(f"{name}.baseline", len(old) / FINAL_S, "liquidations/s")
     _burst(f"{name}.planned", pool_usd, PLANNED_RATE, goal=PLANNED_RATE)
     network = _burst(name, pool_usd, 0, goal=20)
     awards, costs = network.competition.awards, []
@@ -79,9 +74,9 @@ def burst_rate() -> None:
     at_most(f"scale.backlog.view_with_{len(awards)}_open_awards", 1e3 * median(costs), "ms", 100)
 
 
-def _served(rule_set: int) -> tuple[int, int]:
+def _served() -> tuple[int, int]:
     """Return the credits and withdrawals that are served before the first of them is final."""
-    network = _network(rule_set, 100_000_000)
+    network = _network(100_000_000)
     for account in map(trader, range(REQUESTS)):
         network.deposit(account, A, 1_000 * USD)
     network.settle_in()
@@ -99,11 +94,8 @@ def _served(rule_set: int) -> tuple[int, int]:
 
 def requests() -> None:
     """Print the credits and withdrawals that one finality period serves."""
-    for kind, old, new in zip(
-        ("credits", "withdrawals"), _served(BASELINE), _served(RULE_SETS[-1]), strict=True
-    ):
-        figure(f"scale.backlog.{kind}.baseline", old, "in a finality period")
-        at_least(f"scale.backlog.{kind}", new, "in a finality period", 10 * old)
+    for kind, count in zip(GOALS, _served(), strict=True):
+        at_least(f"scale.backlog.{kind}", count, "in a finality period", GOALS[kind])
 
 
 def run() -> None:

@@ -1,8 +1,7 @@
 """Measure the CPU time of one member's view by its kind, beside the baseline's in the same run.
 
-Both revisions derive the same views of rule set 3 in turn, and must agree on every byte. A third
-process runs the newest rule set. Every second view nets transfers, so a sample is the mean of two
-views. A figure is the median of its samples.
+The revisions derive views of the same accounts in turn, each by its own rules. Every second view
+nets transfers, so a sample is the mean of two views. A figure is the median of its samples.
 """
 
 import time
@@ -12,7 +11,7 @@ from statistics import median
 
 from keeper.common.hashing import keccak
 from scripts.benches._baseline import Worker, started
-from scripts.benches._crowd import BASELINE_RULE_SET, Crowd
+from scripts.benches._crowd import Crowd
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, trader
 
@@ -27,8 +26,8 @@ one for the tree, and 0.8 for its margin in compiled code. At 0.385 µs each, th
 class Member(Crowd):
     """A member that has derived its first views."""
 
-    def __init__(self, traders: int, rule_set: int = BASELINE_RULE_SET) -> None:
-        super().__init__(traders, rule_set)
+    def __init__(self, traders: int) -> None:
+        super().__init__(traders)
         self.step()
         self._cold_s = self.derive_s
         for _ in range(3):
@@ -52,9 +51,9 @@ class Member(Crowd):
             total += self.derive_s
         return total / 2
 
-    def results(self) -> tuple[str, float, float]:
-        """Return the hash of all payloads, and the seconds of the first view and a policy view."""
-        return self.payloads.hexdigest(), self._cold_s, self.policy_view_s
+    def results(self) -> tuple[float, float]:
+        """Return the seconds of the first view and a policy view."""
+        return self._cold_s, self.policy_view_s
 
 
 def _medians(workers: Sequence[Worker], kind: str, samples: int) -> list[float]:
@@ -84,25 +83,20 @@ def _compare(name: str, old_s: float, new_s: float, goal: float = 0) -> None:
 
 def many_accounts() -> None:
     """Print each kind of view with 20,000 accounts."""
-    from keeper.settings.rules import RULE_SETS  # the baseline imports this module, and lacks it
-
     with (
         started(Member, ACCOUNTS, baseline=True) as old,
         started(Member, ACCOUNTS) as new,
-        started(Member, ACCOUNTS, RULE_SETS[-1]) as newest,
     ):
         for kind, goal in SPEEDUPS.items():
             samples = 9 if kind == "quiet" else 1 if kind in ("deposit", "trade") else 5
-            old_s, new_s, newest_s = _medians((old, new, newest), kind, samples)
+            old_s, new_s = _medians((old, new), kind, samples)
             _compare(f"scale.view.{kind}", old_s, new_s, goal)
-            figure(f"scale.view.{kind}.newest_rules", newest_s * 1_000, "ms")
             if kind == "price":
                 figure("scale.view.price.limit", (limit_s := _limit_s()) * 1_000, "ms")
                 at_most("scale.view.price.over_limit", new_s / limit_s, "x", 2.5)
         before, after = old.call("results"), new.call("results")
-    _compare("scale.view.first", before[1], after[1])
-    _compare("scale.policy_view", before[2], after[2])
-    at_least("scale.view.identical_payloads", before[0] == after[0], "", 1)
+    _compare("scale.view.first", before[0], after[0])
+    _compare("scale.policy_view", before[1], after[1])
 
 
 def few_accounts() -> None:
@@ -112,20 +106,16 @@ def few_accounts() -> None:
             old_s, new_s = _medians((old, new), kind, 5 if kind == "liquidating" else 61)
             figure(f"scale.view.60.{kind}", new_s * 1_000, "ms")
             at_most(f"scale.view.60.{kind}.over_baseline", new_s / old_s, "x", 1.1)
-        is_same = old.call("results")[0] == new.call("results")[0]
-    at_least("scale.view.60.identical_payloads", is_same, "", 1)
 
 
 def growth() -> None:
     """Print a price view with 100,000 accounts, relative to one with 10,000."""
-    from keeper.settings.rules import RULE_SETS  # the baseline imports this module, and lacks it
-
     with (
-        started(Member, 10_000, RULE_SETS[-1]) as few,
-        started(Member, 100_000, RULE_SETS[-1]) as many,
+        started(Member, 10_000) as few,
+        started(Member, 100_000) as many,
     ):
         few_s, many_s = _medians((few, many), "price", 7)
-        figure("scale.view.first.100000", many.call("results")[1] * 1_000, "ms")
+        figure("scale.view.first.100000", many.call("results")[0] * 1_000, "ms")
     figure("scale.view.price.10000", few_s * 1_000, "ms")
     figure("scale.view.price.100000", many_s * 1_000, "ms")
     at_most("scale.view.price.100000_over_10000", many_s / few_s, "x", 12)

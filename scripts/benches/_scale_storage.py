@@ -28,7 +28,7 @@ from p2p.port import Network
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Certificate, Kind
 from scripts.benches._baseline import started
-from scripts.benches._crowd import BASELINE_RULE_SET, Crowd
+from scripts.benches._crowd import Crowd
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, trader
 from tests.support.p2p_simulated import SimulatedNetwork, SimulatedWire
@@ -73,8 +73,8 @@ def _resident_bytes() -> int:
 class StoringMember(Crowd):
     """A member that stores its views. Each is final one view later, and sealed after another."""
 
-    def __init__(self, traders: int, rule_set: int, file: Path) -> None:
-        super().__init__(traders, rule_set)
+    def __init__(self, traders: int, file: Path) -> None:
+        super().__init__(traders)
         for _ in range(2):
             self.step()
         self._state = _final_state(self.setting, file)
@@ -175,12 +175,10 @@ def _network(seed: bytes, known: tuple[str, ...], taker_is_member: bool) -> Libp
 
 def views(folder: Path) -> None:
     """Print the memory, the bytes and the CPU time of storing views."""
-    from keeper.settings.rules import RULE_SETS  # the baseline imports this module, and lacks it
 
     def measure(accounts: int, baseline: bool = False) -> tuple[float, ...]:
         file = Path(tempfile.mkdtemp(dir=folder), "keeper.db")
-        rule_set = BASELINE_RULE_SET if baseline else RULE_SETS[-1]
-        with started(StoringMember, accounts, rule_set, file, baseline=baseline) as member:
+        with started(StoringMember, accounts, file, baseline=baseline) as member:
             return member.call("added_memory"), *member.call("writes")
 
     old, new, tenth = measure(ACCOUNTS, baseline=True), measure(ACCOUNTS), measure(ACCOUNTS // 10)

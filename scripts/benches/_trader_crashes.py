@@ -31,8 +31,8 @@ checks that whole members are no slower."""
 AUCTION_S = 6
 """The part of `LIQUIDATION_S` that `Economy.liquidate` takes at least."""
 FALL_MINUTES, CREDIT_MINUTES, AFTER_MINUTES = 17, 21, 22
-"""Credit is requested so early that rule set 4 grants it in time. The replay continues until the
-last position is final."""
+"""Credit is requested a finality period before the fall. The replay continues until the last
+position is final."""
 TRADERS = {
     **{f"passive {lead}": lead for lead in range(1, 31)},
     **{f"{answer} {lead}": lead for answer in ("deposit", "reduce") for lead in (30, 15, 5)},
@@ -61,13 +61,13 @@ class CrashDay(Economy):
 
     traders = TRADERS
 
-    def __init__(self, rule_set: int) -> None:
+    def __init__(self) -> None:
         govern = partial(with_margin_terms, venues=[VENUE])
         planned = main_parameters(SLOW_S)
         markets = with_margin_terms(planned, planned.margin.chain_of).margin.market_of
         ratios = tuple(markets[market].credit_ppm for market in DEPLOYED.markets)
         terms = replace(DEPLOYED, initial_ppm=ratios, order_delay_s=ORDER_DELAY_S)
-        super().__init__(rule_set, terms=terms, govern=govern)
+        super().__init__(terms=terms, govern=govern)
         self.report_delay_s, self._phase_s = REPORT_S, 0
         self._ids = {name: self.id(name) for name in self.traders}
         self._accounts = TrueAccounts(
@@ -164,8 +164,8 @@ class StopDay(CrashDay):
 
     traders = PAIRS
 
-    def __init__(self, rule_set: int) -> None:
-        super().__init__(rule_set)
+    def __init__(self) -> None:
+        super().__init__()
         self._leverage_ppm = STOP_LEVERAGE * PPM
         self._with_stop: set[str] = set()
 

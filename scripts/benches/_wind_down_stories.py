@@ -2,8 +2,6 @@
 
     python -m scripts.benches._wind_down_stories STORY MEMBERS SECONDS_TO_FINALITY LENT_DOLLARS
 
-A further argument selects an earlier rule set.
-
 Run this module as its own process: it replaces the clocks.
 """
 
@@ -30,7 +28,6 @@ from keeper.contracts.records.positions import SystemAccount
 from keeper.devnet import launch
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.network.epoch.resume_request import OPTION
-from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches._resource_usage import progress
 from scripts.benches._retired_feed import TwoFeedNetwork, retired_feed
 from scripts.benches._trader_waits import HUB, LATENCY_S, VENUE
@@ -382,9 +379,7 @@ async def main(story: str, members: int, steps: FinalitySteps, lent_usd: int) ->
         return await STORIES[story](net, lent_usd)
 
 
-def play(
-    story: str, members: int, final_s: int, lent_usd: int, rule_set: int = NEWEST_RULE_SET
-) -> Results:
+def play(story: str, members: int, final_s: int, lent_usd: int) -> Results:
     """Run a story on virtual time, in a temporary directory. `final_s` is the mean finality."""
     steps = FinalitySteps(final_s * 4 // 5, final_s * 2 // 5)
     virtual = clock.go_virtual(clock.now() // steps.step_s * steps.step_s, SocketClock())
@@ -396,8 +391,6 @@ def play(
         locked_homes(),
         instant_policies(),
         patch("keeper.devnet.cluster.POLL_S", 2.0),
-        # A deployment founds its network with the last rule set that it knows.
-        patch("keeper.network.deploy.descriptor.RULE_SETS", range(1, rule_set + 1)),
     ):
         os.environ |= {"XDG_STATE_HOME": folder, "KEEPER_PASSWORD": launch.PASSWORD}
         return trio.run(main, story, members, steps, lent_usd, clock=virtual)

@@ -3,8 +3,7 @@
     scripts/bench campaign --seeds 17 --verbose    the moves of one seed
     scripts/bench campaign --part properties       the general and the economic properties
 
-With `--commit` it plays that release's contracts under rule set 1, and must find the known kinds of
-defect.
+With `--commit` it plays that release's contracts, and must find their known kinds of defect.
 """
 
 import argparse
@@ -12,7 +11,6 @@ from collections import Counter
 from dataclasses import dataclass, field
 from functools import partial
 
-from keeper.settings.rules import RULE_SETS
 from scripts.benches import _economy, _one_feed, _properties
 from scripts.benches._figure import at_least, figure
 from scripts.benches._resumable_lives import outcomes_of, parser_of
@@ -54,13 +52,9 @@ def check_properties() -> None:
     _one_feed.main()
 
 
-def _campaign(seed: int, commit: str) -> Campaign:
-    return Campaign(seed, 1 if commit else RULE_SETS[-1], commit)
-
-
 def play(commit: str, outcome: SeedOutcome) -> None:
     """Play one seed on new chains until its first violation, and fill in its outcome."""
-    run = _campaign(outcome.seed, commit)
+    run = Campaign(outcome.seed, commit)
     try:
         run.play(MOVES_PER_SEED)
     except Violation as violation:
@@ -73,7 +67,7 @@ def play(commit: str, outcome: SeedOutcome) -> None:
 def check_moves(options: argparse.Namespace) -> None:
     """Print the figures of all seeds."""
     commit = options.commit
-    _campaign(0, commit)  # the seeds' processes inherit the loaded contracts
+    Campaign(0, commit)  # the seeds' processes inherit the loaded contracts
     runs = outcomes_of("campaign", options, SeedOutcome, partial(play, commit))
     total = sum((Counter(run.counts) for run in runs), Counter[str]())
     violated = Counter(text.partition(":")[0] for run in runs for text in run.violations)

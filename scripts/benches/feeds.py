@@ -2,7 +2,7 @@
 
 `PYTHONPATH=. python scripts/benches/feeds.py [stops] [crashes] [frozen]`. `stops` runs the price
 function alone. The others run the contracts and the whole derivation, at 16 minutes to finality
-and the greatest leverage. In the baseline, only the newest answer counts, as in rule set 4.
+and the greatest leverage. In the baseline, only the newest answer counts.
 
 The feeds' thresholds are 0.05 %, 0.15 % and, for the third, 0.5 %. A stop counts for two finality
 periods. `_feed_model.py` has the assumed delays.
@@ -19,7 +19,6 @@ from keeper.common.units import PPM
 from keeper.margin.feeds import FeedGap, compare, next_gaps
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches._feed_model import STEP_S, Step, candles_of, steps_of
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.campaign_economy import DEPLOYED, SLOW_S, SMALL, played_once
@@ -92,7 +91,7 @@ class Replay(FeedEconomy):
     def __init__(self, feeds: int, compares: bool) -> None:
         self.compares, self.rounds = compares, dict[int, SeenPrice]()
         terms = replace(DEPLOYED, threshold_ppm=FEED_TERMS[SMALL][1])
-        super().__init__(NEWEST_RULE_SET, feeds, terms=terms)
+        super().__init__(feeds, terms=terms)
 
     def _parameters(self) -> Parameters:
         return with_margin_terms(super()._parameters(), [self.chains[at].spec.id for at in VENUES])

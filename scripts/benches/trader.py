@@ -14,7 +14,6 @@ from typing import Any
 from keeper.common.units import PPM
 from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
-from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches import rpc
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import progress
@@ -23,9 +22,8 @@ from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.shared_data import ROOT
 
 STOPS = ("crowd", "frozen", "kept")
-PARTS = ("waits", *STOPS, "crashes", "overdue", "baseline", "rpc")
+PARTS = ("waits", *STOPS, "crashes", "overdue", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
-BASELINE_RULE_SET = 4
 UNCHANGED_S = 40
 """The time after its delay from which an order can get an unchanged price."""
 AFTER_FINAL_S = 60
@@ -95,7 +93,7 @@ def kept(day: str) -> None:
     """Print the dollars that longs at a leverage of 4 keep, with a stop loss and without."""
     outcomes = []
     for path in _crash_days(day):
-        outcomes += (replayed := StopDay(NEWEST_RULE_SET).replay(path, 0))
+        outcomes += (replayed := StopDay().replay(path, 0))
         for kind in ("stop", "passive"):
             dollars = [row.last_equity for row in replayed if row.kind == kind]
             progress(f"{path.name}, {kind}: mean ${mean(dollars):,.0f}, least ${min(dollars):,.0f}")
@@ -103,7 +101,7 @@ def kept(day: str) -> None:
         group = [row for row in outcomes if row.kind == kind]
         figure(name, len(group), "accounts")
         figure(f"{name}, liquidated", sum(row.is_liquidated for row in group), "accounts")
-        figure(f"{name}, keep on average", mean(row.last_equity for row in group), "USD")
+        figure(f"{name}, keep on average", mean(row.last_equity for row in group), "USD", 0)
         figure(f"{name}, keep at least", min(row.last_equity for row in group), "USD")
 
 
@@ -134,32 +132,26 @@ def overdue() -> None:
     at_most("false alerts of overdue work", len(seen["alerts"]), "", 0)
 
 
-def crashes(rule_set: int, phases: int, day: str) -> None:
-    """Print what the crash days do to traders. Only the newest rule set has goals."""
+def crashes(phases: int, day: str) -> None:
+    """Print what the crash days do to traders."""
     outcomes = []
     for path in _crash_days(day):
         for phase in range(phases):
-            replayed = CrashDay(rule_set).replay(path, phase * ETHEREUM_STEPS.step_s // phases)
+            replayed = CrashDay().replay(path, phase * ETHEREUM_STEPS.step_s // phases)
             least = min(outcome.last_equity for outcome in replayed)
             progress(f"{path.name}: {len(replayed)} traders, of which one keeps ${least:,.0f}")
             outcomes += replayed
 
-    def must_be_zero(name: str, value: float, unit: str) -> None:
-        if rule_set == NEWEST_RULE_SET:
-            at_most(name, value, unit, 0)
-        else:
-            figure(name, value, unit)
-
-    figure(f"rule set {rule_set}, leverage", min(outcome.leverage for outcome in outcomes), "x")
+    figure("leverage", min(outcome.leverage for outcome in outcomes), "x")
     for is_passive in (False, True):
         group = [outcome for outcome in outcomes if (outcome.kind == "passive") == is_passive]
-        name = f"rule set {rule_set}, {'passive' if is_passive else 'answering'} traders"
+        name = f"{'passive' if is_passive else 'answering'} traders"
         at_least(name, len(group), "accounts", 1)
         figure(f"{name}, liquidated", sum(row.is_liquidated for row in group), "accounts")
-        must_be_zero(
-            f"{name}, awarded while healthy", sum(row.was_healthy for row in group), "accounts"
+        at_most(
+            f"{name}, awarded while healthy", sum(row.was_healthy for row in group), "accounts", 0
         )
-        must_be_zero(f"{name}, bad debt", sum(max(0, -row.last_equity) for row in group), "USD")
+        at_most(f"{name}, bad debt", sum(max(0, -row.last_equity) for row in group), "USD", 0)
         figure(
             f"{name}, lowest equity at any price", min(row.lowest_equity for row in group), "USD"
         )
@@ -191,8 +183,7 @@ def main() -> None:
         elif part == "rpc":
             rpc.member()
         else:
-            rule_set = NEWEST_RULE_SET if part == "crashes" else BASELINE_RULE_SET
-            crashes(rule_set, arguments.phases, arguments.day)
+            crashes(arguments.phases, arguments.day)
 
 
 if __name__ == "__main__":

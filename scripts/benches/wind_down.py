@@ -10,21 +10,19 @@ import subprocess
 import sys
 from typing import Any
 
-from keeper.settings.rules import NEWEST_RULE_SET
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches.trader import AFTER_FINAL_S
 from tests.support.campaign_equal_lenders import Fault, Story, gains_in, hedge_gain
 
 FINAL_S, LENT_USD = 960, 3_000_000
 HOUR_S, MONTH_S = 3_600, 30 * 86_400
-BASELINE_RULE_SET = 6
 POSITION_USD, MOVE = 2_400_000, 0.08
 """Those of the story `retired_feed`."""
 
 
-def play(story: str, members: int, rule_set: int = NEWEST_RULE_SET) -> Any:
+def play(story: str, members: int) -> Any:
     """Return the results of a story, which runs in its own process."""
-    arguments = map(str, (story, members, FINAL_S, LENT_USD, rule_set))
+    arguments = map(str, (story, members, FINAL_S, LENT_USD))
     command = [sys.executable, "-m", "scripts.benches._wind_down_stories", *arguments]
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
@@ -88,22 +86,17 @@ def stale_token(members: int) -> None:
     }
     for cause, story in stories.items():
         name = f"a leaver's value per share against a stayer's, with {cause}"
-        before, now = (gains_in(story, at) for at in (BASELINE_RULE_SET, NEWEST_RULE_SET))
-        figure(f"{name}, rule set {BASELINE_RULE_SET}", 100 * before.leaver / before.stayer, "%")
-        at_most(name, 100 * abs(now.leaver) / now.stayer, "%", 0.1)
+        gains = gains_in(story)
+        at_most(name, 100 * abs(gains.leaver) / gains.stayer, "%", 0.1)
 
 
 def retired_feed(members: int) -> None:
     """Ether rises by 8 % after the venue's feed has stopped. It resumes soon after three days."""
-    for rule_set in (BASELINE_RULE_SET, NEWEST_RULE_SET):
-        seen, suffix = play("retired_feed", members, rule_set), f", rule set {rule_set}"
-        if rule_set == BASELINE_RULE_SET:
-            figure(f"gain of a late lender{suffix}", seen["newcomer_usd"], "USD")
-        else:
-            at_most(f"gain of a late lender{suffix}", seen["newcomer_usd"], "USD", 0)
-        at_most(f"gain of a hedged owner{suffix}", seen["owner_usd"], "USD", 0)
-        figure(f"from its wind-down to the members' last{suffix}", seen["lag_s"], "s")
-    gain = hedge_gain(NEWEST_RULE_SET, POSITION_USD, MOVE)
+    seen = play("retired_feed", members)
+    at_most("gain of a late lender", seen["newcomer_usd"], "USD", 0)
+    at_most("gain of a hedged owner", seen["owner_usd"], "USD", 0)
+    figure("from its wind-down to the members' last", seen["lag_s"], "s")
+    gain = hedge_gain(POSITION_USD, MOVE)
     figure("gain of a hedged owner if the feed resumes in that time", gain, "USD")
 
 

@@ -14,7 +14,7 @@ from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import LeafKind
 from keeper.network.duties.authorization import Authorizations, build_decision_call, needs_votes
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
@@ -71,7 +71,7 @@ async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> 
     names = ("Committee", "Snapshots", "Vault")
     spec = ChainSpec(ChainId(env.chain), tuple((name, env.at[name]) for name in names))
     network = NetworkSpec(
-        NETWORK, 0, 500, spec.id, (spec,), generation=GENERATION_2, rule_set=NEWEST_RULE_SET
+        NETWORK, 0, 500, spec.id, (spec,), generation=GENERATION_2, rule_set=RULE_SET
     )
     fund(env, "rich", 9 * USD)
     rich, poor = (account_id(env.actor(actor)) for actor in ("rich", "poor"))

@@ -28,7 +28,7 @@ from keeper.contracts.records.vault import withdraw_requests
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
@@ -117,7 +117,7 @@ class Net:
             self.chain,
             (spec,),
             generation=GENERATION_2,
-            rule_set=NEWEST_RULE_SET,
+            rule_set=RULE_SET,
         )
         clearing = (TransferRule(), ReleaseRule(), CreditRule())
         rules = (*clearing, AwardRule(), VetoRule(), CommitteeRule())
@@ -133,7 +133,6 @@ class Net:
             1,
             3,
             rules,
-            rule_set=NEWEST_RULE_SET,
         )
         self.snapshot: Snapshot = genesis(self.setting)
 

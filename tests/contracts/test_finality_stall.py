@@ -11,7 +11,6 @@ from keeper.contracts.leaves import HEARTBEAT_LEAF
 from keeper.contracts.records.positions import pool_account
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.plan_parameters import main_set
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.derive import derive
 from tests.contracts import test_clearing_contracts as clearing
@@ -62,9 +61,7 @@ def test_a_finality_stall_does_not_open_public_liquidation(monkeypatch, version)
     chains = tuple(replace(chain, version=version) for chain in net.network.chains)
     parameters = main_set(net.setting.parameters, {net.chain: BlockTiming(12_000, 780)})
     network = replace(net.network, chains=chains)
-    net.setting = replace(
-        net.setting, network=network, parameters=parameters, rule_set=NEWEST_RULE_SET
-    )
+    net.setting = replace(net.setting, network=network, parameters=parameters)
 
     def after_a_step(*, keepers_run):
         env.mine(50, STEP_S)

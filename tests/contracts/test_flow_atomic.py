@@ -458,14 +458,12 @@ def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
     assert flow.result() == {"back"}
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "days", "result"), [(3, 1, "paid"), (3, 5, "back"), (2, 5, "paid")]
-)
+@pytest.mark.parametrize(("days", "result"), [(1, "paid"), (5, "back")])
 def test_a_flow_does_not_commit_when_its_escape_is_near(
-    deployed: list[ContractEnv], rule_set: int, days: int, result: str
+    deployed: list[ContractEnv], days: int, result: str
 ) -> None:
     with rolled_back(deployed):
-        net = Net(deployed, rule_set=rule_set)
+        net = Net(deployed)
         flow = Flow(net, TWO)
         flow.prepare(0)
         flow.prepare(1)

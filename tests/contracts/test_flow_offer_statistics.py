@@ -31,7 +31,7 @@ from keeper.flows.payments import payments
 from keeper.route.congestion import MIN_DELIVERIES, RETAINED_DELIVERIES, ObservedDelivery
 from keeper.route.graph import edges_of, output_for
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import CutBlock
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD, ContractEnv, give_credit
 from tests.support.flow_logs import LoggedNet, Stamped
@@ -150,7 +150,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
         ChainSpec(chain, (("Escrow", b"\x01" * 20),), (Token(USDC, b"\x02" * 20, 6),))
         for chain in (HERE, THERE)
     ]
-    spec = NetworkSpec(NETWORK, 0, 500, HERE, tuple(chains), rule_set=NEWEST_RULE_SET)
+    spec = NetworkSpec(NETWORK, 0, 500, HERE, tuple(chains), rule_set=RULE_SET)
     maker = b"\x03" * 20
     offer = MakerOffer(maker, HERE, THERE, USDC, fee_ppm, 1, 1, fee_fixed=fixed)
     built_lane = build_lane(spec, offer, OfferState(10**20, 0, 10**20))

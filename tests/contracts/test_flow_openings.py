@@ -11,7 +11,6 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import reserved_credit
-from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing.outstanding import ActiveLimits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.contracts.test_flow_reductions import (
@@ -99,12 +98,9 @@ def forge(net: Net, at: int, kind: leaves.LeafKind, name: str, call: str, *field
     net.send(at, name, call, sealed.seal, sealed.proof(leaf), *fields, sender="alice")
 
 
-@pytest.mark.parametrize(("rule_set", "outcome"), [(2, COMMIT), (3, ABORT)])
 @pytest.mark.parametrize("forged", ["credit", "outcome"])
-def test_rule_set_3_commits_no_flow_because_of_a_forgery(
-    net: Net, forged: str, rule_set: int, outcome: int
-) -> None:
-    net.rule_set, env = rule_set, net.envs[0]
+def test_rule_set_3_commits_no_flow_because_of_a_forgery(net: Net, forged: str) -> None:
+    env = net.envs[0]
     if forged == "credit":
         credit = (account_id(env.actor("alice")), CREDIT, 2, env.now + LIFE_S)
         forge(net, 0, leaves.CREDIT_LEAF, "Perps", "apply_credit", *credit)
@@ -115,16 +111,14 @@ def test_rule_set_3_commits_no_flow_because_of_a_forgery(
         forge(net, 2, leaves.FLOW_OUTCOME, "Escrow", "settle", deal.flow.id, COMMIT, 0)
     deal.lock()
     deal.finish()
-    assert env.call("Escrow", "outcome", deal.flow.id).value == outcome
+    assert env.call("Escrow", "outcome", deal.flow.id).value == ABORT
 
 
 def clearing_context(net: Net) -> Any:
     """Return the context that the clearing rules read: the network, its tables and clocks."""
     clocks = {ChainId(env.chain): env.now for env in net.envs}
     tables = net.records()
-    return SimpleNamespace(
-        network=net.spec, tables=tables, clocks=clocks, legs={}, rules=rules_of(net.rule_set)
-    )
+    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, legs={})
 
 
 def double_price(net: Net) -> None:

@@ -1,13 +1,11 @@
 """A forged payment in the queue and a forged auction price in the pot cost their payers nothing."""
 
 from copy import copy
-from dataclasses import replace
 
 import pytest
 
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.records.vault import queued_leaves
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot import forgery
 from tests.contracts.test_clearing_contracts import Net, fund
 from tests.contracts.test_forgery import forge
@@ -30,7 +28,6 @@ RICH, THIEF = b"\1" * 32, b"\2" * 32
 @pytest.fixture(scope="module")
 def deployed():
     net = Net()
-    net.setting = replace(net.setting, rule_set=NEWEST_RULE_SET)
     fund(net, RICH, LARGE)
     fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
     fund(net, account_id(net.env.actor("alice")), 220_000 * USD)

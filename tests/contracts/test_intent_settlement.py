@@ -286,7 +286,6 @@ def test_before_rule_set_3_unsubmitted_attestations_do_not_starve_others(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(cast(dict[str, int], MAX_IN_FLIGHT), "Unfilled", 1)
-    net.rule_set = 2  # later sets serve the largest orders first
     for nonce in range(3):
         open_order(net, order_terms(net), nonce=nonce)
     for _ in range(20):

@@ -14,7 +14,7 @@ from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, 
 from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot import breaker_levels, governance
 from tests.support.contracts import ContractEnv, Receipt, keep_root
 from tests.support.token_bucket import NotTaken, TokenBucket
@@ -399,7 +399,7 @@ def test_keepers_read_what_the_contract_emits(breaker: ContractEnv) -> None:
     govern(breaker, "propose_parameters", raw)
     paused = govern(breaker, "pause", HERE)
     spec = ChainSpec(ChainId(10), (("Breaker", breaker.at["Breaker"]),))
-    network = NetworkSpec(bytes(32), 0, 500, ChainId(10), (spec,), rule_set=NEWEST_RULE_SET)
+    network = NetworkSpec(bytes(32), 0, 500, ChainId(10), (spec,), rule_set=RULE_SET)
     table = EMPTY_TABLE
     for receipt in (govern(breaker, "propose_parameters", raw), paused):
         logs = [IndexedLog(at, tuple(topics), data) for at, topics, data in receipt.logs]

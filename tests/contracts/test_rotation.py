@@ -22,7 +22,7 @@ from keeper.contracts.records.committee import (
 )
 from keeper.network.deploy.contracts import Delays
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.rotation import (
@@ -78,7 +78,7 @@ class RotationNet(Net):
     def next_committee(self) -> Committee:
         return self.rotation.next_committee(self.spec)
 
-    def announce(self, rule_set: int, due: int) -> None:
+    def announce(self, due: int) -> None:
         """Announce rules on the hub, as `keeper network parameters announce` does."""
         chains = list(self.spec.chains)
         contracts = dict(chains[0].contracts) | {"Breaker": BREAKER}
@@ -157,15 +157,13 @@ def network(deployed: list[ContractEnv]) -> Iterator[RotationNet]:
         yield network_of(deployed)
 
 
-@pytest.mark.parametrize(("rule_set", "is_replaced"), [(3, False), (4, True)])
-def test_from_rule_set_4_on_a_member_without_a_bond_is_replaced(network, rule_set, is_replaced):
-    network.rule_set = rule_set
+def test_from_rule_set_4_on_a_member_without_a_bond_is_replaced(network):
     first, *others = network.members
     network.bonds([log for keeper in (*others, NEWCOMER) for log in bond(keeper, 10**21)])
     network.bonds(bond(first, 0))
     network.until_called()
     selected = {member.address for member in network.rotation.selected}
-    assert selected == {*others, NEWCOMER} | (set() if is_replaced else {first})
+    assert selected == {*others, NEWCOMER} | (set())
 
 
 def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
@@ -174,10 +172,8 @@ def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
     assert network.rotation.selected == ()
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_a_stolen_key_is_revoked_after_two_rotations(network: RotationNet, rule_set: int) -> None:
+def test_a_stolen_key_is_revoked_after_two_rotations(network: RotationNet) -> None:
     """Two timelocks are shorter than the grace period, so the chains still accept that key."""
-    network.rule_set = rule_set
     for epoch, env in product((EPOCH, EPOCH + 1), network.envs):
         members, config = (
             env.call("Committee", name, epoch).value for name in ("members", "config")
@@ -195,12 +191,12 @@ def test_a_stolen_key_is_revoked_after_two_rotations(network: RotationNet, rule_
     assert sealed.seal[0] == network.epoch - 2
     network.send(0, "Escrow", "settle", sealed.seal, sealed.proof(leaf), *forged, sender="anyone")
     network.settle_down(LAG + 2)
-    assert network.rotation.stolen == ((EPOCH,) if rule_set >= 3 else ())
+    assert network.rotation.stolen == ((EPOCH,))
     for decision in network.outstanding():
         network.bring(decision)
     network.settle_down(LAG + 2)
     for env in network.envs:
-        assert env.call("Committee", "verify_seal", *sealed.seal).value == (rule_set < 3)
+        assert not env.call("Committee", "verify_seal", *sealed.seal).value
     assert network.rotation.stolen == ()
 
 
@@ -351,19 +347,14 @@ def test_a_selected_keeper_that_misses_key_generation_is_barred(network: Rotatio
     assert network.rotation.selected == (), "not called again for a while"
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "absent", "barred"),
-    [(1, "de", "de"), (2, "de", "e"), (2, "d", "d"), (2, "ce", "ce")],
-)
-def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent, barred) -> None:
+@pytest.mark.parametrize(("absent", "barred"), [("de", "e"), ("d", "d"), ("ce", "ce")])
+def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(absent, barred) -> None:
     """a to d are members, c does not vote, and e is the newcomer."""
     named = NextKey(b"config", 0, tuple(name.encode() for name in absent))
     body = SimpleNamespace(next_key=named)
     observed = [SimpleNamespace(address=name, body=body) for name in (b"a", b"b", b"d")]
     sitting = (b"a", b"b", b"c", b"d")
-    context = SimpleNamespace(
-        rules=rules_of(rule_set), members=sitting, observed=observed, faults=1
-    )
+    context = SimpleNamespace(members=sitting, observed=observed, faults=1)
     called = [SimpleNamespace(address=name) for name in (*sitting, b"e")]
     absent_keepers = _absent_keepers(context, SimpleNamespace(members=called, config=b"config"))
     assert b"".join(absent_keepers).decode() == barred
@@ -372,13 +363,12 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent
 def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     network: RotationNet,
 ) -> None:
-    network.rule_set = NEWEST_RULE_SET - 1
-    network.announce(NEWEST_RULE_SET, due=network.now)
+    network.announce(RULE_SET, due=network.now)
     notice = governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
     news = governance.decode(network.snapshot.state.rules[governance.STATE_KEY])
-    assert (news.rule_set, news.adopted, news.why) == (NEWEST_RULE_SET, b"", "")
+    assert (news.rule_set, news.adopted, news.why) == (RULE_SET, b"", "")
     assert notice - 10 < news.due - network.now <= notice, "no earlier than operators can follow"
-    network.releases = dict.fromkeys(network.members, NEWEST_RULE_SET)
+    network.releases = dict.fromkeys(network.members, RULE_SET)
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
     assert network.rotation.selected == (), "not before its date"
@@ -387,7 +377,7 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
     assert [member.address for member in network.rotation.selected] == list(network.members)
-    assert rule_set_of(network.spec, network.next_committee()) == NEWEST_RULE_SET
+    assert rule_set_of(network.spec, network.next_committee()) == RULE_SET
     network.hand_over()
     tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
     epoch = registered_epoch(network.spec, tables, EPOCH + 1)
@@ -398,7 +388,7 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     )
     old = committee_of(network.spec, EPOCH + 1, network.rotation.selected, 1)
     assert old.config != epoch.config, "who votes by other rules votes for another committee"
-    network.epoch, network.rule_set, network.named = EPOCH + 1, NEWEST_RULE_SET, None
+    network.epoch, network.named = EPOCH + 1, None
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
     assert network.rotation.selected == (), "they are in force now"
@@ -407,11 +397,10 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
 def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network: RotationNet,
 ) -> None:
-    network.rule_set = NEWEST_RULE_SET - 1
-    network.announce(NEWEST_RULE_SET, due=network.now)
+    network.announce(RULE_SET, due=network.now)
     network.tick += 2 * governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
     old, *others = network.members
-    network.releases = dict.fromkeys(others, NEWEST_RULE_SET)
+    network.releases = dict.fromkeys(others, RULE_SET)
     network.settle_down()
     network.tick += ROTATION.settle_ticks
     network.settle_down()
@@ -421,8 +410,8 @@ def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
     assert [member.address for member in network.rotation.selected] == sorted((*others, NEWCOMER))
-    assert rule_set_of(network.spec, network.next_committee()) == NEWEST_RULE_SET
-    network.releases[old] = NEWEST_RULE_SET  # it was upgraded in time
+    assert rule_set_of(network.spec, network.next_committee()) == RULE_SET
+    network.releases[old] = RULE_SET  # it was upgraded in time
     network.tick += ROTATION.ceremony_ticks
     network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
     network.settle_down()

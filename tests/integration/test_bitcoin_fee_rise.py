@@ -17,9 +17,9 @@ FLAGS = ("-mempoolreplacement=1", f"-blockmintxfee={BUSY_RATE / COIN:.8f}", "-pa
 AMOUNT = COIN // 10
 
 
-async def received_within_16_blocks(daemon, rule_set):
+async def received_within_16_blocks(daemon):
     group, shares = deal(3, 4)
-    env = calm_ledger(LEDGER, rule_set)
+    env = calm_ledger(LEDGER)
     env.key(group.x_only)
     txid = await daemon.pay(address(env.network, env.home(0).locking), COIN)
     raw = bytes.fromhex(await daemon.call("getrawtransaction", txid))
@@ -43,5 +43,5 @@ async def test_a_withdrawal_is_mined_by_a_replacement_or_a_child(tmp_path, monke
     async with run_litecoind(tmp_path, None, *FLAGS) as daemon:
         for replaces in (True, False):
             monkeypatch.setitem(NETWORKS, LEDGER, replace(NETWORKS[LEDGER], supports_rbf=replaces))
-            assert await received_within_16_blocks(daemon, rule_set=5) == 0
-            assert await received_within_16_blocks(daemon, rule_set=6) == AMOUNT
+            assert await received_within_16_blocks(daemon) == 0
+            assert await received_within_16_blocks(daemon) == AMOUNT

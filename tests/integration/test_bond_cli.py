@@ -23,7 +23,7 @@ from keeper.network.deploy.creation import UNBONDING_S
 from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -49,7 +49,7 @@ async def deployed(anvil: Anvil) -> NetworkSpec:
         assets=[("USDC", 10**8)],
         receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
     )
-    return NetworkSpec(NETWORK, 0, 500, HUB, (spec,), parameters.encode(), rule_set=NEWEST_RULE_SET)
+    return NetworkSpec(NETWORK, 0, 500, HUB, (spec,), parameters.encode(), rule_set=RULE_SET)
 
 
 class Operator:

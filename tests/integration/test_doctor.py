@@ -18,7 +18,7 @@ from keeper.node.doctor.finding import Finding, Grade
 from keeper.settings import config, home, keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
@@ -54,9 +54,7 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
             markets=[NewMarket(symbol("ETH-USD"), 3_000 * 10**8)],
             assets=[("USDC", 10**8)],
         )
-        spec = NetworkSpec(
-            network, 0, 500, A, (chain,), parameters.encode(), rule_set=NEWEST_RULE_SET
-        )
+        spec = NetworkSpec(network, 0, 500, A, (chain,), parameters.encode(), rule_set=RULE_SET)
         file, password = tmp_path / "network.json", tmp_path / "password"
         file.write_text(json.dumps(spec.to_json()))
         password.touch(0o600)

@@ -24,7 +24,7 @@ from keeper.settings import home
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import to_json
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.notes import PendingTransactions
 from tests.support.anvil import chain_of
 from tests.support.in_process import run_command
@@ -48,7 +48,7 @@ class Founder:
 
     def write_network(self, *others):
         self.spec = NetworkSpec(
-            NETWORK, 0, 500, HUB, (self.hub, *others), PARAMETERS.encode(), rule_set=NEWEST_RULE_SET
+            NETWORK, 0, 500, HUB, (self.hub, *others), PARAMETERS.encode(), rule_set=RULE_SET
         )
         (self.folder / "network.json").write_text(json.dumps(self.spec.to_json()))
 
@@ -213,7 +213,7 @@ async def test_a_safe_and_a_timelock_execute_the_printed_calls(founder, monkeypa
         "password_file": None,
     }
     home.create(folder / "home", folder / "network.json", endpoints, "password", **options)
-    agreed, rules = SimpleNamespace(rule_set=4), rules_of(4)
+    agreed, rules = SimpleNamespace(), rules_of(4)
     state = SimpleNamespace(spec=founder.spec, parameters=PARAMETERS, agreed=agreed, rules=rules)
     monkeypatch.setattr("keeper.cli.network.parameters.home_state", AsyncMock(return_value=state))
     (folder / "set.json").write_text(json.dumps(to_json(PARAMETERS)))

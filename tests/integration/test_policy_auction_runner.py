@@ -21,7 +21,6 @@ from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import decode_commit, decode_reveal
@@ -127,7 +126,6 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
                 faults=0,
                 quorum=1,
                 rules=rules,
-                rule_set=NEWEST_RULE_SET,
             )
             committee, fake_p2p = SoloCommittee(copies, setting, genesis(setting)), FakeNetwork()
             states: list[AwardState] = []

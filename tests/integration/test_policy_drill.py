@@ -20,7 +20,6 @@ from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
@@ -138,7 +137,6 @@ async def stored_snapshot(spec: NetworkSpec, urls: Mapping[ChainId, str], file: 
         0,
         1,
         rules,
-        rule_set=NEWEST_RULE_SET,
     )
     async with fork_network(spec, urls, CACHE) as copies:
         committee = SoloCommittee(copies, setting, genesis(setting))

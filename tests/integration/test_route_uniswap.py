@@ -24,7 +24,7 @@ from keeper.route.files import lane_to_json, parse_graph
 from keeper.route.ticks import TickState, sell, sqrt_ratio, tick_at
 from keeper.settings import template
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.policy_contracts import (
     CORE,
@@ -199,7 +199,7 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
 
         async def pools(known: tuple[Token, ...]) -> Result:
             spec = NetworkSpec(
-                bytes(32), 1, 500, CHAIN, (ChainSpec(CHAIN, (), known),), rule_set=NEWEST_RULE_SET
+                bytes(32), 1, 500, CHAIN, (ChainSpec(CHAIN, (), known),), rule_set=RULE_SET
             )
             (tmp_path / "network.json").write_text(json.dumps(spec.to_json()))
             graph.write_text(json.dumps(lane))

@@ -20,7 +20,7 @@ from keeper.node.supervisor import locked
 from keeper.settings import config, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.request import SenderRole, TransactionRequest
 from keeper.web.client import get_json
 from tests.support.anvil import chain_of
@@ -186,7 +186,7 @@ def test_a_standalone_home_can_join_a_network(tmp_path: Path) -> None:
     created = init(home, "--rpc=1=http://127.0.0.1:1")
     spec = NetworkSpec(
         bytes(32), 0, 1000, ChainId(1), (ChainSpec(ChainId(1), ()), ChainSpec(ChainId(10), ())),
-        Parameters.devnet([1, 10]).encode(), rule_set=NEWEST_RULE_SET,
+        Parameters.devnet([1, 10]).encode(), rule_set=RULE_SET,
     )  # fmt: skip
     descriptor = tmp_path / "network.json"
     descriptor.write_text(json.dumps(spec.to_json()))

@@ -27,7 +27,7 @@ from keeper.network.deploy.creation import VaultRules, successor_creations
 from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.notes import PendingTransactions
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -161,7 +161,7 @@ async def test_a_vault_is_migrated_by_commands(anvil_binary: Path, tmp_path: Pat
             (spec,),
             Parameters.devnet([HUB]).encode(),
             generation=2,
-            rule_set=NEWEST_RULE_SET,
+            rule_set=RULE_SET,
         )
         (tmp_path / "network.json").write_text(json.dumps(network.to_json()))
         unsorted = [

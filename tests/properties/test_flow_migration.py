@@ -24,7 +24,7 @@ from keeper.route.graph import Graph, Lane, Place, SwapPool
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.parameters import BridgeClass, Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 
 USDC, WETH = symbol("USDC"), symbol("WETH")
 CHAINS = tuple(ChainId(at) for at in (1, 2, 3))
@@ -43,7 +43,7 @@ NETWORK = NetworkSpec(
     CHAINS[0],
     tuple(map(chain, CHAINS)),
     Parameters.devnet(CHAINS).encode(),
-    rule_set=NEWEST_RULE_SET,
+    rule_set=RULE_SET,
 )
 HERE, THERE = Place(CHAINS[0], USDC), Place(CHAINS[2], USDC)
 ENDS = ((1, 3), (1, 2), (2, 3))

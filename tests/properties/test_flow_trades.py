@@ -16,7 +16,6 @@ from keeper.network.duties.due_calls.orders import fills
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.venue_head import VenueHead
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, Economy, played_once
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
@@ -29,7 +28,7 @@ POOL, LIMIT = 1_000_000, 1_800_000
 class Net(Economy):
     """A network with a funded pool. Members pay out flows only in `send_due`."""
 
-    def __init__(self, rule_set=NEWEST_RULE_SET, **options):
+    def __init__(self, **options):
         self.noted = DecidedFlows()
         super().__init__(rule_set, **options)
         self.lend(LARGE, "lender", POOL)
@@ -96,11 +95,9 @@ class Net(Economy):
 funded = played_once(Net)
 
 
-@pytest.mark.parametrize(("rule_set", "outcome"), [(3, COMMIT), (4, ABORT)])
 @pytest.mark.parametrize(("notional", "paused"), [(4_000_000, False), (10_000, True)])
-def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(
-    rule_set, outcome, notional, paused
-):
+def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(notional, paused):
+    outcome = ABORT
     net = funded(rule_set)
     net.prepare(owner=notional)
     flow = net.opening("owner", notional)
@@ -142,8 +139,7 @@ def test_an_order_that_keepers_do_not_see_yet_cannot_take_the_same_room(periods)
     assert net.position(LARGE, "owner") + net.position(LARGE, "other") == net.units(1_700_000)
 
 
-@pytest.mark.parametrize(("rule_set", "is_released"), [(3, True), (4, False)])
-def test_the_margin_of_a_locked_opening_cannot_be_withdrawn(rule_set, is_released):
+def test_the_margin_of_a_locked_opening_cannot_be_withdrawn():
     net = funded(rule_set)
     net.prepare(owner=200_000)
     net.open(LARGE, "owner", 100_000)
@@ -152,11 +148,10 @@ def test_the_margin_of_a_locked_opening_cannot_be_withdrawn(rule_set, is_release
     net.must(LARGE, "Perps", "lower_credit", 0, 5_100 * USD, sender="owner")
     net.ask(HUB, "owner", 35_000 * USD)
     net.wait(2)
-    assert bool(net.cash("owner")) == is_released
+    assert not net.cash("owner")
 
 
-@pytest.mark.parametrize(("rule_set", "commits"), [(3, 2), (4, 5)])
-def test_flows_that_close_one_position_count_once_against_the_limit(rule_set, commits):
+def test_flows_that_close_one_position_count_once_against_the_limit():
     def govern(parameters):
         return replace(
             parameters, liquidation=replace(parameters.liquidation, window_value=200_000 * USD)
@@ -167,14 +162,13 @@ def test_flows_that_close_one_position_count_once_against_the_limit(rule_set, co
     people = ["owner"] * 4 + ["other"]
     flows = [net.lock((who, net.trade_leg(LARGE, who, 50 * E8, opens=False))) for who in people]
     net.wait()
-    assert sum(net.outcome(flow) == COMMIT for flow in flows) == commits
+    assert sum(net.outcome(flow) == COMMIT for flow in flows) == 5
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "event", "refund"),
-    [(3, "pause", 0), (4, "pause", 100), (4, "liquidation", 100), (4, "own close", 0)],
+    ("event", "refund"), [("pause", 100), ("liquidation", 100), ("own close", 0)]
 )
-def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(rule_set, event, refund):
+def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(event, refund):
     net = funded(rule_set, final_s=FAST_S)
     net.enter((LARGE, "owner", 100_000))
     trade = replace(

@@ -83,9 +83,8 @@ def restarted(snapshot):
     return Snapshot(snapshot.header, state, snapshot.decisions, snapshot.root)
 
 
-@pytest.mark.parametrize("rule_set", [1, 2, 3])
-def test_views_equal_those_of_a_restarted_keeper_that_reads_everything(rule_set, monkeypatch):
-    random, env, history = Random(rule_set), ClearingEnv(rule_set=rule_set), []
+def test_views_equal_those_of_a_restarted_keeper_that_reads_everything(monkeypatch):
+    random, env, history = Random(rule_set), ClearingEnv(), []
     for chain in (A, B):
         env.deposit(pool_account(NETWORK, chain), A, 1_000 * USD)
         env.chains[chain].set_position(trader(0), ETH, 0, 0)  # the venue has a market
@@ -113,9 +112,8 @@ def test_views_equal_those_of_a_restarted_keeper_that_reads_everything(rule_set,
         assert again(restarted(parent), child, observed)[0] == child
 
 
-@pytest.mark.parametrize("rule_set", [1, 2, 3, 4])
-def test_a_peers_state_is_checked_against_the_hash_of_its_rule_set(rule_set):
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_peers_state_is_checked_against_the_hash_of_its_rule_set():
+    env = ClearingEnv()
     snapshot, keeper = env.view(), SnapshotApplication(env.setting, env)
     raw = snapshot.state.encode()
     newer = {3: blake2b(raw, digest_size=32).digest(), 4: split(raw).id}

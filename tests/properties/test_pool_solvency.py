@@ -4,7 +4,6 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy, played_once
 from tests.support.contracts import ETH_USD, USD
@@ -13,8 +12,8 @@ pytestmark = pytest.mark.slow
 
 
 @played_once
-def funded(small: int, final_s: int = FAST_S, rule_set: int = NEWEST_RULE_SET) -> Economy:
-    net = Economy(rule_set, final_s)
+def funded(small: int, final_s: int = FAST_S) -> Economy:
+    net = Economy(final_s)
     net.lend(LARGE, "first", 500_000)
     net.lend(LARGE, "last", 500_000)
     net.lend(SMALL, "own", small)
@@ -42,7 +41,7 @@ def oversized_hedge(small: int, notional: int, final_s: int) -> Economy:
 
     Rule set 3 lets a flow open that long beyond the pool's limit.
     """
-    net = funded(small, final_s, rule_set=3)
+    net = funded(small, final_s)
     for at, who in ((SMALL, "hedge"), (LARGE, "hedge"), (LARGE, "winner")):
         net.put(who, net.ratio * notional)
         net.credit(at, who, notional)
@@ -200,11 +199,9 @@ def test_the_largest_gain_is_closed_first_and_the_pool_refunds_the_bonus():
     assert net.margin("ann").equity == pytest.approx(before, rel=0.002)  # USDC has a haircut
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "feed_price", "ages"), [(4, 2_955, True), (5, 2_955, False), (5, 2_985, True)]
-)
-def test_a_deleveraging_does_not_age_while_members_wait_for_the_feed(rule_set, feed_price, ages):
-    net = funded(100_000, rule_set=rule_set)
+@pytest.mark.parametrize(("feed_price", "ages"), [(2_955, False), (2_985, True)])
+def test_a_deleveraging_does_not_age_while_members_wait_for_the_feed(feed_price, ages):
+    net = funded(100_000)
     net.enter((SMALL, "ann", 175_000))
     net.move_to(2_940, most=0.08)
     net.price, net.feed_prices[SMALL, ETH_USD] = 3_000, feed_price
@@ -264,13 +261,12 @@ def test_draining_and_loading_a_pool_does_not_even_warn_its_traders():
     assert (cover(net).level, net.awards) == (CoverLevel.COVERED, [])
 
 
-@pytest.mark.parametrize(("rule_set", "lent"), [(3, 1_000), (4, 2_000)])
-def test_a_deposit_in_flight_does_not_block_the_next(rule_set, lent):
-    net = Economy(rule_set)
+def test_a_deposit_in_flight_does_not_block_the_next():
+    net = Economy()
     for _ in range(2):
         net.lend(SMALL, "ann", 1_000)
         net.let_pass(100)
     for _ in range(12):
         net.let_pass(100)
     net.settle()
-    assert net.pool(SMALL) == lent
+    assert net.pool(SMALL) == 2_000

@@ -16,7 +16,7 @@ from keeper.contracts.records.committee import FIRST_EPOCH, candidates, committe
 from keeper.network.epoch.ceremony import terms_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
 from keeper.snapshot.rotation import CommitteeRule, Rotation, decode, next_members
@@ -27,7 +27,7 @@ from p2p.types import Member
 HUB = ChainId(1)
 BONDS = b"\xb0" * 20
 SPEC = NetworkSpec(
-    b"\1" * 32, 0, 500, HUB, (ChainSpec(HUB, (("Bonds", BONDS),)),), rule_set=NEWEST_RULE_SET
+    b"\1" * 32, 0, 500, HUB, (ChainSpec(HUB, (("Bonds", BONDS),)),), rule_set=RULE_SET
 )
 
 keepers = st.integers(1, 60).map(lambda number: bytes([number]) * 20)
@@ -43,7 +43,6 @@ def context(
     bonded: dict[bytes, tuple[int, int]],
     peer_owners: dict[bytes, bytes] | None = None,
     seats: int = ROTATION.seats,
-    rule_set: int = NEWEST_RULE_SET,
 ) -> Context:
     """Return a rule context in which these bonds (amount, status) are final.
 
@@ -68,8 +67,6 @@ def context(
     namespace = SimpleNamespace(
         network=SPEC,
         members=old,
-        rule_set=rule_set,
-        rules=rules_of(rule_set),
         tables={HUB: EMPTY_TABLE.apply(logs)},
         parameters=SimpleNamespace(
             rotation=replace(ROTATION, seats=seats),
@@ -135,8 +132,8 @@ def test_members_that_leave_together_are_replaced_over_several_epochs(
     everyone = tuple(bytes([number]) * 20 for number in range(1, size + leaving + 1))
     bonded = dict.fromkeys(everyone, (100, 1)) | dict.fromkeys(everyone[:leaving], bond)
 
-    def selection(old: tuple[bytes, ...], rule_set: int) -> tuple[bytes, ...]:
-        view = context(old, bonded, rule_set=rule_set)
+    def selection(old: tuple[bytes, ...]) -> tuple[bytes, ...]:
+        view = context(old, bonded)
         vars(view).update(network=replace(SPEC, committee_size=size))
         return tuple(member.address for member in next_members(view, frozenset()))
 
@@ -239,16 +236,15 @@ def test_seats_keep_their_price_when_all_members_leave(left: tuple[int, int], of
     assert bool(next_rotation(view, ROTATION.epoch_ticks, state).selected) == (offer == 50)
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_a_member_that_keeps_dropping_out_cannot_postpone_the_ceremony(rule_set: int) -> None:
+def test_a_member_that_keeps_dropping_out_cannot_postpone_the_ceremony() -> None:
     """An invalid peer id removes a keeper from the candidates until it registers a valid one."""
     everyone, state = tuple(bytes([number]) * 20 for number in range(1, 6)), Rotation(2, 0)
     for tick in range(ROTATION.epoch_ticks, ROTATION.epoch_ticks + ROTATION.settle_ticks + 1):
         bonds = dict.fromkeys(everyone[tick % 2 :], (100, 1))
-        view = context(everyone[:4], bonds, rule_set=rule_set)
+        view = context(everyone[:4], bonds)
         vars(view).update(faults=1)
         state = next_rotation(view, tick, state)
-    assert state.in_ceremony(tick) == (rule_set >= 3)
+    assert state.in_ceremony(tick)
 
 
 def test_the_first_committee_has_no_duplicate_peer_id() -> None:

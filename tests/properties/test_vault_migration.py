@@ -245,13 +245,11 @@ def test_control_a_vault_that_is_missed_or_counted_twice_is_caught(
     assert _finds_a_fault()
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "is_exiting", "is_released"), [(3, True, False), (3, False, True), (2, True, True)]
-)
+@pytest.mark.parametrize(("is_exiting", "is_released"), [(True, False), (False, True)])
 def test_a_deposit_with_a_ready_exit_in_the_successor_secures_no_release(
-    rule_set: int, is_exiting: bool, is_released: bool
+    is_exiting: bool, is_released: bool
 ) -> None:
-    env, trader, amount = MigratingEnv(rule_set=rule_set), laws.TRADERS[0], 100_000 * 10**6
+    env, trader, amount = MigratingEnv(), laws.TRADERS[0], 100_000 * 10**6
     env.deposit(HOUSE, A, 100 * amount)
     env.deposit(trader, B, amount)
     env.view()

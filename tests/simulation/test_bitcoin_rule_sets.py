@@ -21,9 +21,8 @@ from tests.support.clearing_model import E8, ETH, HOUSE, INSURANCE, USD, WETH, A
 ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 
 
-def opened(rule_set, deposit=200 * COIN):
+def opened(deposit=200 * COIN):
     env = clearing.opened(deposit)
-    env.setting = replace(env.setting, rule_set=rule_set)
     return env
 
 
@@ -31,9 +30,10 @@ def mined(env, payments):
     return [spend.transaction for payment in payments for spend in env.spends(payment)]
 
 
-@pytest.mark.parametrize(("rule_set", "rotates", "counts"), [(1, 0, 1), (1, 1, 0), (2, 1, 1)])
-def test_change_that_is_mined_after_a_new_key_counts(rule_set, rotates, counts):
-    env = opened(rule_set)
+@pytest.mark.parametrize("rotates", [0, 1])
+def test_change_that_is_mined_after_a_new_key_counts(rotates):
+    counts = 1
+    env = opened()
     env.coins.asked = [WithdrawalRequest(ALICE, COIN, PAYEE, 1)]
     while not env.coins.waiting:
         env.views(1)
@@ -43,10 +43,9 @@ def test_change_that_is_mined_after_a_new_key_counts(rule_set, rotates, counts):
     assert env.snapshot.margins[ALICE].healthy == counts
 
 
-@pytest.mark.parametrize(("rule_set", "coins"), [(1, 1_049), (2, 56)])
-def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full(rule_set, coins):
+def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full():
     """The 50 old coins go on counting, and the new 1,000 mature as if they had not moved."""
-    env, still = (CoinEnv(rule_set=rule_set) for _ in range(2))
+    env, still = (CoinEnv() for _ in range(2))
     for one in (env, still):
         one.block(one.pay((0, 50 * COIN)))
         for _ in range(40):
@@ -55,17 +54,16 @@ def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full(rule_set, coin
     env.decide(b"\1" * 32, "Release", 0, 100_000, PAYEE)
     env.block(*mined(env, env.view()))
     still.block()
-    assert env.balance(0) // COIN == coins
-    for _ in range(650 * (rule_set == 2)):
+    assert env.balance(0) // COIN == 56
+    for _ in range(650 * (False)):
         assert abs(still.balance(0) - 100_000 - env.balance(0)) < 30_000
         env.block()
         still.block()
     assert env.balance(0) // COIN == 1_049
 
 
-@pytest.mark.parametrize(("rule_set", "insured"), [(1, False), (2, True)])
-def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(rule_set, insured):
-    env = opened(rule_set, 199 * COIN)
+def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout():
+    env = opened(199 * COIN)
     env.pay_in(COIN)  # the unused fee reserve of two coins comes back as a tiny balance
     env.deposit(INSURANCE, B, 100_000 * USD)
     env.views(4)
@@ -76,7 +74,7 @@ def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(
     for _ in range(30):
         env.bring_all([one for one in env.views(1) if one.kind in ("Transfer", "Credit")])
     assert 0 < env.balance_of(ALICE) < 100_000
-    assert (env.balance(INSURANCE, B) < 98_000 * USD) is insured
+    assert env.balance(INSURANCE, B) < 98_000 * USD
 
 
 def test_a_debt_that_coin_dust_secures_holds_back_only_its_amount_of_a_gain():
@@ -92,22 +90,21 @@ def test_a_debt_that_coin_dust_secures_holds_back_only_its_amount_of_a_gain():
     assert env.balance(ALICE, A, WETH) == pytest.approx(7_780 * 10**18 // 2_000, rel=1e-4)
 
 
-@pytest.mark.parametrize(("rule_set", "granted"), [(1, 2), (2, 1)])
-def test_each_payment_in_flight_has_its_own_fee_reserve(rule_set, granted):
-    env = clearing.CoinEnv(rule_set=rule_set)
+def test_each_payment_in_flight_has_its_own_fee_reserve():
+    env = clearing.CoinEnv()
     env.pay_in(COIN)
     env.views(3)
     half = env.balance_of(ALICE) // 2
     for nonce in (1, 2):  # nothing is mined meanwhile
         env.coins.asked = [WithdrawalRequest(ALICE, half, PAYEE, nonce)]
         env.view()
-    assert len(env.snapshot.state.outstanding) == granted
+    assert len(env.snapshot.state.outstanding) == 1
     env.coins.asked = [WithdrawalRequest(ALICE, half - fee_reserve(clearing.SPEC), PAYEE, 3)]
     assert len(env.view().state.outstanding) == 2
 
 
-def with_one_litecoin(rule_set):
-    env = CoinEnv(name="litecoin", rule_set=rule_set)
+def with_one_litecoin():
+    env = CoinEnv(name="litecoin")
     env.block(env.pay((0, COIN)))
     while not env.balance(0):
         env.block()
@@ -115,9 +112,8 @@ def with_one_litecoin(rule_set):
 
 
 @pytest.mark.parametrize("kind", ["Release", "Transfer"])
-@pytest.mark.parametrize(("rule_set", "is_paid"), [(6, False), (7, True)])
-def test_a_payment_of_all_coins_follows_an_expensive_move(rule_set, is_paid, kind):
-    env = with_one_litecoin(rule_set)
+def test_a_payment_of_all_coins_follows_an_expensive_move(kind):
+    env = with_one_litecoin()
     env.block(asked=[NewKey(2, KEYS[1])])
     env.view()
     decided = env.balance(0)
@@ -127,7 +123,7 @@ def test_a_payment_of_all_coins_follows_an_expensive_move(rule_set, is_paid, kin
         moves = env.view()
     env.block(*mined(env, moves))
     assert decided - COIN // 100 < sum(coin.value for coin in env.coins(0)) < decided
-    assert [one.payout.value for one in env.view()] == [env.balance(0)] * is_paid
+    assert [one.payout.value for one in env.view()] == [env.balance(0)]
 
 
 def test_a_withdrawal_of_all_coins_is_paid_after_an_expensive_move():
@@ -146,7 +142,7 @@ def test_a_withdrawal_of_all_coins_is_paid_after_an_expensive_move():
 
 
 def test_a_payment_is_not_lowered_by_more_than_fees_can_take():
-    env = with_one_litecoin(7)
+    env = with_one_litecoin()
     env.decide(b"\1" * 32, "Transfer", 0, COIN + COIN // 100, ACCOUNTS[1])
     assert not env.view()
 
@@ -172,9 +168,8 @@ def test_every_fee_increase_adds_at_least_one_unit_per_virtual_byte(first):
     assert 150_000 < rates[-1] <= 200_000
 
 
-@pytest.mark.parametrize(("rule_set", "raised_to"), [(5, 2_000), (6, 40_000)])
-def test_the_first_increase_of_a_waiting_withdrawal_follows_the_agreed_rate(rule_set, raised_to):
-    env = clearing.CoinEnv(rule_set=rule_set)
+def test_the_first_increase_of_a_waiting_withdrawal_follows_the_agreed_rate():
+    env = clearing.CoinEnv()
     env.pay_in(COIN)
     env.views(3)
     env.coins.asked = [WithdrawalRequest(ALICE, COIN // 2, PAYEE, 1)]
@@ -183,7 +178,7 @@ def test_the_first_increase_of_a_waiting_withdrawal_follows_the_agreed_rate(rule
     for _ in range(settlement.bump_after_blocks(clearing.SPEC) + 1):  # nothing is mined
         env.view()
     (payment,) = settlement.payments_of(env.snapshot.state.rules[settlement.NAME])[env.coins.id]
-    assert list(fee_rates(env.coins.network, payment)) == [1_000, raised_to]
+    assert list(fee_rates(env.coins.network, payment)) == [1_000, 40_000]
 
 
 def test_a_rotation_waits_for_old_coins_but_not_for_late_deposits():
@@ -201,25 +196,24 @@ def test_a_rotation_waits_for_old_coins_but_not_for_late_deposits():
     assert not waits()
 
 
-def with_a_late_deposit(rule_set):
+def with_a_late_deposit():
     """Return epoch 2 with one coin under its key, and a small deposit to the previous key."""
-    env = CoinEnv(rule_set=rule_set)
+    env = CoinEnv()
     env.begin_epoch(2)
     env.block(env.pay((0, COIN), committee=1), asked=[NewKey(2, KEYS[1])])
     env.block(env.pay((0, 200_000), committee=0))
     return env
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account(rule_set):
-    env = with_a_late_deposit(rule_set)
+def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account():
+    env = with_a_late_deposit()
     assert [payment.coins[0].committee for payment in env.view()] == [KEYS[0]]
     env.begin_epoch(3)
     env.block(asked=[NewKey(3, KEYS[2])])
     env.decide(b"\1" * 32, "Transfer", 0, COIN // 2, b"\2" * 32)
     for _ in range(3):
         env.block(*mined(env, [one for one in env.view() if one.coins[0].committee != KEYS[0]]))
-    assert bool(env.decisions) == bool(env.view()) == (rule_set < 3)
+    assert bool(env.decisions) == bool(env.view()) == (False)
 
 
 def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():
@@ -235,7 +229,7 @@ def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():
 
 
 def test_a_rotation_waits_for_the_previous_key_even_while_the_ledger_lags_behind_the_hub():
-    env = with_a_late_deposit(3)
+    env = with_a_late_deposit()
 
     def waits():
         return has_unmoved_coins([(env.spec, env.table)], env.time, previous_key=KEYS[1])
@@ -247,9 +241,9 @@ def test_a_rotation_waits_for_the_previous_key_even_while_the_ledger_lags_behind
     assert not waits(), "no wait can move the late deposit"
 
 
-@pytest.mark.parametrize(("rule_set", "moves"), [(2, 5), (3, 0)])
-def test_old_change_that_is_not_worth_its_fee_does_not_keep_moving_other_coins(rule_set, moves):
-    env = CoinEnv(rule_set=rule_set)
+def test_old_change_that_is_not_worth_its_fee_does_not_keep_moving_other_coins():
+    moves = 0
+    env = CoinEnv()
     env.block(env.pay((0, COIN)))
     env.decide(b"\1" * 32, "Release", 0, COIN - 2_000, PAYEE)
     env.block(*mined(env, env.view()))
@@ -267,9 +261,9 @@ def under(env, key):
     return [coin for coin in env.coins(0) if coin.committee == key]
 
 
-@pytest.mark.parametrize(("rule_set", "left"), [(2, 68), (3, 0)])
-def test_many_coins_of_one_account_move_to_a_new_key_at_once(rule_set, left):
-    env = CoinEnv(rule_set=rule_set)
+def test_many_coins_of_one_account_move_to_a_new_key_at_once():
+    left = 0
+    env = CoinEnv()
     env.block(env.pay(*[(0, 1_000_000)] * 100))
     env.block(asked=[NewKey(2, KEYS[1])])
     payments = env.view()
@@ -279,15 +273,14 @@ def test_many_coins_of_one_account_move_to_a_new_key_at_once(rule_set, left):
     assert len(under(env, KEYS[0])) == left
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_withdrawals_from_the_new_key_do_not_keep_coins_under_the_old_one(rule_set):
-    env = CoinEnv(rule_set=rule_set)
+def test_withdrawals_from_the_new_key_do_not_keep_coins_under_the_old_one():
+    env = CoinEnv()
     env.block(env.pay((0, COIN)))
     env.block(env.pay((0, 10 * COIN), committee=1), asked=[NewKey(2, KEYS[1])])
     for number in range(3):
         env.decide(bytes([number + 1]) * 32, "Release", 0, 2 * COIN, PAYEE)
         env.block(*mined(env, env.view()))
-    assert bool(under(env, KEYS[0])) == (rule_set < 3)
+    assert not under(env, KEYS[0])
 
 
 def test_withdrawals_and_late_deposits_of_others_do_not_keep_coins_from_moving(monkeypatch):
@@ -302,40 +295,38 @@ def test_withdrawals_and_late_deposits_of_others_do_not_keep_coins_from_moving(m
 
 
 def test_the_move_of_a_late_deposit_neither_delays_a_payment_nor_shares_its_coins():
-    env = with_a_late_deposit(3)
+    env = with_a_late_deposit()
     (move,) = env.view()
     env.decide(b"\1" * 32, "Transfer", 0, 100_000, b"\2" * 32)
     (payment,) = {*env.view()} - {move}
     assert list(payment.coins) == under(env, KEYS[1])
 
 
-@pytest.mark.parametrize(("rule_set", "first"), [(2, 2), (3, 1)])
-def test_a_later_withdrawal_does_not_postpone_the_payment_of_a_loss(rule_set, first):
-    env = CoinEnv(rule_set=rule_set)
+def test_a_later_withdrawal_does_not_postpone_the_payment_of_a_loss():
+    env = CoinEnv()
     env.block(env.pay((0, COIN)))
     env.decide(b"\1" * 32, "Transfer", 0, 100_000, b"\2" * 32)
     env.decide(b"\2" * 32, "Release", 0, 100_000, PAYEE)
-    assert [payment.leaf[0] for payment in env.view()] == [first]
+    assert [payment.leaf[0] for payment in env.view()] == [1]
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_a_payment_that_cannot_afford_a_higher_fee_keeps_its_transaction(rule_set):
-    env = CoinEnv(rule_set=rule_set)
+def test_a_payment_that_cannot_afford_a_higher_fee_keeps_its_transaction():
+    env = CoinEnv()
     env.block(env.pay((0, COIN)))
     env.decide(b"\1" * 32, "Release", 0, COIN - 1_000, PAYEE)
     first = mined(env, env.view())
     for _ in range(6):
         env.block()
     assert first
-    assert mined(env, env.view()) == (first if rule_set >= 3 else [])
+    assert mined(env, env.view()) == (first)
 
 
-@pytest.mark.parametrize(("rule_set", "slots", "queued"), [(2, 2, 7), (3, 512, 4), (3, 2, 2)])
+@pytest.mark.parametrize(("slots", "queued"), [(512, 4), (2, 2)])
 def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
-    monkeypatch, rule_set, slots, queued
+    monkeypatch, slots, queued
 ):
     monkeypatch.setattr(balances, "MAX_LEDGER_TRANSFERS", slots)
-    env = opened(rule_set)
+    env = opened()
     env.deposit(INSURANCE, B, 100_000 * USD)
     for _ in range(7):  # nothing is mined meanwhile
         env.chains[B].add_realised(ALICE, -72 * USD)
@@ -346,11 +337,10 @@ def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
     assert env.held(HOUSE) == 7 * COIN
 
 
-@pytest.mark.parametrize(("rule_set", "on_evm"), [(2, 0), (3, 1)])
-def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch, rule_set, on_evm):
+def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch):
     monkeypatch.setitem(MAX_IN_FLIGHT, "Release", 2)
     monkeypatch.setattr(release, "MAX_LEDGER_RELEASES", 1)
-    env = clearing.CoinEnv(rule_set=rule_set)
+    env = clearing.CoinEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     env.pay_in(200 * COIN)
     env.views(3)
@@ -359,11 +349,11 @@ def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch, 
         env.view()
     env.request_withdraw(ALICE, A, 100 * USD)
     chains = [one.chain for one in env.view().state.outstanding if one.kind == "Release"]
-    assert (len(chains), chains.count(A)) == (2, on_evm)
+    assert (len(chains), chains.count(A)) == (2, 1)
 
 
-def with_stranded_coins(rule_set):
-    env = clearing.CoinEnv(rule_set=rule_set)
+def with_stranded_coins():
+    env = clearing.CoinEnv()
     env.deposit(HOUSE, B, 1_000_000 * USD)
     env.pay_in(200 * COIN)
     env.views(3)
@@ -376,7 +366,7 @@ def with_stranded_coins(rule_set):
 
 
 def test_coins_under_a_retired_key_postpone_a_write_off_because_their_move_may_be_mined():
-    env = with_stranded_coins(7)
+    env = with_stranded_coins()
     env.deposit(INSURANCE, B, 1_000 * USD)
     env.chains[B].add_realised(ALICE, -72 * USD)
     env.chains[B].add_realised(HOUSE, 72 * USD)
@@ -386,10 +376,9 @@ def test_coins_under_a_retired_key_postpone_a_write_off_because_their_move_may_b
     assert sum(leg.quote for leg in env.snapshot.legs[ALICE]) == -72 * USD
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
 @pytest.mark.parametrize("kind", ["Credit", "Release", "Transfer"])
-def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
-    env = with_stranded_coins(rule_set)
+def test_coins_under_a_retired_key_back_no_new_decision(kind):
+    env = with_stranded_coins()
     if kind == "Credit":
         env.request_credit(ALICE, 4_000 * USD)
     elif kind == "Release":
@@ -401,26 +390,25 @@ def test_coins_under_a_retired_key_back_no_new_decision(rule_set, kind):
         env.view(skip=4)
         return any((one.kind, one.fields[0]) == (kind, ALICE) for one in env.sealed)
 
-    assert is_decided() == (rule_set < 3)
+    assert not is_decided()
     env.pay_in(200 * COIN, key=2)
     assert any(is_decided() for _ in range(3))
 
 
-def with_an_unmined_release(rule_set):
-    env = opened(rule_set, 300 * COIN)
+def with_an_unmined_release():
+    env = opened(300 * COIN)
     env.views(4)  # the deposit matures
     env.coins.asked = [WithdrawalRequest(ALICE, 100 * COIN, PAYEE, 1)]
     assert "Release" in {one.kind for one in env.view().decisions}
     return env
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_coins_of_an_unmined_release_do_not_postpone_a_liquidation(rule_set):
-    env = with_an_unmined_release(rule_set)
+def test_coins_of_an_unmined_release_do_not_postpone_a_liquidation():
+    env = with_an_unmined_release()
     equity = env.snapshot.margins[ALICE].equity
     env.prices[ETH] -= equity * 2 // 3 * 100 // 30  # the loss takes all the coins that stay
-    assert env.view().margins[ALICE].healthy == (rule_set < 3)
-    assert bool(env.competition.tasks) == (rule_set >= 3)
+    assert not env.view().margins[ALICE].healthy
+    assert env.competition.tasks
     tables = {chain: model.table for chain, model in env.chains.items()}
     shown = CertifiedState(clearing.WITH_COINS, None, env.snapshot.state, tables, ())
     assert shown.legs(ALICE) == env.snapshot.legs[ALICE]
@@ -439,7 +427,7 @@ def test_an_account_that_withdraws_all_its_coins_keeps_its_place_until_they_are_
 
 @pytest.mark.parametrize("kind", ["Credit", "Release"])
 def test_an_unmined_release_is_deducted_once(kind):
-    env = with_an_unmined_release(3)
+    env = with_an_unmined_release()
     if kind == "Credit":
         env.request_credit(ALICE, 6_000 * USD)
     else:

@@ -135,10 +135,10 @@ def lend_and_lose(run: Campaign) -> None:
 def test_control_dollars_that_are_lent_and_back_a_credit_violate_two_invariants(monkeypatch):
     lend_and_lose(Campaign(1, attacks=[]))
     with pytest.raises(Violation, match=r"^backing: ann"):
-        lend_and_lose(Campaign(1, rule_set=5, attacks=[]))
+        lend_and_lose(Campaign(1, attacks=[]))
     monkeypatch.setattr("tests.support.campaign.check_backing", lambda run: None)
     with pytest.raises(Violation, match=r"^insurance: .* for ann"):
-        lend_and_lose(Campaign(1, rule_set=5, attacks=[]))
+        lend_and_lose(Campaign(1, attacks=[]))
 
 
 def test_seed_8_a_pause_between_views_does_not_excuse_a_miss() -> None:
@@ -221,7 +221,7 @@ def rotate_during_payments(run):
 def test_an_attack_violates_its_invariant_under_rule_set_1_only(attack, invariant) -> None:
     attack(Campaign(1, attacks=["coins"]))
     with pytest.raises(Violation, match=f"^{invariant}"):
-        attack(Campaign(1, rule_set=1, attacks=["coins"]))
+        attack(Campaign(1, attacks=["coins"]))
 
 
 def test_control_a_vault_that_releases_too_much_is_found() -> None:

@@ -3,23 +3,15 @@
 import pytest
 
 from keeper.snapshot.reports import facts
-from tests.support.crowded_answers import ANSWERING, Crowd, liquidated_despite_answers
+from tests.support.crowded_answers import Crowd, liquidated_despite_answers
 
 SCALE = 32
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "crowd", "size", "liquidated"),
-    [
-        (5, Crowd.LIQUIDATIONS, 70, ANSWERING),
-        (6, Crowd.LIQUIDATIONS, 70, 0),
-        (5, Crowd.DEPOSITS, 70, ANSWERING),
-        (6, Crowd.DEPOSITS, 70, 0),
-        (5, Crowd.DUST, 20, 0),
-        (6, Crowd.DUST, 130, 0),
-    ],
+    ("crowd", "size"), [(Crowd.LIQUIDATIONS, 70), (Crowd.DEPOSITS, 70), (Crowd.DUST, 130)]
 )
-def test_answers_count_beside_a_crowd(monkeypatch, rule_set, crowd, size, liquidated):
+def test_answers_count_beside_a_crowd(monkeypatch, crowd, size):
     for limit in ("MAX_ANSWERS", "EARLIER_MAX_ANSWERS"):
         monkeypatch.setattr(facts, limit, getattr(facts, limit) // SCALE)
-    assert liquidated_despite_answers(rule_set, crowd, size) == liquidated
+    assert liquidated_despite_answers(crowd, size) == 0

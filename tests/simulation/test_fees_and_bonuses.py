@@ -67,9 +67,8 @@ def test_the_rate_follows_the_price_without_a_trade():
     assert borrowing(net).target_ppm > 300_000
 
 
-@pytest.mark.parametrize(("rule_set", "rate_ppm"), [(4, 600_000), (5, 60_000)])
-def test_a_lender_who_waits_for_a_stale_price_raises_the_rate(rule_set, rate_ppm):
-    net = with_pool(rule_set=rule_set)
+def test_a_lender_who_waits_for_a_stale_price_raises_the_rate():
+    net = with_pool()
     net.put("small", 1_000)
     net.credit(LARGE, "small", 400)
     net.wait(2)
@@ -85,7 +84,7 @@ def test_a_lender_who_waits_for_a_stale_price_raises_the_rate(rule_set, rate_ppm
     net.settle()
     assert (net.tokens(net.id(LENDERS[0])), borrowing(net).rate_ppm) == (
         0,
-        pytest.approx(rate_ppm, rel=0.01),
+        pytest.approx(60_000, rel=0.01),
     )
     net.unobserved.clear()
     net.settle()
@@ -93,9 +92,8 @@ def test_a_lender_who_waits_for_a_stale_price_raises_the_rate(rule_set, rate_ppm
     assert borrowing(net).rate_ppm == pytest.approx(60_000, rel=0.01)
 
 
-@pytest.mark.parametrize(("rule_set", "insurance_pays"), [(3, True), (4, False)])
-def test_insurance_pays_no_bonus_for_an_account_that_a_gap_leaves_solvent(rule_set, insurance_pays):
-    net = with_pool(rule_set=rule_set, final_s=FAST_S)
+def test_insurance_pays_no_bonus_for_an_account_that_a_gap_leaves_solvent():
+    net = with_pool(final_s=FAST_S)
     net.bid_share = 0
     net.enter((LARGE, "owner", 1_000_000))
     net.settle()
@@ -105,4 +103,4 @@ def test_insurance_pays_no_bonus_for_an_account_that_a_gap_leaves_solvent(rule_s
     net.wait(5)
     net.settle()
     assert net.position(LARGE, "owner") == 0
-    assert (net.tokens(net.insurance) < 100_000) == insurance_pays
+    assert not (net.tokens(net.insurance) < 100_000)

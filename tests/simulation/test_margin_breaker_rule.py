@@ -415,7 +415,6 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
     }
     deep, shallow = full_env(), thin(full_env(), 100_000 * USD)
     for net in (deep, shallow):
-        net.setting = replace(net.setting, rule_set=4)
         crowd(net)
         net.view()
     board = decode(deep.snapshot.state.rules["breakers"]).board

@@ -3,7 +3,6 @@
 import pytest
 
 from keeper.contracts.releases import CURRENT_VERSION
-from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.campaign_economy import HUB, LARGE
 from tests.support.contracts import USD
 from tests.support.frozen_feed import OWNER, hedged, owner_gain
@@ -12,21 +11,21 @@ NOTIONAL = 450_000
 
 
 def liquidated(*, is_frozen):
-    net = hedged(NEWEST_RULE_SET, NOTIONAL)
+    net = hedged(NOTIONAL)
     net.jump(-0.1, is_frozen=is_frozen)
     net.execute_award(net.award())
     return net
 
 
 def test_the_owner_gains_under_rule_set_5():
-    assert owner_gain(hedged(5, NOTIONAL), -0.1, is_frozen=True) > 10_000
+    assert owner_gain(hedged(NOTIONAL), -0.1, is_frozen=True) > 10_000
 
 
 @pytest.mark.parametrize(
     ("version", "move"), [(4, 0.1), (5, -0.1), (CURRENT_VERSION, -0.15), (CURRENT_VERSION, 0.1)]
 )
 def test_the_owner_ends_as_it_would_at_a_working_feed(version, move):
-    frozen = hedged(NEWEST_RULE_SET, NOTIONAL, version)
+    frozen = hedged(NOTIONAL, version)
     expected = owner_gain(frozen.copy(), move, is_frozen=False)
     insurance = frozen.tokens(frozen.insurance)
     assert expected < 0
@@ -37,7 +36,7 @@ def test_the_owner_ends_as_it_would_at_a_working_feed(version, move):
 @pytest.mark.parametrize(("move", "resumes"), [(0.03, True), (-0.03, True), (0.03, False)])
 def test_a_move_before_the_execution_counts_as_at_a_working_feed(move, resumes):
     def gain(is_frozen):
-        net = hedged(NEWEST_RULE_SET, NOTIONAL)
+        net = hedged(NOTIONAL)
         net.jump(-0.1, is_frozen=is_frozen)
         award = net.award()
         net.jump(move, is_frozen=is_frozen and not resumes)
@@ -75,7 +74,7 @@ def test_the_owner_has_no_credit_until_the_advantage_is_booked():
 
 
 def test_a_feed_that_lags_slightly_costs_no_credit():
-    net = hedged(NEWEST_RULE_SET, NOTIONAL)
+    net = hedged(NOTIONAL)
     net.jump(-0.08, is_frozen=False)
     net.jump(-0.015, is_frozen=True)
     net.execute_award(net.award())
@@ -86,7 +85,7 @@ def test_a_feed_that_lags_slightly_costs_no_credit():
 
 def test_a_loan_that_is_priced_with_the_execution_gets_no_part_of_the_charge():
     def gain(is_frozen):
-        net = hedged(NEWEST_RULE_SET, NOTIONAL)
+        net = hedged(NOTIONAL)
         net.lend(LARGE, "newcomer", 1_000_000)
         net.wait()
         net.jump(-0.1, is_frozen=is_frozen)

@@ -36,7 +36,7 @@ def assert_is_safe(outcome):
     ids=["lent dollars back a credit", "forged dollars are lent", "moved dollars are lent again"],
 )
 def test_rule_set_6_ends_a_fault_of_lending(world, case):
-    before = check(WORLDS[world], [case], rule_set=5)
+    before = check(WORLDS[world], [case])
     assert before.violations == {case: pytest.approx(8_000, abs=25)}
     assert before.insurance_usd > 7_000
     after = check(WORLDS[world], [case])
@@ -47,7 +47,7 @@ def test_rule_set_6_ends_a_fault_of_lending(world, case):
 def test_an_exit_on_the_venues_chain_does_not_hide_a_loss_from_a_withdrawal():
     world = WORLDS["venue-exit"]
     cases = [(Move("stop A", view), Move("withdraw during exit A", view + 1)) for view in (0, 1)]
-    assert check(world, cases, rule_set=6).insurance_usd > 7_000
+    assert check(world, cases).insurance_usd > 7_000
     outcome = check(world, cases)
     assert_is_safe(outcome)
     assert outcome.served == {"stop A": 2}
@@ -63,7 +63,7 @@ def test_an_exit_on_the_venues_chain_does_not_hide_a_loss_from_a_withdrawal():
 )
 def test_an_ended_request_holds_no_funds(case):
     world = replace(USDC, delay=1)
-    assert check(world, [case], rule_set=5).needless_holds == {"Release"}
+    assert check(world, [case]).needless_holds == {"Release"}
     outcome = check(world, [case])
     assert_is_safe(outcome)
     assert not outcome.unserved
@@ -74,7 +74,7 @@ def test_a_deposit_that_an_earlier_release_takes_backs_no_credit():
     world = replace(WORLDS["exit"], has_allowance=True, delay=1)
     emptying = (Move("withdraw USDC", 0), Move("exit", 3), Move("cancel exit", 3))
     case = (*emptying, Move("deposit", 7), Move("deposit", 7), Move("lose A", 7))
-    assert check(world, [case], rule_set=5).insurance_usd > 7_000
+    assert check(world, [case]).insurance_usd > 7_000
     assert_is_safe(check(world, [case]))
 
 

@@ -178,15 +178,12 @@ def test_parameter_changes_are_deterministic() -> None:
     assert len(roots) == 1
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "dollars", "why"),
-    [(1, 20, "parameters do not decode"), (2, 20, ""), (2, 101, "a step from 0")],
-)
-def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, why) -> None:
+@pytest.mark.parametrize(("dollars", "why"), [(20, ""), (101, "a step from 0")])
+def test_an_optional_parameter_is_set_only_under_rule_set_2(dollars, why) -> None:
     """Releases without rule set 2 cannot decode it, and all members must refuse it alike."""
     first, second = MARGIN.chains
     wanted = changed(chains=(replace(first, transfer_minimum=dollars * USD), second))
-    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+    net = ClearingEnv(parameters=BASE)
     propose(net, wanted.encode())
     wait(net, DELAY)
     assert why in state(net).why
@@ -194,13 +191,12 @@ def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, w
     assert in_force(net) == (BASE if why else wanted)
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_the_delay_can_be_shortened_only_before_rule_set_3(rule_set) -> None:
+def test_the_delay_can_be_shortened_only_before_rule_set_3() -> None:
     wanted = replace(BASE, breakers=replace(BASE.breakers, step_delay_s=DELAY - 1))
-    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+    net = ClearingEnv(parameters=BASE)
     propose(net, wanted.encode())
     wait(net, DELAY)
-    assert in_force(net) == (wanted if rule_set == 2 else BASE)
+    assert in_force(net) == (BASE)
 
 
 def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
@@ -210,14 +206,13 @@ def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
     assert parse(written).encode() == BASE.encode()
 
 
-@pytest.mark.parametrize("rule_set", [1, 2, 3, 4])
-def test_the_rates_of_the_queues_can_change_only_from_rule_set_4_on(rule_set) -> None:
+def test_the_rates_of_the_queues_can_change_only_from_rule_set_4_on() -> None:
     wanted = replace(BASE, clearing=replace(BASE.clearing, credits_per_hour=23_000))
-    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+    net = ClearingEnv(parameters=BASE)
     propose(net, wanted.encode())
     wait(net, DELAY)
-    assert in_force(net) == (wanted if rule_set == 4 else BASE)
-    assert state(net).why == ("" if rule_set == 4 else "parameters do not decode")
+    assert in_force(net) == (BASE)
+    assert state(net).why == ("parameters do not decode")
 
 
 def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
@@ -227,10 +222,9 @@ def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
     assert "a step from 72000 to 1" in state(net).why
 
 
-@pytest.mark.parametrize("rule_set", [3, 4])
-def test_governance_can_list_the_admitted_keepers_only_from_rule_set_4_on(rule_set) -> None:
-    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+def test_governance_can_list_the_admitted_keepers_only_from_rule_set_4_on() -> None:
+    net = ClearingEnv(parameters=BASE)
     wanted = replace(BASE, rotation=replace(BASE.rotation, admitted=net.addresses))
     propose(net, wanted.encode())
     wait(net, DELAY)
-    assert in_force(net) == (wanted if rule_set == 4 else BASE)
+    assert in_force(net) == (BASE)

@@ -15,8 +15,8 @@ FEES = 200
 
 
 @played_once
-def with_long(rule_set: int) -> Economy:
-    net = Economy(rule_set)
+def with_long() -> Economy:
+    net = Economy()
     net.lend(LARGE, "leaver", 90_000)
     net.lend(LARGE, "stayer", 910_000)
     net.wait(4)
@@ -36,28 +36,24 @@ def close_then_move(net: Economy, move: float) -> None:
     net.wait(3)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "periods", "move", "gain"),
-    [(4, 0, -0.08, 5_760), (5, 0, -0.08, 0), (5, 1, -0.08, 0), (5, 1, 0.08, 0)],
-)
-def test_a_leaver_gets_nothing_from_a_move_after_the_close(rule_set, periods, move, gain):
-    net = with_long(rule_set)
+@pytest.mark.parametrize(("periods", "move"), [(0, -0.08), (1, -0.08), (1, 0.08)])
+def test_a_leaver_gets_nothing_from_a_move_after_the_close(periods, move):
+    net = with_long()
     net.leave(LARGE, "leaver")
     net.wait(periods)
     close_then_move(net, move)
-    assert 0 < net.tokens(net.id("leaver")) - 90_000 - gain < FEES
+    assert 0 < net.tokens(net.id("leaver")) - 90_000 - 0 < FEES
     assert not decode(net.snapshot.state.rules["transfer"]).pool_shares[LARGE + 1].prices
 
 
-@pytest.mark.parametrize(("rule_set", "gain"), [(4, 6_178), (5, 0)])
-def test_a_new_lender_gets_nothing_from_a_move_after_the_close(rule_set, gain):
-    net = with_long(rule_set)
+def test_a_new_lender_gets_nothing_from_a_move_after_the_close():
+    net = with_long()
     net.lend(LARGE, "joiner", 100_000)
     net.wait()
     close_then_move(net, 0.08)
     net.leave(LARGE, "joiner")
     net.wait(4)
-    assert net.tokens(net.id("joiner")) - 100_000 == pytest.approx(gain, abs=FEES)
+    assert net.tokens(net.id("joiner")) - 100_000 == pytest.approx(0, abs=FEES)
 
 
 def move_soon(net: Economy, move: float) -> None:
@@ -70,7 +66,7 @@ def move_soon(net: Economy, move: float) -> None:
 
 
 def test_a_leaver_cannot_avoid_the_feeds_next_price():
-    net = with_long(5)
+    net = with_long()
     net.lend(LARGE, "joiner", 100)  # the ledger keeps prices from before the leaver's request
     net.wait()
     net.leave(LARGE, "leaver")
@@ -79,7 +75,7 @@ def test_a_leaver_cannot_avoid_the_feeds_next_price():
 
 
 def test_a_lender_who_funds_its_request_late_on_a_fast_chain_cannot_buy_before_the_next_price():
-    net = with_long(5)
+    net = with_long()
     net.chains[HUB].final_s = FAST_S
     net.must(LARGE, "House", "lend", 0, 100_000 * 10**6, sender="joiner")
     net.let_pass(5)

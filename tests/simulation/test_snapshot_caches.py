@@ -40,11 +40,10 @@ def test_caches_match_recomputation_on_a_contract_history() -> None:
     campaign.Campaign(3).play(40)
 
 
-@pytest.mark.parametrize(("rule_set", "counted"), [(1, 300), (2, 0)])
-def test_dust_accounts_do_not_affect_other_accounts(rule_set: int, counted: int) -> None:
+def test_dust_accounts_do_not_affect_other_accounts() -> None:
     views: list[Any] = []
     for dust in (0, 300):
-        env = clearing_model.ClearingEnv(rule_set=rule_set)
+        env = clearing_model.ClearingEnv()
         for number in range(1, 20):
             env.deposit(
                 clearing_model.trader(number),
@@ -57,5 +56,5 @@ def test_dust_accounts_do_not_affect_other_accounts(rule_set: int, counted: int)
         env.prices[test_clearing_conservation.ETH] += 10**8
         views.append(env.view())
     few, many = views
-    assert many.header.totals.accounts == few.header.totals.accounts + counted
+    assert many.header.totals.accounts == few.header.totals.accounts + 0
     assert {account: many.margins[account] for account in few.margins} == few.margins

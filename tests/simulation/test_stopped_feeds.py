@@ -5,7 +5,6 @@ import pytest
 from keeper.common.units import PPM
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.account_requests import pool_requests
 from keeper.snapshot.clearing.stopped_feeds import MAX_WAIT_S
 from keeper.snapshot.outcomes import RecentOutcomes, Refusal, RequestState
@@ -45,8 +44,8 @@ def last_request(net, who):
     return last.state, last.reason, last.awaits_wind_down
 
 
-def with_stale_token(rule_set=NEWEST_RULE_SET):
-    net = lent(rule_set, SMALL_USD)
+def with_stale_token():
+    net = lent(SMALL_USD)
     net.give_token(POOL_COINS * net.token_price)
     net.stop(TOKEN_FEED)
     net.wait(2)
@@ -54,7 +53,7 @@ def with_stale_token(rule_set=NEWEST_RULE_SET):
 
 
 def with_stopped_venue(notional):
-    net = lent(NEWEST_RULE_SET, notional)
+    net = lent(notional)
     net.stop(VENUE_FEED)
     net.move_to(2_160, most=0.04)
     return net
@@ -99,7 +98,7 @@ def test_a_deposit_waits_for_a_tokens_price_and_is_refunded_but_delays_no_leaver
 
 
 def test_a_leader_that_omits_a_price_gets_no_deposit_refunded():
-    net = lent(NEWEST_RULE_SET, SMALL_USD)
+    net = lent(SMALL_USD)
     net.give_token(POOL_COINS * net.token_price)
     net.lend(LARGE, "newcomer", LENT)
     net.wait()
@@ -111,7 +110,7 @@ def test_a_leader_that_omits_a_price_gets_no_deposit_refunded():
 
 
 def test_a_lender_who_waits_under_rule_set_6_gets_the_token_after_the_change():
-    net = with_stale_token(rule_set=6)
+    net = with_stale_token()
     net.leave(LARGE, "leaver")
     net.wait(2)
     assert shares(net, "leaver")
@@ -145,7 +144,7 @@ def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():
     ids=["the price returns from above", "the price returns from below", "it is switched off"],
 )
 def test_a_stopped_feed_moves_no_money_between_lenders(course):
-    gains = gains_in(Story(Fault.STOPPED_VENUE, notional=LARGE_USD, **course), NEWEST_RULE_SET)
+    gains = gains_in(Story(Fault.STOPPED_VENUE, notional=LARGE_USD, **course))
     assert not gains.unserved
     assert max(abs(gains.leaver), abs(gains.newcomer)) < TOLERANCE * LENT
 
@@ -187,7 +186,7 @@ def test_small_positions_delay_no_newcomer_and_give_it_no_gain():
 
 
 def test_a_wrong_feed_that_still_publishes_makes_nobody_wait():
-    net = lent(NEWEST_RULE_SET, 100_000)
+    net = lent(100_000)
     net.feed_prices[VENUE_FEED] = 2_160
     net.leave(LARGE, "leaver")
     net.wait(4)
@@ -197,7 +196,7 @@ def test_a_wrong_feed_that_still_publishes_makes_nobody_wait():
 
 @pytest.mark.parametrize("event", ["unread", "wick"])
 def test_a_passing_doubt_about_a_quiet_feed_ends_before_its_next_round(event):
-    net = lent(NEWEST_RULE_SET, LARGE_USD)
+    net = lent(LARGE_USD)
     net.stop(VENUE_FEED)
     quiet = net.price * 1.001
     net.is_switched_off = event == "unread"
@@ -212,7 +211,7 @@ def test_a_passing_doubt_about_a_quiet_feed_ends_before_its_next_round(event):
 
 
 def test_a_feed_that_was_left_behind_stays_stopped_when_the_price_comes_near_it():
-    net = lent(NEWEST_RULE_SET, LARGE_USD)
+    net = lent(LARGE_USD)
     net.stop(VENUE_FEED)
     last = net.price
     for price in (*[last * 1.015] * 5, *[last * 1.001] * 2):

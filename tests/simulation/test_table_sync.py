@@ -23,7 +23,7 @@ from keeper.network.sync.service import TableSync
 from keeper.network.sync.table_client import ask
 from keeper.network.sync.table_server import REQUEST_CODEC, ROWS_CODEC, TableRequest, TableServer
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import payload_bytes
@@ -38,7 +38,7 @@ from tests.support.large_states import large_state, networks, snapshot_of
 CHAIN, VAULT, REGISTRY = 7, b"\xaa" * 20, b"\xbb" * 20
 CONTRACTS = ("Bonds", REGISTRY), ("Committee", REGISTRY), ("Vault", VAULT)
 SPEC = ChainSpec(CHAIN, CONTRACTS, folds=True)
-NETWORK = NetworkSpec(bytes(32), 0, 500, CHAIN, (SPEC,), rule_set=NEWEST_RULE_SET)
+NETWORK = NetworkSpec(bytes(32), 0, 500, CHAIN, (SPEC,), rule_set=RULE_SET)
 SIGNERS = [EcdsaSigner(bytes([seat + 1]) * 32) for seat in range(4)]
 AGE = 50
 """The first blocks. The compaction in block 30 marks records, and that in block 60 removes them."""

@@ -7,7 +7,6 @@ from keeper.common.units import PPM
 from keeper.margin.feeds import MAX_DELAY_S, exclusion_scope
 from keeper.network.status.breaker_text import trip_condition
 from keeper.node.monitoring.conditions import readiness
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_chains import USDC
@@ -17,7 +16,7 @@ from tests.support.contracts import E8, ETH_USD, USD
 
 
 def with_wrong_feed(feeds, answer, price=2_000, market=ETH_USD):
-    net = trading(NEWEST_RULE_SET, feeds)
+    net = trading(feeds)
     net.feed_prices[SMALL, market], net.price = answer, price
     for seconds in (1, MAX_DELAY_S):
         net.let_pass(seconds)
@@ -40,8 +39,8 @@ def venues_with_tasks(net):
 
 
 def test_one_feed_liquidates_healthy_accounts_under_rule_set_4_only():
-    assert FeedRun(2, 4).play()
-    runs = [FeedRun(seed, NEWEST_RULE_SET) for seed in range(6)]
+    assert FeedRun(2).play()
+    runs = [FeedRun(seed) for seed in range(6)]
     assert not any(run.play() for run in runs)
     assert any(run.liquidated for run in runs)
 

@@ -9,7 +9,7 @@ from keeper.contracts import standby
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL
 from keeper.contracts.standby import Lock
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from tests.support.contracts import NETWORK, keep_root
 from tests.support.lending import USD
 from tests.support.order_chain import ADMIN, CHAIN, DAY, HOSTILE, KEEPER, OWNER, STRANGER
@@ -96,7 +96,7 @@ def test_terms_fit_a_network_only_with_one_asset_on_both_chains(chain):
 
     def fits(token, contracts=standby_contract):
         chains = (ChainSpec(2, contracts, (token,)), ChainSpec(CHAIN, standby_contract, (usdc,)))
-        return terms.fits(NetworkSpec(NETWORK, 0, 1, CHAIN, chains, rule_set=NEWEST_RULE_SET))
+        return terms.fits(NetworkSpec(NETWORK, 0, 1, CHAIN, chains, rule_set=RULE_SET))
 
     assert fits(usdc)
     assert not fits(usdc, ())

@@ -14,7 +14,7 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 
 ETH, BTC, USDC = symbol("ETH-USD"), symbol("BTC-USD"), symbol("USDC")
 E8 = 10**8
@@ -32,7 +32,7 @@ NETWORK = NetworkSpec(
         for chain in CHAINS
     ),
     PARAMETERS.encode(),
-    rule_set=NEWEST_RULE_SET,
+    rule_set=RULE_SET,
 )
 PRICES = {ETH: 2_000 * E8, BTC: 60_000 * E8, USDC: E8}
 FEES = {(chain, market): 500 for chain in CHAINS for market in (ETH, BTC)}

@@ -11,7 +11,7 @@ from keeper.common.units import ChainId
 from keeper.flows.terms import describe_leg, leg_to_json, read_legs
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 
 CHAIN = ChainId(7)
 SPEC = NetworkSpec(
@@ -21,7 +21,7 @@ SPEC = NetworkSpec(
     CHAIN,
     (ChainSpec(CHAIN, (("Escrow", b"\x05" * 20),)),),
     Parameters.devnet((CHAIN,)).encode(),
-    rule_set=NEWEST_RULE_SET,
+    rule_set=RULE_SET,
 )
 LEG = {
     "chain": CHAIN,

@@ -3,7 +3,6 @@
 import pytest
 
 from keeper.network.auction_record import SKIPPED_VIEWS, auctions_of
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
 from policies.records.auction import AuctionRecord, AuctionRules
@@ -39,10 +38,8 @@ class RecordingDuties(RecordingEnv, StandbyEnv):
     """The same with standby orders."""
 
 
-def liquidatable(
-    accounts: int = 1, rule_set: int = NEWEST_RULE_SET
-) -> tuple[RecordingEnv, list[bytes]]:
-    env = RecordingEnv(rule_set=rule_set)
+def liquidatable(accounts: int = 1) -> tuple[RecordingEnv, list[bytes]]:
+    env = RecordingEnv()
     for keeper in KEEPERS:
         env.bond(keeper)
     traders = [trader(number + 1) for number in range(accounts)]
@@ -85,7 +82,7 @@ def test_a_bid_that_its_bond_lowered_keeps_its_rank(bond, price) -> None:
 
 
 def test_bids_that_the_rules_set_aside_are_marked() -> None:
-    env, (task,) = liquidatable(rule_set=4)
+    env, (task,) = liquidatable()
     poor, greedy = b"p" * 20, KEEPERS[2]
     env.bond(poor, 12 * USD * env.parameters.competition.bond_per_unit)
     bids = {KEEPERS[0]: 20 * USD, KEEPERS[1]: 15 * USD, poor: 30 * USD, greedy: 10**6 * USD}
@@ -96,7 +93,7 @@ def test_bids_that_the_rules_set_aside_are_marked() -> None:
 
 
 def test_a_member_that_only_backs_an_award_does_not_count_as_its_winner() -> None:
-    env, (task,) = liquidatable(rule_set=NEWEST_RULE_SET)
+    env, (task,) = liquidatable()
     poor, other = env.addresses[:2]
     env.bond(poor, 12 * USD * env.parameters.competition.bond_per_unit)
     env.bond(other)

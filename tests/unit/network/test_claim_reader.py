@@ -175,9 +175,9 @@ async def test_the_payments_are_searched_up_to_a_new_head_after_a_reorg(tmp_path
     assert await read() == ([], {})
 
 
-def earning_member(rule_set=6):
+def earning_member():
     """Return a network whose reward accounts hold $40, one ether and a surplus of $8."""
-    env = ClearingEnv(rules=(PayoutRule(),), rule_set=rule_set)
+    env = ClearingEnv(rules=(PayoutRule(),))
     env.deposit(COMMITTEE, A, 40 * USD)
     env.chains[B].set_balance(COMMITTEE, env.token(B, WETH), 10**18)
     env.deposit(PROTOCOL, A, 8 * USD)
@@ -207,9 +207,9 @@ def rewards(tmp_path, chains, read):
     return rewards
 
 
-@pytest.mark.parametrize(("rule_set", "usd"), [(5, 10), (6, 512)])
-async def test_a_reward_is_listed_before_its_payout_and_until_it_arrives(rewards, rule_set, usd):
-    env = earning_member(rule_set)
+async def test_a_reward_is_listed_before_its_payout_and_until_it_arrives(rewards):
+    usd = 512
+    env = earning_member()
     (claim,) = (await rewards(env)).values()
     assert (claim.kind, claim.units) == ("next_payout", usd * USD)
     assert utc_time(NETWORK.genesis_time_ms // 1000 + 60) in claim.remedy

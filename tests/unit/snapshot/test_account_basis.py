@@ -26,7 +26,7 @@ WORTH = 10_000 * USD
 @pytest.fixture(params=[4, 5, 6])
 def scene(request):
     scene = Scene()
-    scene.rule_set, scene.memory = request.param, RecentOutcomes()
+    scene.memory = RecentOutcomes()
     scene.ledger = replace(
         scene.ledger, pool_shares={scene.here: PoolShares(0, 0, {BOB: Lender(WORTH)})}
     )

@@ -51,26 +51,19 @@ def test_the_unpayable_part_of_each_pools_gain_is_rounded_up(gain, counted, unpa
 
 
 @pytest.mark.parametrize("side", [1, -1])
-@pytest.mark.parametrize(
-    ("rule_set", "opposite", "expected"),
-    [(4, 4, (2, 2, 8_000, True)), (4, 5, (2, 2, 8_000, False)), (5, 6, (2, 3, 40_000, False))],
-)
-def test_positions_are_ranked_by_gain_and_from_rule_set_5_on_per_dollar_over_all_markets(
-    side, rule_set, opposite, expected
-):
+def test_positions_are_ranked_by_gain_and_from_rule_set_5_on_per_dollar_over_all_markets(side):
     scene = Scene()
-    scene.rule_set = rule_set
     scene.position(ALICE, side * UNIT, 100 * USD)  # 5 %
     scene.position(BOB, 4 * side * UNIT, 200 * USD)  # 2.5 %
     scene.position(BOB, side * UNIT, 4_000 * USD, BTC)  # 10 %
-    scene.position(CAROL, -opposite * side * UNIT)
+    scene.position(CAROL, -6 * side * UNIT)
     (place,) = report(scene)["deleveraging"]
     assert (
         place["place"],
         place["positions"],
         int(place["ahead_uusd"]) / USD,
         place["on_larger_side"],
-    ) == expected
+    ) == (2, 3, 40_000, False)
 
 
 @pytest.mark.parametrize("chains", [(A, B), (B, A)])

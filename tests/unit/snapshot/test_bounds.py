@@ -1,12 +1,9 @@
 """Each chain's queues are sized as rate × finality, and one chain's backlog delays no other's."""
 
-from dataclasses import replace
-
 import pytest
 
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
-from keeper.settings.rules import RULES
 from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
 from keeper.snapshot.competition.task import MAX_TASKS
 from tests.support.clearing_model import USD, A, B, fields, trader
@@ -44,7 +41,7 @@ def small_queues(monkeypatch):
         monkeypatch.setitem(MAX_IN_FLIGHT, kind, 8)
     monkeypatch.setitem(MAX_IN_FLIGHT, "Credit", 72)
     parameters = with_rates(main_parameters(30), 0)
-    return lambda rule_set: SlowNetwork(30, rule_set=rule_set, parameters=parameters)
+    return lambda rule_set: SlowNetwork(30, parameters=parameters)
 
 
 def _cause(network, kind, chain, numbers):
@@ -63,8 +60,7 @@ def _cause(network, kind, chain, numbers):
 
 
 @pytest.mark.parametrize("kind", ["Award", "Credit", "Release", "Transfer"])
-@pytest.mark.parametrize(("rule_set", "served"), [(3, 0), (4, 2)])
-def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind, rule_set, served):
+def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind):
     network = small_queues(rule_set)
     _cause(network, kind, A, range(300))
     network.settle_in()
@@ -81,7 +77,7 @@ def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind, rule_s
         network.step()
     made = [at for at in network.snapshot.state.outstanding if (at.kind, at.chain) == (kind, B)]
     accounts = {fields(decision)[kind == "Award"] for decision in made}
-    assert len(accounts & {trader(300), trader(301)}) == served
+    assert len(accounts & {trader(300), trader(301)}) == 2
 
 
 def test_a_large_withdrawal_precedes_a_flood_of_small_ones():
@@ -108,26 +104,24 @@ def test_large_requests_that_are_always_refused_do_not_starve_a_small_one():
 
 
 def test_a_running_network_gets_its_queues_with_rule_set_4_and_no_proposal():
-    network = SlowNetwork(120, rule_set=3)
+    network = SlowNetwork(120)
     unhealthy = network.open_longs(400, 400)
     network.settle_in()
     network.fall()
     for _ in range(15):
         network.step()
     assert (len(network.liquidated), network.snapshot.state.rule_set) == (256, 3)
-    network.setting = replace(network.setting, rule_set=4)
     for _ in range(15):
         network.step()
     assert (network.liquidated.keys(), network.snapshot.state.rule_set) == (unhealthy, 4)
 
 
-@pytest.mark.parametrize(("rule_set", "listed"), [(3, 0), (4, 2)])
-def test_large_tasks_without_bids_on_one_chain_leave_places_for_another(rule_set, listed):
-    network = SlowNetwork(30, rule_set=rule_set, pool_usd=10**10, bond_usd=0)
+def test_large_tasks_without_bids_on_one_chain_leave_places_for_another():
+    network = SlowNetwork(30, pool_usd=10**10, bond_usd=0)
     network.open_longs(MAX_TASKS, MAX_TASKS, A, scale=12)
     network.open_longs(2, 2, B, first=MAX_TASKS)
     network.settle_in()
     network.fall()
     network.step()
     chains = [task.target.chain for task in network.competition.tasks]
-    assert (len(chains), chains.count(B)) == (MAX_TASKS, listed)
+    assert (len(chains), chains.count(B)) == (MAX_TASKS, 2)

@@ -3,7 +3,7 @@
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
 from keeper.common.units import ChainId
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation, CutBlock
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
@@ -80,7 +80,7 @@ def prices(
     before = {} if parent is None else {MARKET: AgreedPrice(MARKET, parent, stale=False)}
     feeds = (Feed(MARKET, bytes(20), heartbeat_s),)
     chains = (ChainSpec(CHAIN, (), feeds=feeds), ChainSpec(ChainId(2), (), feeds=(QUICK,)))
-    network = NetworkSpec(bytes(32), 0, 1_000, CHAIN, chains, rule_set=NEWEST_RULE_SET)
+    network = NetworkSpec(bytes(32), 0, 1_000, CHAIN, chains, rule_set=RULE_SET)
     ages_ms = max_ages_by_market(network, oracle_age_s=60)
     agreed = agree_prices(ages_ms, before, observed, quorum=3, now_ms=1_000_000)
     return agreed.get(MARKET)

@@ -33,18 +33,16 @@ def log_given(env, contract, leaf, account=bytes(32), epoch=1):
     env.chains[B].log(contract, event, [leaf, account], types, epoch, bytes(32), bytes(20), 0)
 
 
-@pytest.mark.parametrize("rule_set", [1, 2])
 @pytest.mark.parametrize(("nonce", "answers"), [(7, 2), (MAX_NONCE, 0)])
-def test_a_forged_nonce_is_answered_or_skipped(rule_set, nonce, answers):
-    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters(), rule_set=rule_set)
+def test_a_forged_nonce_is_answered_or_skipped(nonce, answers):
+    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters())
     graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
     set_credit(env, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
     assert len([decision for _ in range(5) for decision in env.view().decisions]) == answers
 
 
-@pytest.mark.parametrize("rule_set", [1, 2])
-def test_a_balance_beyond_128_bits_is_capped(rule_set):
-    env = ClearingEnv(rules=rules(), rule_set=rule_set)
+def test_a_balance_beyond_128_bits_is_capped():
+    env = ClearingEnv(rules=rules())
     env.deposit(ALICE, A, 2**192 - 1)
     assert env.view().legs[ALICE][0].size == MAX_LEG
 
@@ -102,11 +100,10 @@ def test_a_rule_that_raises_is_reported_and_the_others_go_on():
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "logged", "life", "taken_back"),
-    [(1, True, 10**9, False), (2, True, 60, True), (2, False, 10**9, True), (2, False, 60, False)],
+    ("logged", "life", "taken_back"), [(True, 60, True), (False, 10**9, True), (False, 60, False)]
 )
-def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back):
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_forged_credit_is_replaced_by_zero(logged, life, taken_back):
+    env = ClearingEnv()
     env.chains[B].table = FOLDING
     set_credit(env, ALICE, 10**9 * USD, 5, env.chains[B].now + life)
     if logged:
@@ -128,15 +125,14 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     assert rotation.rotation_of(env.view().state).stolen == (() if honest else (1,))
 
 
-@pytest.mark.parametrize(("rule_set", "renewals"), [(1, 0), (2, 1)])
-def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal(rule_set, renewals):
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal():
+    env = ClearingEnv()
     set_credit(env, HOUSE, 0, 1, env.chains[B].now + 60)
     env.deposit(ALICE, A, 1_000 * USD)
     env.chains[B].set_position(ALICE, next(iter(env.prices)), 10**8, -2_000 * USD)
     graded(env.chains[A], GLOBAL_SCOPE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
     decided = [fields(decision)[:3] for _ in range(6) for decision in env.view().decisions]
-    assert decided == [(HOUSE, 0, 2)] * renewals
+    assert decided == [(HOUSE, 0, 2)] * 1
 
 
 @pytest.mark.parametrize(("filler", "paid"), [(ALICE, True), (bytes(32), False)])

@@ -83,17 +83,14 @@ def test_a_threshold_is_set_again_when_the_price_has_halved_or_doubled(before, a
     assert tokens == {USDC: USD, WETH: ETHER // 2_000, WBTC: after}
 
 
-@pytest.mark.parametrize(("rule_set", "profit"), [(2, 0), (3, USD)])
-def test_a_profit_is_dust_below_the_highest_minimum_of_a_chain(rule_set, profit):
+def test_a_profit_is_dust_below_the_highest_minimum_of_a_chain():
     scene = Scene()
     scene.tune_chain(transfer_minimum=USD)
-    assert advance(b"", scene.parameters, {}) == DustFilter({}, 10_000, profit, False)
+    assert advance(b"", scene.parameters, {}) == DustFilter({}, 10_000, USD, False)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "count", "omits"), [(3, 63, False), (3, 64, False), (3, 65, True), (2, 65, False)]
-)
-def test_small_accounts_are_omitted_once_there_are_more_than_64(rule_set, count, omits):
+@pytest.mark.parametrize(("count", "omits"), [(63, False), (64, False), (65, True)])
+def test_small_accounts_are_omitted_once_there_are_more_than_64(count, omits):
     legs = {number.to_bytes(32): (held(USD),) for number in range(count)} | {
         ALICE: (held(50 * USD),)
     }

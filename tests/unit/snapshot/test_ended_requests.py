@@ -9,9 +9,9 @@ from tests.support.clearing_scene import ALICE, BITCOIN, NOW, WBTC, Scene, token
 REQUESTED = "Vault.WithdrawRequested(bytes32,address,uint256,address,uint64)"
 
 
-def with_release(rule_set: int) -> ClearingEnv:
+def with_release() -> ClearingEnv:
     """Return a model in which a release of most of a trader's collateral is in flight."""
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv()
     env.fund_pools()
     env.deposit(ALICE, A, 40_000 * USD)
     env.chains[B].set_position(ALICE, ETH, 35 * UNIT, -70_000 * USD)
@@ -28,27 +28,25 @@ def in_flight(env: ClearingEnv, kind: str) -> list[int]:
     return [one[2 if kind == "Release" else 1] for one in sent if one[0] == ALICE]
 
 
-@pytest.mark.parametrize(("rule_set", "is_healthy"), [(5, False), (6, True)])
-def test_a_cancelled_withdrawal_counts_as_collateral_in_the_first_view(rule_set, is_healthy):
-    env = with_release(rule_set)
+def test_a_cancelled_withdrawal_counts_as_collateral_in_the_first_view():
+    env = with_release()
     env.request_withdraw(ALICE, A, 0)
     env.prices[ETH] = 1_600 * E8
     snapshot = env.view()
-    assert snapshot.margins[ALICE].healthy == is_healthy
+    assert snapshot.margins[ALICE].healthy
     assert not snapshot.cache.context.executed
 
 
-@pytest.mark.parametrize(("rule_set", "dollars"), [(5, 25_000), (6, 24_000)])
-def test_a_replaced_withdrawal_does_not_block_the_next(rule_set, dollars):
-    env = with_release(rule_set)
+def test_a_replaced_withdrawal_does_not_block_the_next():
+    env = with_release()
     env.request_withdraw(ALICE, A, 24_000 * USD)
     env.view()
-    assert in_flight(env, "Release") == [dollars * USD]
+    assert in_flight(env, "Release") == [24_000 * USD]
 
 
 def test_a_release_stays_while_only_its_balance_is_gone():
     """After an exit or a migration, the next deposit makes it payable."""
-    env = with_release(6)
+    env = with_release()
     env.chains[A].set_balance(ALICE, env.token(A), 0)
     env.request_withdraw(ALICE, A, 0, WETH)
     env.view()
@@ -56,20 +54,19 @@ def test_a_release_stays_while_only_its_balance_is_gone():
 
 
 def test_a_paid_release_counts_as_executed():
-    env = with_release(6)
+    env = with_release()
     (release,) = (one for one in env.sealed if one.kind == "Release")
     env.bring(release)
     assert env.view().cache.context.executed == (release,)
 
 
-@pytest.mark.parametrize(("rule_set", "limits"), [(5, [1_000 * USD]), (6, [])])
-def test_an_undelivered_credit_ends_with_a_newer_request(rule_set, limits):
-    env = ClearingEnv(rule_set=rule_set)
+def test_an_undelivered_credit_ends_with_a_newer_request():
+    env = ClearingEnv()
     env.deposit(ALICE, A, 40_000 * USD)
     for limit in (1_000 * USD, 0):
         env.request_credit(ALICE, limit)
         env.view()
-    assert in_flight(env, "Credit") == limits
+    assert in_flight(env, "Credit") == []
 
 
 @pytest.mark.parametrize(

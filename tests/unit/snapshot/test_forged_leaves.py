@@ -22,9 +22,8 @@ def test_a_forgotten_leaf_that_needs_votes_revokes_no_key(contract, stolen):
     assert rotation_of(env.view().state).stolen == stolen
 
 
-@pytest.mark.parametrize(("rule_set", "stolen"), [(4, (1,)), (5, ())])
-def test_a_leaf_that_a_cursed_chain_repeats_revokes_no_key(rule_set, stolen):
-    env = BreakerEnv(rules=rules(), network=CURRENT, rule_set=rule_set)
+def test_a_leaf_that_a_cursed_chain_repeats_revokes_no_key():
+    env = BreakerEnv(rules=rules(), network=CURRENT)
     env.chains[A].table = FOLDING
     reverted = env.view().cut[A].head
     env.forged, env.forgers = (replace(reverted, hash=b"\x66" * 32),), 2
@@ -32,4 +31,4 @@ def test_a_leaf_that_a_cursed_chain_repeats_revokes_no_key(rule_set, stolen):
     env.forged, env.forgers = (), 0
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)", [b"\1" * 32, bytes(32)]
     env.chains[A].log("Intents", *event, ["uint256"] * 4, 1, 0, 0, 0)
-    assert rotation_of(env.view().state).stolen == stolen
+    assert rotation_of(env.view().state).stolen == ()

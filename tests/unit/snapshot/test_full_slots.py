@@ -20,15 +20,10 @@ def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch
     assert [fields(payment)[0] for payment in read.call_args.args[3]] == [trader(0)]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "expired", "places", "voids"),
-    [(2, 1, 1, 1), (3, 0, 1, 1), (3, 1, 1, 0), (3, 1, 2, 1)],
-)
-def test_an_expired_award_is_voided_only_in_a_spare_place(
-    monkeypatch, rule_set, expired, places, voids
-):
+@pytest.mark.parametrize(("expired", "places", "voids"), [(0, 1, 1), (1, 1, 0), (1, 2, 1)])
+def test_an_expired_award_is_voided_only_in_a_spare_place(monkeypatch, expired, places, voids):
     monkeypatch.setattr("keeper.snapshot.competition.open_awards.MAX_VOIDS_PER_VIEW", places)
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv()
     keepers = env.addresses[:2]
     for keeper in keepers:
         env.bond(keeper)

@@ -9,7 +9,7 @@ from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import PPM
 from keeper.margin.feeds import FeedGap, exclusion_scope
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation
 from keeper.snapshot.feed_prices import (
@@ -28,7 +28,7 @@ CHAINS = (
     ChainSpec(A, (("Breaker", BREAKER),), feeds=(FEED,)),
     ChainSpec(B, (), feeds=(replace(FEED, heartbeat_s=9),)),
 )
-NETWORK = NetworkSpec(bytes(32), 0, 500, A, CHAINS, rule_set=NEWEST_RULE_SET)
+NETWORK = NetworkSpec(bytes(32), 0, 500, A, CHAINS, rule_set=RULE_SET)
 
 
 def observations(*members):

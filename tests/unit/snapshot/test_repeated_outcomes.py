@@ -6,14 +6,12 @@ import pytest
 
 from keeper.contracts.leaves import BREAKER_CHANGE, CREDIT_LEAF, FLOW_OUTCOME
 from keeper.contracts.records.positions import pool_account
-from keeper.settings.rules import rules_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.outstanding import REPEAT_VIEWS, decisions_to_repeat
 from tests.support.clearing_model import NETWORK, A, trader
 
 
-@pytest.mark.parametrize(("rule_set", "count"), [(2, 0), (3, 1)])
-def test_rule_set_3_repeats_an_outstanding_outcome(rule_set, count):
+def test_rule_set_3_repeats_an_outstanding_outcome():
     fields = (bytes(32), 1, 0)
     leaf = FLOW_OUTCOME.leaf(NETWORK.id, 1, A, bytes(20), *fields)
     outcome = Decision(
@@ -22,35 +20,29 @@ def test_rule_set_3_repeats_an_outstanding_outcome(rule_set, count):
     context = SimpleNamespace(
         network=NETWORK,
         epoch=1,
-        rules=rules_of(rule_set),
         view=REPEAT_VIEWS,
         outstanding=(outcome,),
     )
-    assert decisions_to_repeat(context) == [outcome] * count
+    assert decisions_to_repeat(context) == [outcome] * 1
 
 
-@pytest.mark.parametrize(("rule_set", "level", "count"), [(2, 3, 0), (3, 2, 0), (3, 3, 1)])
-def test_rule_set_3_repeats_an_outstanding_curse(rule_set, level, count):
+@pytest.mark.parametrize(("level", "count"), [(2, 0), (3, 1)])
+def test_rule_set_3_repeats_an_outstanding_curse(level, count):
     fields = (bytes(32), 2, level, 1, 0)
     leaf = BREAKER_CHANGE.leaf(NETWORK.id, 1, A, bytes(20), *fields)
     change = Decision("BreakerChange", A, bytes(20), b"", leaf, fields)
-    context = SimpleNamespace(
-        network=NETWORK, epoch=1, rules=rules_of(rule_set), view=REPEAT_VIEWS, outstanding=(change,)
-    )
+    context = SimpleNamespace(network=NETWORK, epoch=1, view=REPEAT_VIEWS, outstanding=(change,))
     assert decisions_to_repeat(context) == [change] * count
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "is_pool", "limit", "count"),
-    [(2, True, 30, 0), (3, True, 30, 1), (3, True, 10, 0), (3, False, 30, 0)],
+    ("is_pool", "limit", "count"), [(True, 30, 1), (True, 10, 0), (False, 30, 0)]
 )
-def test_rule_set_3_repeats_a_credit_that_raises_a_pools(rule_set, is_pool, limit, count):
+def test_rule_set_3_repeats_a_credit_that_raises_a_pools(is_pool, limit, count):
     fields = (pool_account(NETWORK, A) if is_pool else trader(1), limit, 2, 9)
     leaf = CREDIT_LEAF.leaf(NETWORK.id, 1, A, bytes(20), *fields)
     credit = Decision("Credit", A, bytes(20), b"", leaf, fields)
     granted = b"".join(word.to_bytes(32, "big") for word in (10, 1, 9))
-    context = SimpleNamespace(
-        network=NETWORK, epoch=1, rules=rules_of(rule_set), view=REPEAT_VIEWS, outstanding=(credit,)
-    )
+    context = SimpleNamespace(network=NETWORK, epoch=1, view=REPEAT_VIEWS, outstanding=(credit,))
     context.tables = {A: SimpleNamespace(get=lambda *_: granted)}
     assert decisions_to_repeat(context) == [credit] * count

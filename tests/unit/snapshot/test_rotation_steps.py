@@ -75,7 +75,7 @@ def derive(state, *logs, **view):
 
 
 IDLE = Rotation(EPOCH, 0)
-CEREMONY = replace(IDLE, selected=seated(*OLD, 21, 22), begins=TICK, rule_set=5)
+CEREMONY = replace(IDLE, selected=seated(*OLD, 21, 22), begins=TICK)
 CONFIG = CEREMONY.next_committee(CURRENT).config
 
 
@@ -102,84 +102,64 @@ def test_the_largest_bonds_get_the_seats_that_can_change_safely(stakes, seats, o
     assert next_members(view, frozenset(), **options) == seated(*expected)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "barred", "expected"),
-    [(5, 30, [12, 13, 14, 21]), (5, 12, [11, 13, 14, 21]), (2, 30, [])],
-)
-def test_the_larger_of_two_leaving_members_stays_for_the_quorum(rule_set, barred, expected):
-    view = context(*posted({12: STAKE + 1, 21: STAKE}, leaving=[11, 12]), rule_set=rule_set)
+@pytest.mark.parametrize(("barred", "expected"), [(30, [12, 13, 14, 21]), (12, [11, 13, 14, 21])])
+def test_the_larger_of_two_leaving_members_stays_for_the_quorum(barred, expected):
+    view = context(*posted({12: STAKE + 1, 21: STAKE}, leaving=[11, 12]))
     assert next_members(view, frozenset([keeper(barred)])) == seated(*expected)
 
 
 @pytest.mark.parametrize(
-    ("changes", "rule_set", "begins"),
+    ("changes", "begins"),
     [
-        ({"since": TICK - 59}, 5, 0),
-        ({"since": TICK - 60}, 5, TICK + 20),
-        ({"since": TICK, "stolen": (EPOCH,)}, 5, TICK + 20),
-        ({"excluded": ((keeper(21), TICK + 1),)}, 5, 0),
-        ({"excluded": ((keeper(21), TICK),)}, 5, TICK + 20),
-        ({"excluded": ((keeper(21), TICK - 1),)}, 5, TICK + 20),
-        ({"selected": seated(*OLD, 22), "begins": TICK + 1}, 5, TICK + 1),
-        ({"selected": seated(*OLD, 22), "begins": TICK + 1}, 2, TICK + 20),
+        ({"since": TICK - 59}, 0),
+        ({"since": TICK - 60}, TICK + 20),
+        ({"since": TICK, "stolen": (EPOCH,)}, TICK + 20),
+        ({"excluded": ((keeper(21), TICK + 1),)}, 0),
+        ({"excluded": ((keeper(21), TICK),)}, TICK + 20),
+        ({"excluded": ((keeper(21), TICK - 1),)}, TICK + 20),
+        ({"selected": seated(*OLD, 22), "begins": TICK + 1}, TICK + 1),
     ],
 )
-def test_a_ceremony_is_set_20_ticks_ahead_once_the_epoch_has_had_60(changes, rule_set, begins):
-    state, _ = derive(replace(IDLE, **changes), *posted({21: STAKE}), rule_set=rule_set)
+def test_a_ceremony_is_set_20_ticks_ahead_once_the_epoch_has_had_60(changes, begins):
+    state, _ = derive(replace(IDLE, **changes), *posted({21: STAKE}))
     expected = (seated(*OLD, 21), rule_set) if begins else ((), 1)
     assert (state.begins, state.selected, state.rule_set) == (begins, *expected)
 
 
 @pytest.mark.parametrize(
-    ("leaving", "rule_set", "floor"),
-    [([], 5, STAKE // 2), ([11], 5, STAKE // 2), ([11, 12], 5, 7), ([], 2, 7)],
+    ("leaving", "floor"), [([], STAKE // 2), ([11], STAKE // 2), ([11, 12], 7)]
 )
-def test_the_seat_price_follows_the_bonds_only_while_a_quorum_has_them(leaving, rule_set, floor):
-    state, _ = derive(replace(IDLE, price_floor=7), *posted({}, leaving), rule_set=rule_set)
+def test_the_seat_price_follows_the_bonds_only_while_a_quorum_has_them(leaving, floor):
+    state, _ = derive(replace(IDLE, price_floor=7), *posted({}, leaving))
     assert state.price_floor == floor
 
 
 @pytest.mark.parametrize(
-    ("announced", "late_ms", "releases", "ready", "rule_set"),
-    [
-        (4, 0, [4, 5, 4], OLD, 4),
-        (4, 1, [4, 5, 4], OLD, 4),
-        (4, -1, [4, 5, 4], OLD, 1),
-        (4, 0, [4, 4, 4, 4], OLD, 4),
-        (4, 0, [4, 4, 4, 3], OLD[:3], 1),
-        (5, 0, [5, 5, 5, 5], [], 1),
-    ],
+    ("late_ms", "releases"), [(0, [4, 5, 4]), (1, [4, 5, 4]), (0, [4, 4, 4, 4])]
 )
-def test_the_next_rule_set_begins_at_its_date_if_the_members_have_it(
-    announced, late_ms, releases, ready, rule_set
-):
+def test_the_next_rule_set_begins_at_its_date_if_the_members_have_it(late_ms, releases):
     state, _ = derive(
         replace(IDLE, ready=(keeper(14),)),
         *posted({}),
-        rule_set=3,
         now_ms=NOW * 1000 + late_ms,
-        governance_state=GovernanceState(rule_set=announced, due=NOW).encode(),
+        governance_state=GovernanceState(rule_set=4, due=NOW).encode(),
         observed=observed("rule_set", releases),
     )
-    assert (state.ready, state.rule_set) == (tuple(map(keeper, ready)), rule_set)
+    assert (state.ready, state.rule_set) == (tuple(map(keeper, OLD)), rule_set)
 
 
 @pytest.mark.parametrize(
-    ("key", "deposited", "age", "rule_set", "waits"),
+    ("key", "deposited", "age", "waits"),
     [
-        (5, 0, 7 * DAY - 1, 5, True),
-        (5, 0, 7 * DAY, 5, False),
-        (5, 0, 8 * DAY, 5, False),
-        (5, 1, DAY, 5, False),
-        (4, 0, DAY, 5, False),
-        (4, 0, DAY, 2, True),
-        (6, 0, DAY, 2, False),
-        (5, 0, DAY, 1, False),
+        (5, 0, 7 * DAY - 1, True),
+        (5, 0, 7 * DAY, False),
+        (5, 0, 8 * DAY, False),
+        (5, 1, DAY, False),
+        (4, 0, DAY, False),
+        (6, 0, DAY, False),
     ],
 )
-def test_a_rotation_waits_a_week_for_coins_under_the_previous_key(
-    key, deposited, age, rule_set, waits
-):
+def test_a_rotation_waits_a_week_for_coins_under_the_previous_key(key, deposited, age, waits):
     coin = VaultUtxo(Outpoint(bytes(32), 0), UNIT, padded(key), padded(1), NOW - age + deposited)
     logs = (
         log(2, "Vault", (COINS_TOPIC, 1), coin.encode()),
@@ -191,7 +171,6 @@ def test_a_rotation_waits_a_week_for_coins_under_the_previous_key(
         *logs,
         *posted({21: STAKE}),
         network=WITH_LEDGER,
-        rule_set=rule_set,
     )
     assert bool(state.selected) != waits
 
@@ -213,25 +192,20 @@ def test_two_members_must_report_the_same_key_for_the_selected_committee(keys, c
 
 
 @pytest.mark.parametrize(
-    ("absent", "config", "rule_set", "blamed"),
+    ("absent", "config", "blamed"),
     [
-        ([[22]], CONFIG, 5, [22]),
-        ([[14]], CONFIG, 5, [21]),
-        ([[30]] * 2, CONFIG, 5, [21]),
-        ([[14]] * 2, b"", 5, [21]),
-        ([[14]] * 2, b"\xff" * 32, 5, [21]),
-        ([[11]] * 2, CONFIG, 5, [11]),
-        ([[11, 14, 22]] * 2, CONFIG, 5, [14, 22]),  # 11 takes part in consensus
-        ([[11, 14, 22]] * 2, CONFIG, 1, [11, 14, 22]),
+        ([[22]], CONFIG, [22]),
+        ([[14]], CONFIG, [21]),
+        ([[30]] * 2, CONFIG, [21]),
+        ([[14]] * 2, b"", [21]),
+        ([[14]] * 2, b"\xff" * 32, [21]),
+        ([[11]] * 2, CONFIG, [11]),
+        ([[11, 14, 22]] * 2, CONFIG, [14, 22]),  # 11 takes part in consensus
     ],
 )
-def test_a_ceremony_ends_after_240_ticks_and_bars_the_absent_for_2400(
-    absent, config, rule_set, blamed
-):
+def test_a_ceremony_ends_after_240_ticks_and_bars_the_absent_for_2400(absent, config, blamed):
     reports = [*(NextKey(config, 0, tuple(map(keeper, numbers))) for numbers in absent), None]
-    state, _ = derive(
-        CEREMONY, observed=observed("next_key", reports), tick=TICK + 240, rule_set=rule_set
-    )
+    state, _ = derive(CEREMONY, observed=observed("next_key", reports), tick=TICK + 240)
     assert state == replace(
         IDLE, excluded=tuple((keeper(number), TICK + 2_640) for number in blamed)
     )
@@ -292,19 +266,13 @@ def test_a_new_epoch_keeps_only_exclusions_stolen_keys_and_the_seat_price():
 
 
 @pytest.mark.parametrize(
-    ("stolen", "revoked", "rule_set", "is_tracked", "chains"),
-    [
-        (6, [], 2, True, [A, B]),
-        (5, [A, B], 5, True, []),
-        (4, [A], 5, True, [B]),
-        (4, [A, B], 5, False, []),
-        (4, [], 2, False, []),
-    ],
+    ("stolen", "revoked", "is_tracked", "chains"),
+    [(6, [], True, [A, B]), (5, [A, B], True, []), (4, [A], True, [B]), (4, [A, B], False, [])],
 )
-def test_a_stolen_key_is_revoked_once_on_each_chain(stolen, revoked, rule_set, is_tracked, chains):
+def test_a_stolen_key_is_revoked_once_on_each_chain(stolen, revoked, is_tracked, chains):
     logs = [log(chain, "Committee", (KEY_REVOKED, stolen)) for chain in revoked]
     forgery = Forgery((SealEffect(A, b"", b"", b"", stolen, b"", b"", 0),))
-    view = {"forgery": forgery, "rule_set": rule_set, "network": WITH_LEDGER}
+    view = {"forgery": forgery, "network": WITH_LEDGER}
     state, decisions = derive(IDLE, *logs, **view)
     assert state.stolen == (stolen,) * is_tracked
     assert [sent.key for sent in decisions] == [
@@ -313,7 +281,6 @@ def test_a_stolen_key_is_revoked_once_on_each_chain(stolen, revoked, rule_set, i
     assert derive(state, *logs, outstanding=decisions, **view) == (state, ())
 
 
-@pytest.mark.parametrize(("rule_set", "count"), [(5, 16), (1, 18)])
-def test_a_view_makes_16_of_18_revocations(rule_set, count):
-    _, decisions = derive(replace(IDLE, stolen=tuple(range(5, 14))), rule_set=rule_set)
-    assert len(decisions) == count
+def test_a_view_makes_16_of_18_revocations():
+    _, decisions = derive(replace(IDLE, stolen=tuple(range(5, 14))))
+    assert len(decisions) == 16

@@ -5,11 +5,8 @@ import pytest
 from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
 
 
-@pytest.mark.parametrize(
-    ("bonds", "rule_set", "price"),
-    [([], 5, 0), ([10, 31, 20, 99], 5, 15), ([10, 31, 20], 5, 10), ([10, 31, 20], 1, 0)],
-)
-def test_a_seat_costs_half_of_the_upper_median_bond(bonds, rule_set, price):
+@pytest.mark.parametrize(("bonds", "price"), [([], 0), ([10, 31, 20, 99], 15), ([10, 31, 20], 10)])
+def test_a_seat_costs_half_of_the_upper_median_bond(bonds, price):
     assert seat_price(bonds) == price
 
 

@@ -10,7 +10,7 @@ from keeper.contracts.records.committee import candidates
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot import governance
 from keeper.snapshot.rotation import next_members
 from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
@@ -20,21 +20,18 @@ FOUNDERS = tuple(bytes([number]) * 20 for number in range(1, 5))
 OUTSIDERS = {bytes([number]) * 20 for number in range(11, 21)}
 
 
-def seats_bought(bond, rule_set):
+def seats_bought(bond):
     """Return (the outsider's seats, all seats) once no further rotation is wanted."""
     members = FOUNDERS
     bonds = dict.fromkeys(FOUNDERS, (10_000, 1)) | dict.fromkeys(OUTSIDERS, (bond, 1))
-    while chosen := next_members(context(members, bonds, rule_set=rule_set), frozenset()):
+    while chosen := next_members(context(members, bonds), frozenset()):
         members = tuple(member.address for member in chosen)
     return len(OUTSIDERS.intersection(members)), len(members)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "bond", "seats"),
-    [(1, 1, (10, 14)), (2, 1, (0, 4)), (2, 4_999, (0, 4)), (2, 5_000, (10, 14))],
-)
-def test_a_newcomer_needs_half_of_the_median_bond(rule_set, bond, seats):
-    assert seats_bought(bond, rule_set) == seats
+@pytest.mark.parametrize(("bond", "seats"), [(1, (0, 4)), (4_999, (0, 4)), (5_000, (10, 14))])
+def test_a_newcomer_needs_half_of_the_median_bond(bond, seats):
+    assert seats_bought(bond) == seats
 
 
 def test_one_member_of_four_can_neither_raise_nor_lower_the_price():
@@ -79,26 +76,24 @@ def listing(admitted):
     ("admitted", "epochs"), [(FOUNDERS, 0), ((*FOUNDERS, NEW[0]), 1), ((*FOUNDERS[2:], *NEW), 2)]
 )
 def test_the_committee_becomes_the_list_in_safe_steps_whatever_others_bond(admitted, epochs):
-    rules, changes = context(FOUNDERS, BONDS, rule_set=NEWEST_RULE_SET), 0
+    rules, changes = context(FOUNDERS, BONDS), 0
     rules.parameters.rotation = listing(admitted).rotation
     while chosen := next_members(rules, frozenset()):
         rules.members, changes = tuple(member.address for member in chosen), changes + 1
     assert (rules.members, changes) == (admitted, epochs)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "bond", "keeps_seat"), [(3, 0, True), (4, 0, False), (4, 1, False), (4, 2, True)]
-)
-def test_a_member_without_a_bond_loses_its_seat(rule_set, bond, keeps_seat):
+@pytest.mark.parametrize(("bond", "keeps_seat"), [(0, False), (1, False), (2, True)])
+def test_a_member_without_a_bond_loses_its_seat(bond, keeps_seat):
     bonds = dict.fromkeys(FOUNDERS, (100, 1)) | {NEW[0]: (bond, 1)}
-    chosen = next_members(context((*FOUNDERS, NEW[0]), bonds, rule_set=rule_set), frozenset())
+    chosen = next_members(context((*FOUNDERS, NEW[0]), bonds), frozenset())
     assert tuple(member.address for member in chosen) == (() if keeps_seat else FOUNDERS)
 
 
 def test_members_without_bonds_stay_only_as_far_as_a_safe_change_needs_them():
     bonds = dict.fromkeys(FOUNDERS[:2], (0, 1)) | dict.fromkeys(FOUNDERS[2:], (100, 1))
-    assert next_members(context(FOUNDERS, bonds, rule_set=NEWEST_RULE_SET), frozenset()) == ()
-    rules = context(FOUNDERS, bonds | dict.fromkeys(NEW, (100, 1)), rule_set=NEWEST_RULE_SET)
+    assert next_members(context(FOUNDERS, bonds), frozenset()) == ()
+    rules = context(FOUNDERS, bonds | dict.fromkeys(NEW, (100, 1)))
     for _ in range(2):
         rules.members = tuple(member.address for member in next_members(rules, frozenset()))
     assert rules.members == (*FOUNDERS[2:], *NEW)
@@ -106,27 +101,24 @@ def test_members_without_bonds_stay_only_as_far_as_a_safe_change_needs_them():
 
 def test_an_outsider_cannot_displace_a_first_member_or_take_its_peer_id():
     rules = context((), BONDS, {NEW[0]: FOUNDERS[0]})
-    network = replace(
-        rules.network, rule_set=NEWEST_RULE_SET, parameters=listing(FOUNDERS).encode()
-    )
+    network = replace(rules.network, rule_set=RULE_SET, parameters=listing(FOUNDERS).encode())
     assert tuple(member.address for member in candidates(network, rules.tables)) == FOUNDERS
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "old", "new", "why"),
+    ("old", "new", "why"),
     [
-        (4, (), FOUNDERS, ""),
-        (4, FOUNDERS, (*FOUNDERS[1:], *NEW), ""),
-        (4, FOUNDERS, (), ""),
-        (3, (), FOUNDERS, "parameters do not decode"),
-        (4, (), FOUNDERS[:3], "at least 4"),
-        (4, (), (*FOUNDERS, b"name"), "not an address"),
+        ((), FOUNDERS, ""),
+        (FOUNDERS, (*FOUNDERS[1:], *NEW), ""),
+        (FOUNDERS, (), ""),
+        ((), FOUNDERS[:3], "at least 4"),
+        ((), (*FOUNDERS, b"name"), "not an address"),
     ],
 )
-def test_governance_changes_the_list(rule_set, old, new, why):
+def test_governance_changes_the_list(old, new, why):
     breaker, before = b"\7" * 20, listing(old)
     network = NetworkSpec(
-        bytes(32), 0, 500, 1, (ChainSpec(1, (("Breaker", breaker),)),), rule_set=NEWEST_RULE_SET
+        bytes(32), 0, 500, 1, (ChainSpec(1, (("Breaker", breaker),)),), rule_set=RULE_SET
     )
     data = encode(("uint64", "bytes"), (0, listing(new).encode()))
     tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}

@@ -148,7 +148,7 @@ def test_too_many_decisions_in_one_view_are_never_proposed():
 
 
 def test_rule_set_2_keeps_at_most_4096_decisions_in_flight():
-    views = ScriptedViews(rule_set=2)
+    views = ScriptedViews()
     state = replace(views.snapshot.state, outstanding=(decision(0),) * 4_095)
     views.snapshot = replace(views.snapshot, state=state)
     views.view([decision(1)])
@@ -156,12 +156,10 @@ def test_rule_set_2_keeps_at_most_4096_decisions_in_flight():
         views.view([decision(2)])
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "error"), [(5, MemoryError), (5, RecursionError), (1, ValueError)]
-)
-def test_a_failure_of_the_machine_or_under_rule_set_1_stops_the_view(rule_set, error):
+@pytest.mark.parametrize("error", [MemoryError, RecursionError])
+def test_a_failure_of_the_machine_or_under_rule_set_1_stops_the_view(error):
     with pytest.raises(error):
-        ScriptedViews(rule_set=rule_set).view(error())
+        ScriptedViews().view(error())
 
 
 @pytest.mark.parametrize(("complete_after", "is_missing"), [(-1, False), (0, False), (1, True)])
@@ -190,19 +188,15 @@ def test_a_view_without_changes_evaluates_and_hashes_no_account_again():
     assert second.cache.accounts is first.cache.accounts
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "named", "method"),
-    [(1, 2, "keccak"), (2, 2, "keccak"), (3, 3, "blake2b"), (4, 4, "chunks"), (5, 5, "chunks")],
-)
-def test_a_state_names_its_rule_set_and_has_that_sets_hash(rule_set, named, method):
-    state = ScriptedViews(rule_set=rule_set).view().state
+def test_a_state_names_its_rule_set_and_has_that_sets_hash():
+    state = ScriptedViews().view().state
     raw = state.encode()
     hashes = {
         "keccak": keccak(raw),
         "blake2b": blake2b(raw, digest_size=32).digest(),
         "chunks": state.chunks().id,
     }
-    assert (state.rule_set, state.hash()) == (named, hashes[method])
+    assert (state.rule_set, state.hash()) == (5, hashes["chunks"])
     assert [has_hash(raw, digest) for digest in (bytes(32), state.hash(), b"\xff" * 32)] == [
         False,
         True,
@@ -270,13 +264,12 @@ def test_a_forged_credit_blocks_releases_for_a_week_from_the_views_second(tick, 
     assert views.context.forgery.recipients == {thief: GENESIS_MS // 1000 + second + 7 * 86_400}
 
 
-@pytest.mark.parametrize(("rule_set", "remembered"), [(1, ()), (2, (decision(1).leaf,))])
-def test_rule_set_2_remembers_expired_leaves_that_contracts_still_accept(rule_set, remembered):
-    views = ScriptedViews(rule_set=rule_set)
+def test_rule_set_2_remembers_expired_leaves_that_contracts_still_accept():
+    views = ScriptedViews()
     views.view([replace(decision(1, 1), kind="Stop"), decision(2, 1)])
     views.view()
     states = views.view().state.rules
-    assert forgery.unspent_leaves(states.get(forgery.UNSPENT_KEY, b"")) == remembered
+    assert forgery.unspent_leaves(states.get(forgery.UNSPENT_KEY, b"")) == (decision(1).leaf,)
 
 
 def test_the_rules_run_once_in_a_view_whose_engines_agree():

@@ -85,7 +85,7 @@ def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
 def test_the_first_bump_answers_a_rise_from_2_to_40_satoshis(name: str) -> None:
-    assert blocks_until_mined(name, rule_set=6) == 15
+    assert blocks_until_mined(name) == 15
 
 
 @pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
@@ -106,14 +106,13 @@ def test_a_payment_that_cannot_afford_the_agreed_rate_rises_by_half_or_stays(nam
 
 
 def test_a_payment_keeps_its_signed_transactions_when_rule_set_6_begins() -> None:
-    env = CoinEnv("litecoin", rule_set=5)
+    env = CoinEnv("litecoin")
     env.block(env.pay((0, COIN)))
     env.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
     env.view()
     env.rate = 40_000
     packages = []
     for rule_set in (5, 6):
-        env.rule_set = rule_set
         for _ in range(8):
             env.block()
         (payment,) = env.view()

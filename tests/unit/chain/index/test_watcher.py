@@ -26,7 +26,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.network.epoch.observer import ChainObserver
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
 from tests.support.p2p_fleet import committee_of, seed_of
@@ -320,9 +320,7 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """A market without a price for one tick is stale in that view, and its breaker trips."""
-    network = NetworkSpec(
-        bytes(32), 1_700_000_000_000, 500, CHAIN, (SPEC,), rule_set=NEWEST_RULE_SET
-    )
+    network = NetworkSpec(bytes(32), 1_700_000_000_000, 500, CHAIN, (SPEC,), rule_set=RULE_SET)
     chain, seen = Chain(), list[ObservationBody]()
 
     def emit(signed: SignedObservation) -> None:
@@ -354,7 +352,7 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
 @pytest.mark.parametrize("fault", ["", "halted", "unreadable"])
 async def test_the_feed_of_a_halted_chain_does_not_dispute_a_crash(autojump_clock, fault) -> None:
     specs = SPEC, replace(SPEC, id=ChainId(8))
-    network = NetworkSpec(bytes(32), 2 * 10**12, 1_000, CHAIN, specs, rule_set=NEWEST_RULE_SET)
+    network = NetworkSpec(bytes(32), 2 * 10**12, 1_000, CHAIN, specs, rule_set=RULE_SET)
     live, frozen, seen = Chain(), Chain(specs[1].id), list[SignedObservation]()
     async with watched(live) as first, watched(frozen) as second, trio.open_nursery() as nursery:
         observer = ChainObserver(

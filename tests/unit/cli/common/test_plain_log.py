@@ -41,7 +41,7 @@ def test_a_win_has_its_price_and_a_loss_its_cause():
 
 
 def test_the_terminal_and_the_record_repeat_the_ledger(tmp_path):
-    store, env, record = Store(":memory:"), OrderEnv(rule_set=3), []
+    store, env, record = Store(":memory:"), OrderEnv(), []
     income = IncomeLedger(store)
     recorder = CompetitionRecorder(tmp_path, {}, Archive(store), {}, Metrics(), income)
     recorder.on_entry = record.append

@@ -20,13 +20,13 @@ from keeper.contracts.records.committee import KEY_REVOKED
 from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
 from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.trader.connection.session import Connection
 from tests.support.bitcoin_model import ACCOUNTS, COMMITTEE, KEYS, CoinEnv
 from tests.support.bitcoin_model import CHAIN as CHAIN_OF_ENV
 
 HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
-SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()), rule_set=NEWEST_RULE_SET)
+SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()), rule_set=RULE_SET)
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> Non
 
 
 def test_a_network_without_a_utxo_chain_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    network = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,), rule_set=NEWEST_RULE_SET)
+    network = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,), rule_set=RULE_SET)
     monkeypatch.setattr(coins, "connect", lambda *_: Connection(network, {}, bytes(20), None))
     with pytest.raises(ConfigError, match="no such Bitcoin chain"):
         coins.ask("1", _payee(), Path("eth.key"))
@@ -117,7 +117,7 @@ def test_a_public_key_is_printed_in_hex_and_can_be_shown_again(tmp_path) -> None
 
 def test_a_second_exit_key_is_refused(sent, monkeypatch) -> None:
     env = CoinEnv()
-    spec = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, env.spec), rule_set=NEWEST_RULE_SET)
+    spec = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, env.spec), rule_set=RULE_SET)
     state = SimpleNamespace(spec=spec, tables={HUB.id: EMPTY_TABLE, env.spec.id: env.table})
     other = PrivateKey().public_key.format()[1:].hex()
     monkeypatch.setattr(coins, "_account_state", lambda *_: (state, ACCOUNTS[0]))

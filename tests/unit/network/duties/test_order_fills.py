@@ -17,13 +17,13 @@ from keeper.network.duties.due_calls.schedule import BATCH_SIZE
 from keeper.network.duties.due_calls.sender import POLL_S
 from keeper.network.duties.head_logs import ACTIVE_S, IDLE_CHECK_S
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from tests.support.due_calls import StubChain, run_member
 from tests.support.snapshots import setting
 
 CHAIN, VENUE, FEE = ChainId(7), b"\x07" * 20, 100_000
 SPEC = NetworkSpec(
-    b"n" * 32, 0, 500, CHAIN, (ChainSpec(CHAIN, (("Perps", VENUE),)),), rule_set=NEWEST_RULE_SET
+    b"n" * 32, 0, 500, CHAIN, (ChainSpec(CHAIN, (("Perps", VENUE),)),), rule_set=RULE_SET
 )
 
 

@@ -11,7 +11,7 @@ from keeper.common.condition import State
 from keeper.common.formatting import chain_name
 from keeper.contracts import selector
 from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
-from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
+from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import USD, B, fields
@@ -120,19 +120,16 @@ def test_a_further_fall_shows_the_accounts_that_wait_for_finality():
     assert "waits until the last one is final" in conditions(MAX_WAIT_S)["liquidations"].cause
 
 
-@pytest.mark.parametrize("rule_set", [3, 4])
-def test_a_full_queue_is_named_until_it_has_room(rule_set):
-    network = SlowNetwork(FINAL_S, rule_set=rule_set)
+def test_a_full_queue_is_named_until_it_has_room():
+    network = SlowNetwork(FINAL_S)
     network.settle_in()
-    size = (
-        queue_size(network.parameters, "Release", B) if rule_set > 3 else MAX_IN_FLIGHT["Release"]
-    )
+    size = queue_size(network.parameters, "Release", B)
     calm, conditions = network.snapshot, watched(network)
     releases = (Decision("Release", B, bytes(20), b"", b"", ()),) * size
     network.snapshot = replace(calm, state=replace(calm.state, outstanding=releases))
     full = conditions()["decisions"]
     assert f"the queue of withdrawals on {chain_name(B)} is full" in full.cause
-    assert ["releases_per_hour" in it.text for it in full.remedies] == [True] * (rule_set > 3)
+    assert ["releases_per_hour" in it.text for it in full.remedies] == [True]
     network.snapshot = calm
     assert conditions()["decisions"].state is State.OK
 

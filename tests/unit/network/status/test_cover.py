@@ -1,12 +1,9 @@
 """A pool's cover and a trader's place reach the API, the dashboard, the metrics and the alerts."""
 
-from dataclasses import replace
-
 import pytest
 
 from keeper.common.condition import State
 from keeper.network.status.cover import CoverReport
-from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, B, trader
 from tests.support.dashboard import DashboardFixture
 
@@ -26,7 +23,6 @@ SMALL, LARGE, SHORT = map(trader, (1, 2, 3))
 def test_each_level_appears_everywhere(tmp_path, funds, level, severity, alerts, warning):
     page = DashboardFixture(tmp_path, traders=0)
     env, report = page.env, CoverReport(lambda: page.snapshots, page.metrics)
-    env.setting = replace(env.setting, rule_set=NEWEST_RULE_SET)
     env.deposit(HOUSE, B, funds * USD)
     for account, size, gain in ((SMALL, 3, 1_000), (LARGE, 2, 3_000), (SHORT, -1, 0)):
         env.deposit(account, B, 5_000 * USD)

@@ -8,7 +8,6 @@ import trio
 from keeper.common.condition import bad
 from keeper.margin.breaker import TripRule
 from keeper.network.status.breaker_text import RULE_NAMES, subject_text
-from keeper.settings.rules import NEWEST_RULE_SET
 from p2p.types import Certificate, Kind
 from tests.support.clearing_model import HOUSE, USD, B
 from tests.support.conditions import Reports
@@ -112,7 +111,6 @@ def test_the_api_and_the_dashboard_show_each_pools_rate_and_yield(tmp_path):
     page = DashboardFixture(tmp_path, traders=1)  # its position of $8,000 reserves $4,000
     env, keys = page.env, ("utilization_ppm", "borrowing_rate_ppm", "yield_ppm")
     assert [page.snapshots.pools()["pools"][1][key] for key in keys] == [None, 0, 0]
-    env.setting = replace(env.setting, rule_set=NEWEST_RULE_SET)
     env.deposit(HOUSE, B, 10_000 * USD)
     for _ in range(4):
         page.view()

@@ -21,7 +21,7 @@ from keeper.network.status.reachability import Reach, Reachability
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.running import check_status
 from keeper.node.monitoring.alerts import NEVER_S
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.member import ChosenReport
 from keeper.snapshot.rotation import Rotation
@@ -226,25 +226,24 @@ def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: s
 
 def test_a_release_without_the_rule_set_is_not_ready(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.epochs.committee = committee_of(NETWORK, 2, page.committee.members, RULE_SETS[-1] + 1)
+    page.epochs.committee = committee_of(NETWORK, 2, page.committee.members, RULE_SET + 1)
     page.epochs.phase, page.epochs.work = "outdated", None
     assert codes(page.monitor.health().reasons) == ["outdated"]
 
 
-@pytest.mark.parametrize("rule_set", [4, 5, 6])
-def test_a_member_under_older_rules_names_the_faults_of_lending_and_stays_ready(tmp_path, rule_set):
+def test_a_member_under_older_rules_names_the_faults_of_lending_and_stays_ready(tmp_path):
     page = DashboardFixture(tmp_path)
-    page.snapshots.setting = replace(page.env.setting, rule_set=rule_set)
+    page.snapshots.setting = replace(page.env.setting)
     health = page.monitor.health()
     assert (codes(health.reasons), codes(health.notes)) == ([], ["unsafe_rules"])
     assert kinds(page, 0) == {"unsafe_rules"}
     (alert,) = alerts(page.monitor)
-    assert ("forged" if rule_set < 6 else "feed has stopped") in alert.cause
+    assert ("feed has stopped") in alert.cause
     assert "begins an exit" in alert.cause
-    assert ("back a credit" in alert.cause) == (rule_set == 5)
+    assert "back a credit" not in alert.cause
     assert f"announce {rule_set + 1} " in alert.remedies[0].command
 
-    page.snapshots.setting = replace(page.env.setting, rule_set=7)
+    page.snapshots.setting = replace(page.env.setting)
     assert not page.monitor.health().notes
 
 

@@ -6,14 +6,14 @@ from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 
 from keeper.common.metrics import Metrics
 from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch import follower
 from keeper.network.epoch.final_state import ViewGauges
-from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.node.api.status import Health, StatusRoutes
-from keeper.settings.rules import RULE_SETS
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot import governance
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.types import Committee, Member
@@ -56,7 +56,7 @@ class Epochs:
 
 def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     members = (Member(b"a" * 20, b"peer"),)
-    last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
+    last, next_ = RULE_SET, RULE_SET + 1
     announced = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
     agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: announced.encode()})
     snapshot = type("Snapshot", (), {"state": agreed})()
@@ -65,7 +65,7 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     assert f"rule set {next_}" in unsupported_upgrade_text(SPEC, active)
     assert unsupported_rules_text(SPEC, active) == ""
 
-    known = replace(announced, rule_set=last)
+    known = replace(announced)
     snapshot.state = replace(agreed, rules={governance.STATE_KEY: known.encode()})
     assert unsupported_upgrade_text(SPEC, active) == "", "this release has them"
 

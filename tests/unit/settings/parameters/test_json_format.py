@@ -124,7 +124,6 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
 
 
 def test_show_does_not_call_refused_what_rule_set_2_will_adopt(net: ClearingEnv) -> None:
-    net.setting = replace(net.setting, rule_set=2)
     logged(net, replace(BASE, breakers=replace(BASE.breakers, step_ppm=100_001)).encode())
     assert run_command("show")["proposed"]["refused"] is None
 

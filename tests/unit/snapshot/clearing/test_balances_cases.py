@@ -60,17 +60,10 @@ def test_a_winner_gets_tokens_without_a_haircut_rounded_down(won, tokens, settle
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "haircut_ppm", "settled"),
-    [
-        (5, 50_000, 1_900),
-        (6, 50_000, 1_980),
-        (6, 4_000, 1_992),
-        (6, 100_000, 1_980),
-        (6, 101_000, 1_798),
-    ],
+    ("haircut_ppm", "settled"),
+    [(50_000, 1_980), (4_000, 1_992), (100_000, 1_980), (101_000, 1_798)],
 )
-def test_an_ordinary_haircut_costs_at_most_one_percent(scene, rule_set, haircut_ppm, settled):
-    scene.rule_set = rule_set
+def test_an_ordinary_haircut_costs_at_most_one_percent(scene, haircut_ppm, settled):
     assets = scene.context().parameters.margin.assets
     scene.tune("margin", assets=tuple(replace(row, haircut_ppm=haircut_ppm) for row in assets))
     scene.hold(ALICE, ETHER, WETH)
@@ -121,24 +114,16 @@ def test_only_dollars_pay_without_a_reliable_price(scene, flags, values):
     assert list(map(paying_value, spendable(scene))) == values
 
 
-@pytest.mark.parametrize(("rule_set", "minimums"), [(1, [0, 0]), (2, [USD, ETHER // 3_000])])
-def test_a_chains_minimum_of_one_dollar_is_converted_to_tokens(scene, rule_set, minimums):
-    scene.rule_set = rule_set
+def test_a_chains_minimum_of_one_dollar_is_converted_to_tokens(scene):
     scene.tune_chain(transfer_minimum=USD)
     scene.price(WETH, 3_000 * E8)
     scene.hold(ALICE, USD)
     scene.hold(ALICE, ETHER, WETH)
-    assert [source.minimum for source in spendable(scene)] == minimums
+    assert [source.minimum for source in spendable(scene)] == [USD, ETHER // 3_000]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "minimum", "carried"),
-    [(3, USD, 0), (4, 0, 0), (4, USD, 10 * USD), (4, 11 * USD, 11 * USD)],
-)
-def test_small_losses_are_carried_only_where_transfers_have_a_minimum(
-    scene, rule_set, minimum, carried
-):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("minimum", "carried"), [(0, 0), (USD, 10 * USD), (11 * USD, 11 * USD)])
+def test_small_losses_are_carried_only_where_transfers_have_a_minimum(scene, minimum, carried):
     scene.tune_chain(transfer_minimum=minimum)
     assert carried_loss(scene.context()) == carried
 
@@ -198,10 +183,8 @@ def test_a_token_without_a_reliable_price_leaves_the_next_one_paying(scene, flag
     assert [source.amount for source in spendable(scene)] == [7]
 
 
-@pytest.mark.parametrize(("rule_set", "slots"), [(2, [None, None]), (3, [None, 4])])
-def test_only_a_bitcoin_balance_has_a_limited_number_of_payments(scene, rule_set, slots):
-    scene.rule_set = rule_set
+def test_only_a_bitcoin_balance_has_a_limited_number_of_payments(scene):
     scene.add_bitcoin()
     scene.hold(ALICE, USD)
     scene.hold(ALICE, 10**6, WBTC, BITCOIN)
-    assert [source.slots for source in spendable(scene)] == slots
+    assert [source.slots for source in spendable(scene)] == [None, 4]

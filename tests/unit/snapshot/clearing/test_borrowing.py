@@ -9,7 +9,6 @@ from keeper.margin.borrowing import RateCurve
 from keeper.network.status.pools import pool_status
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.parameter_set import unknown_to
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.clearing import borrowing
 from keeper.snapshot.clearing.conservation import imbalances
@@ -49,13 +48,12 @@ def hold(env, account, side=1):
     env.chains[B].set_position(account, ETH, side * 10 * UNIT, -side * 20_000 * USD)
 
 
-def fully_used(rule_set=NEWEST_RULE_SET, parameters=BASE):
+def fully_used(parameters=BASE):
     """Begin before rule set 5, so that the rate is the highest at once. The change keeps it."""
-    env = ClearingEnv(rule_set=min(4, rule_set), parameters=parameters)
+    env = ClearingEnv(parameters=parameters)
     env.deposit(HOUSE, A, 10_000 * USD)
     hold(env, ALICE)  # it reserves half of its value
     run(env)
-    env.setting = replace(env.setting, rule_set=rule_set)
     return env
 
 
@@ -84,10 +82,9 @@ def test_each_part_of_a_period_costs_the_rate_of_its_time():
 
 
 def test_nothing_is_charged_for_the_time_before_rule_set_4_even_if_the_final_block_is_old():
-    env = fully_used(rule_set=3)
+    env = fully_used()
     run(env, 1_000 * HOUR_S)
     env.chains[A].halted_s += 5 * HOUR_S
-    env.setting = replace(env.setting, rule_set=4)
     run(env)
     env.chains[B].halted_s += 5 * HOUR_S
     run(env)
@@ -134,7 +131,7 @@ def test_small_fees_count_at_once_and_are_transferred_together_or_after_the_clos
 
 
 def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
-    env = ClearingEnv(rule_set=4)
+    env = ClearingEnv()
     env.deposit(LENA, A, 50_000 * USD)
     env.request_pool(LENA, lend=50_000 * USD)
     run(env, views=24)
@@ -195,11 +192,10 @@ def test_short_steps_add_up_to_the_whole_rise():
     assert sum(curve.rise_ppm(second, second + 1) for second in range(HOUR_S)) == 1
 
 
-@pytest.mark.parametrize(("rule_set", "reserved"), [(4, 6_250), (5, 7_500)])
-def test_an_open_loss_counts_as_used_although_no_lender_waits(rule_set, reserved):
-    env = ClearingEnv(rule_set=rule_set)
+def test_an_open_loss_counts_as_used_although_no_lender_waits():
+    env = ClearingEnv()
     env.prices[ETH] = 1_250 * E8
     env.deposit(HOUSE, A, 50_000 * USD)
     hold(env, ALICE)
     run(env)
-    assert ledger(env).borrowing[B].reserved == reserved * USD
+    assert ledger(env).borrowing[B].reserved == 7_500 * USD

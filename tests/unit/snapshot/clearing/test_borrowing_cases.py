@@ -95,20 +95,16 @@ def test_a_rate_rises_one_point_in_a_quarter_of_an_hour_up_to_its_target(scene, 
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "value", "used", "rate", "target", "earned"),
+    ("value", "used", "rate", "target", "earned"),
     [
-        (5, 7_000 * USD, 0, 0, 0, 0),
-        (5, 7_000 * USD, 40, 60_000, 0, 17_142),  # 6 % · 2,000 / 7,000
-        (5, 7_000 * USD, 90, 120_000, 360_000, 34_285),
-        (4, 7_000 * USD, 90, 360_000, 0, 102_857),
-        (5, USD, 40, 60_000, 0, 120 * PPM),
-        (5, USD - 1, 40, 60_000, 0, 0),
+        (7_000 * USD, 0, 0, 0, 0),
+        (7_000 * USD, 40, 60_000, 0, 17_142),  # 6 % · 2,000 / 7,000
+        (7_000 * USD, 90, 120_000, 360_000, 34_285),
+        (USD, 40, 60_000, 0, 120 * PPM),
+        (USD - 1, 40, 60_000, 0, 0),
     ],
 )
-def test_the_use_of_a_pool_sets_its_rate_and_yield(
-    scene, rule_set, value, used, rate, target, earned
-):
-    scene.rule_set = rule_set
+def test_the_use_of_a_pool_sets_its_rate_and_yield(scene, value, used, rate, target, earned):
     scene.position(ALICE, UNIT)
     scene.position(BOB, 3 * UNIT, chain=scene.other)
     _, index = charge(scene, BorrowingIndex(NOW, NOW), PoolUse(value, used, 100))

@@ -8,7 +8,6 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing import backoff, conservation, readings
 from keeper.snapshot.clearing.write_off import still_payable
 from keeper.snapshot.decisions import DecisionRule
@@ -69,7 +68,6 @@ def test_under_rule_set_1_any_collateral_worth_a_micro_dollar_postpones_a_write_
     asset, size, price, payable
 ):
     context = SimpleNamespace(
-        rules=rules_of(1),
         parameters=Parameters.devnet([A, B]),
         legs={ALICE: [Leg(A, bytes(20), asset, LegKind.COLLATERAL, size)]},
         prices={asset: SimpleNamespace(price_e8=price)} if price else {},
@@ -204,7 +202,7 @@ def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
 
 
 def test_before_rule_set_3_an_account_without_collateral_can_give_an_expired_credit_back():
-    env = ClearingEnv(rule_set=2, network=FOURTH_NETWORK)
+    env = ClearingEnv(network=FOURTH_NETWORK)
     signature, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
     env.chains[B].log("Perps", signature, [ALICE], types, 100 * USD, 1, env.chains[B].now - 600)
     env.chains[B].credit_nonce[ALICE] = 1

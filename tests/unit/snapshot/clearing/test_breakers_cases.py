@@ -13,7 +13,6 @@ from keeper.margin.breaker import (
     TripRule,
     chain_scope,
 )
-from keeper.margin.cover import PoolCover
 from keeper.snapshot.breaker_levels import level, reliable_legs, slowed, stopped, usable_chains
 from keeper.snapshot.clearing.breakers import BreakerMemory, BreakerRule, decode, is_cursed
 from keeper.snapshot.clearing.outflow import token_scope
@@ -83,22 +82,19 @@ def test_a_first_change_that_was_never_delivered_is_superseded(scene):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "signing", "undelivered", "count", "stays"),
+    ("signing", "undelivered", "count", "stays"),
     [
-        (3, None, None, 6, True),
-        (3, CURSED, None, 0, True),
-        (2, CURSED, None, 5, True),
-        (3, CURSED, WITHDRAW, 1, True),
-        (3, CLOSED, None, 0, False),
-        (3, CLOSED, SIGN, 6, True),
-        (2, CLOSED, SIGN, 0, False),
-        (3, CLOSED, WITHDRAW, 0, False),
+        (None, None, 6, True),
+        (CURSED, None, 0, True),
+        (CURSED, WITHDRAW, 1, True),
+        (CLOSED, None, 0, False),
+        (CLOSED, SIGN, 6, True),
+        (CLOSED, WITHDRAW, 0, False),
     ],
 )
 def test_a_curse_is_sent_until_it_arrives_and_ends_when_governance_lifts_it(
-    scene, rule_set, signing, undelivered, count, stays
+    scene, signing, undelivered, count, stays
 ):
-    scene.rule_set = rule_set
     if signing is not None:
         scene.restrict(SIGN, signing)
     if signing == CLOSED:
@@ -116,33 +112,26 @@ def test_a_curse_is_sent_until_it_arrives_and_ends_when_governance_lifts_it(
     ]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "expected"), [(2, []), (3, [(A, (chain_scope(BITCOIN), SIGN, CURSED, 1, 0))])]
-)
-def test_the_hub_records_the_curse_of_a_chain_without_contracts(scene, rule_set, expected):
-    scene.rule_set = rule_set
+def test_the_hub_records_the_curse_of_a_chain_without_contracts(scene):
     scene.add_bitcoin()
     state, changes = derive(scene, (TripRule.CURSE, chain_scope(BITCOIN)))
-    assert [(change.chain, change.fields) for change in changes] == expected
-    assert (BITCOIN in usable_chains(BreakerRule().for_later_rules(scene.context(), state))) == (
-        rule_set == 2
-    )
+    assert [(change.chain, change.fields) for change in changes] == [
+        (A, (chain_scope(BITCOIN), SIGN, CURSED, 1, 0))
+    ]
+    assert BITCOIN not in usable_chains(BreakerRule().for_later_rules(scene.context(), state))
 
 
-@pytest.mark.parametrize(("rule_set", "count"), [(2, 0), (3, 6)])
-def test_only_a_curse_without_a_place_is_remembered_as_undelivered(rule_set, count):
+def test_only_a_curse_without_a_place_is_remembered_as_undelivered():
     scene = Scene()
-    scene.rule_set = rule_set
     for _ in range(128):
         scene.send("BreakerChange", ETH, 0, CLOSED, 1, 0)
     state, changes = derive(scene, (TripRule.CURSE, chain_scope(B)), (TripRule.OUTFLOW, ETH))
-    assert (changes, len(decode(state).sealed)) == ((), count)
+    assert (changes, len(decode(state).sealed)) == ((), 6)
 
 
-@pytest.mark.parametrize(("rule_set", "in_flight", "count"), [(3, 58, 6), (3, 64, 3), (2, 64, 8)])
-def test_resets_of_unknown_scopes_leave_half_of_the_128_places_free(rule_set, in_flight, count):
+@pytest.mark.parametrize(("in_flight", "count"), [(58, 6), (64, 3)])
+def test_resets_of_unknown_scopes_leave_half_of_the_128_places_free(in_flight, count):
     scene = Scene()
-    scene.rule_set = rule_set
     for _ in range(in_flight):
         scene.send("BreakerChange", ETH, 0, CLOSED, 1, 0)
     for scope in (token_scope(token(B)), *(symbol(name) for name in "VWXYZ")):
@@ -223,15 +212,12 @@ def test_only_debts_count_on_an_old_or_cursed_chain(scene, age_s, signing, equit
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "tokens", "equity"), [(2, 29, 130), (3, 29, 100), (3, 30, 130), (4, 29, 130)]
-)
-def test_only_rule_set_3_drops_the_whole_gain_at_an_insolvent_pool(scene, rule_set, tokens, equity):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("tokens", "equity"), [(29, 100), (30, 130), (29, 130)])
+def test_only_rule_set_3_drops_the_whole_gain_at_an_insolvent_pool(scene, tokens, equity):
     scene.hold(scene.pool, tokens)
     scene.hold(ALICE, 100)
     scene.position(ALICE, UNIT, 30)
-    context = scene.context(covers={scene.here: PoolCover(-1, 0)} if rule_set == 4 else {})
+    context = scene.context(covers={})
     legs = reliable_legs(context, context.engine, ALICE, context.legs[ALICE])
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 

@@ -42,12 +42,8 @@ def test_an_added_release_stays_deducted_and_a_planned_one_does_not(scene):
     assert [leg.size for leg in budget.left(ALICE, context.legs[ALICE])] == [900]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "held", "gain"),
-    [(6, 300, 250), (6, 299, 249), (6, 0, 0), (5, 0, 250)],
-)
-def test_a_gain_counts_without_what_an_unfunded_release_can_take(scene, rule_set, held, gain):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("held", "gain"), [(300, 250), (299, 249), (0, 0)])
+def test_a_gain_counts_without_what_an_unfunded_release_can_take(scene, held, gain):
     scene.hold(ALICE, held * USD)
     scene.hold(ALICE, 1_000 * USD, chain=scene.other)
     scene.realise(ALICE, 250 * USD)
@@ -59,9 +55,7 @@ def test_a_gain_counts_without_what_an_unfunded_release_can_take(scene, rule_set
     assert sum(leg.quote for leg in legs) == gain * USD
 
 
-@pytest.mark.parametrize("rule_set", [5, 6])
-def test_an_advance_without_a_price_prevents_no_credit(scene, rule_set):
-    scene.rule_set = rule_set
+def test_an_advance_without_a_price_prevents_no_credit(scene):
     scene.hold(ALICE, 1_000 * USD, chain=scene.other)
     scene.send_release(ALICE, 100 * USD)
     scene.request_credit(ALICE, 200 * USD)

@@ -76,12 +76,8 @@ def test_two_credits_of_one_view_share_the_collateral(scene, second, count):
     assert len(answers(scene)) == count
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "held", "expected"),
-    [(3, 100 * USD, True), (3, 100 * USD - 1, False), (2, USD, True), (1, USD, True)],
-)
-def test_a_credit_needs_the_minimum_capital(scene, rule_set, held, expected):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("held", "expected"), [(100 * USD, True), (100 * USD - 1, False)])
+def test_a_credit_needs_the_minimum_capital(scene, held, expected):
     scene.hold(ALICE, held - 1)
     scene.hold(ALICE, 1, chain=scene.other)
     assert is_granted(scene, USD) == expected
@@ -132,7 +128,6 @@ def test_only_the_exiting_account_gets_no_credit(scene):
     [((), True), ((1, 2, 8), True), ((9,), False), ((1, 2, 3, 4), False), ((1, 2, 3, 4, 5), False)],
 )
 def test_a_request_is_answered_once_with_at_most_four_credits_in_flight(scene, nonces, expected):
-    scene.rule_set = 4
     for account in (ALICE, BOB):
         scene.hold(account, 100 * USD)
     scene.request_credit(BOB, USD)
@@ -190,20 +185,18 @@ def test_an_account_that_owes_a_cent_and_has_no_position_loses_its_credit(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "left_s", "nonce", "requested", "revocations"),
+    ("left_s", "nonce", "requested", "revocations"),
     [
-        (2, 480, 5, 0, []),
-        (2, 481, 5, 0, [(0, 6)]),
-        (2, 482, 5, 9, [(0, 9)]),
-        (1, 481, 5, 0, []),
-        (2, 481, MAX_NONCE - 1, 0, [(0, MAX_NONCE)]),
-        (2, 481, MAX_NONCE, 0, []),
+        (480, 5, 0, []),
+        (481, 5, 0, [(0, 6)]),
+        (482, 5, 9, [(0, 9)]),
+        (481, MAX_NONCE - 1, 0, [(0, MAX_NONCE)]),
+        (481, MAX_NONCE, 0, []),
     ],
 )
 def test_a_credit_for_more_than_two_lifetimes_is_revoked_once(
-    scene, rule_set, left_s, nonce, requested, revocations
+    scene, left_s, nonce, requested, revocations
 ):
-    scene.rule_set = rule_set
     scene.hold(BOB, 100 * USD)
     scene.request_credit(BOB, USD, requested)
     for account in (ALICE, BOB, scene.pool):
@@ -262,12 +255,9 @@ def test_a_credit_names_the_losses_that_keepers_have_seen(scene):
     assert credit.fields == (ALICE, USD, 1, NOW + 240, 77)
 
 
-@pytest.mark.parametrize(("rule_set", "decided", "count"), [(3, 0, 47), (4, 200, 47), (4, 175, 64)])
-def test_credits_share_48_places_with_heartbeats_and_take_those_that_payments_leave(
-    rule_set, decided, count
-):
+@pytest.mark.parametrize(("decided", "count"), [(200, 47), (175, 64)])
+def test_credits_share_48_places_with_heartbeats_and_take_those_that_payments_leave(decided, count):
     scene = Scene()
-    scene.rule_set = rule_set
     scene.credit(scene.pool, 1)
     for number in range(66):
         scene.credit(trader(number), USD, left_s=9_999)
@@ -293,31 +283,18 @@ def test_a_reported_request_needs_no_final_one(scene, level, expected):
     assert answers(scene, unfinalized=Unfinalized(requests=[reported])) == expected
 
 
-@pytest.mark.parametrize(("rule_set", "expected"), [(4, True), (5, False)])
-def test_a_request_older_than_a_credit_in_flight_is_ignored_from_rule_set_5_on(
-    scene, rule_set, expected
-):
-    scene.rule_set = rule_set
+def test_a_request_older_than_a_credit_in_flight_is_ignored_from_rule_set_5_on(scene):
     scene.hold(ALICE, 100 * USD)
     scene.send("Credit", ALICE, USD, 10, NOW)
-    assert is_granted(scene, USD) == expected
+    assert not is_granted(scene, USD)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "left_s", "level", "expected"),
-    [
-        (2, -1, BreakerLevel.CLOSED, True),
-        (3, -1, BreakerLevel.CLOSED, False),
-        (2, -1, BreakerLevel.STOP, False),
-    ],
-)
-def test_an_empty_account_gives_back_an_expired_credit_before_rule_set_3(
-    scene, rule_set, left_s, level, expected
-):
-    scene.rule_set, scene.network = rule_set, FOURTH_NETWORK
-    scene.credit(ALICE, USD, left_s=left_s)
+@pytest.mark.parametrize("level", [BreakerLevel.CLOSED, BreakerLevel.STOP])
+def test_an_empty_account_gives_back_an_expired_credit_before_rule_set_3(scene, level):
+    scene.network = FOURTH_NETWORK
+    scene.credit(ALICE, USD, left_s=-1)
     scene.restrict(RestrictedAction.INCREASE, level)
-    assert is_granted(scene, 0) == expected
+    assert not is_granted(scene, 0)
 
 
 @pytest.mark.parametrize(

@@ -51,26 +51,24 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
     assert 0 < len(evaluated) < DUST // 5
 
 
-@pytest.mark.parametrize(("rule_set", "registered"), [(1, 9), (2, 3)])
-def test_dust_and_emptied_accounts_leave_the_agreed_state(rule_set: int, registered: int) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_dust_and_emptied_accounts_leave_the_agreed_state() -> None:
+    env = ClearingEnv()
     for number in range(9):
         env.deposit(trader(number), A, USD if number < 6 else USD - 1)
     env.view()
     for number in range(3):
         env.deposit(trader(number), A, -USD)
     registry = env.view().state.registry
-    assert sorted(entry.index for entry in registry.values()) == list(range(registered))
+    assert sorted(entry.index for entry in registry.values()) == list(range(3))
     assert env.snapshot.header.state_root == build_tree(registry).tree.root
 
 
 def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_back() -> None:
-    env = ClearingEnv(rule_set=1)
+    env = ClearingEnv()
     env.deposit(trader(1), A, 1)
     env.deposit(trader(2), A, 5 * USD)
     assert len(env.view().state.registry) == 2
     env.hand_over({})
-    env.setting = replace(env.setting, rule_set=2)
     assert list(env.view().state.registry) == [trader(2)]
     env.deposit(trader(1), A, USD)
     assert env.view().legs[trader(1)][0].size == USD + 1
@@ -84,36 +82,32 @@ def test_the_dust_threshold_follows_the_price_in_steps() -> None:
         assert (trader(1) in env.view().legs) is counts
 
 
-@pytest.mark.parametrize(("rule_set", "has_margin"), [(1, False), (2, True)])
-def test_a_unit_of_an_unpriced_token_does_not_hide_an_account(rule_set, has_margin) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_unit_of_an_unpriced_token_does_not_hide_an_account() -> None:
+    env = ClearingEnv()
     del env.prices[WETH]
     env.deposit(trader(1), A, 100 * USD)
     env.deposit(trader(1), A, 1, WETH)
-    assert (trader(1) in env.view().margins) is has_margin
+    assert trader(1) in env.view().margins
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "amount", "released"), [(1, USD - 1, True), (2, USD - 1, False), (2, USD, True)]
-)
-def test_a_dust_account_gets_no_release_from_rule_set_2(rule_set, amount, released) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("amount", "released"), [(USD - 1, False), (USD, True)])
+def test_a_dust_account_gets_no_release_from_rule_set_2(amount, released) -> None:
+    env = ClearingEnv()
     env.deposit(trader(1), A, amount)
     env.request_withdraw(trader(1), A, amount)
     assert [decision.kind for decision in env.view().decisions] == ["Release"] * released
 
 
-@pytest.mark.parametrize(("rule_set", "registered"), [(2, True), (3, False)])
-def test_a_profit_that_no_vault_pays_is_dust_until_it_has_grown(rule_set, registered) -> None:
+def test_a_profit_that_no_vault_pays_is_dust_until_it_has_grown() -> None:
     base, payee = Parameters.devnet([A, B]), trader(1)
     chains = tuple(replace(chain, transfer_minimum=USD) for chain in base.margin.chains)
     parameters = replace(base, margin=replace(base.margin, chains=chains))
-    env = ClearingEnv(rule_set=rule_set, parameters=parameters)
+    env = ClearingEnv(parameters=parameters)
     env.deposit(pool_account(NETWORK, B), A, 1_000 * USD)
     env.chains[B].set_position(trader(2), ETH, 0, 0)  # the venue has a market
     env.chains[B].add_realised(payee, USD - 1)
     for _ in range(parameters.clearing.netting_ticks):
-        assert (payee in env.view().state.registry) == registered
+        assert payee not in env.view().state.registry
     assert not [decision for decision in env.sealed if decision.kind == "Transfer"]
     env.chains[B].add_realised(payee, 1)
     for _ in range(2 * parameters.clearing.netting_ticks):

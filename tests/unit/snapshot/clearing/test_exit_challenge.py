@@ -48,12 +48,9 @@ def test_the_sixteen_earliest_exits_are_challenged_first(env):
     assert set(challenged(env)) == {trader(1), trader(2)}
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "left_s", "is_first"),
-    [(2, URGENT_S - 60, False), (3, URGENT_S + 60, False), (3, URGENT_S - 60, True)],
-)
-def test_from_rule_set_3_on_the_largest_urgent_exit_is_first(rule_set, left_s, is_first):
-    env = ClearingEnv(rule_set=rule_set, rules=(ExitChallengeRule(),))
+@pytest.mark.parametrize(("left_s", "is_first"), [(URGENT_S + 60, False), (URGENT_S - 60, True)])
+def test_from_rule_set_3_on_the_largest_urgent_exit_is_first(left_s, is_first):
+    env = ClearingEnv(rules=(ExitChallengeRule(),))
     ready = env.chains[A].now + left_s
     for number in range(1, 19):
         start_exit(env, trader(number), ready - number)

@@ -29,20 +29,18 @@ def queue(scene, leaf, amount=1, chain=None):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "size", "limit", "loss", "unpayable", "is_challenged"),
+    ("size", "limit", "loss", "unpayable", "is_challenged"),
     [
-        (3, 0, 0, 9_999, 0, False),
-        (3, 0, 0, 10_000, 0, True),
-        (3, 1, 0, 0, 0, True),
-        (3, 0, 1, 0, 0, True),
-        (3, 0, 0, USD, USD, True),
-        (2, 0, 0, USD, USD, False),
+        (0, 0, 9_999, 0, False),
+        (0, 0, 10_000, 0, True),
+        (1, 0, 0, 0, True),
+        (0, 1, 0, 0, True),
+        (0, 0, USD, USD, True),
     ],
 )
 def test_a_position_a_credit_or_a_loss_of_a_cent_bars_an_exit(
-    scene, rule_set, size, limit, loss, unpayable, is_challenged
+    scene, size, limit, loss, unpayable, is_challenged
 ):
-    scene.rule_set = rule_set
     scene.hold(ALICE, USD)
     scene.position(ALICE, size)
     scene.credit(ALICE, limit)
@@ -61,18 +59,11 @@ def test_a_position_a_credit_or_a_loss_of_a_cent_bars_an_exit(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "left_s", "is_served"),
-    [
-        (3, 36 * 3_600, True),
-        (3, 36 * 3_600 + 1, False),
-        (3, 2_000, True),
-        (2, 2_000, False),
-        (2, 999, True),
-    ],
+    ("left_s", "is_served"),
+    [(36 * 3_600, True), (36 * 3_600 + 1, False), (2_000, True), (999, True)],
 )
-def test_a_large_exit_goes_before_16_earlier_ones_in_its_last_36_hours(rule_set, left_s, is_served):
+def test_a_large_exit_goes_before_16_earlier_ones_in_its_last_36_hours(left_s, is_served):
     scene = Scene()
-    scene.rule_set = rule_set
     for account in (ALICE, *map(trader, range(10, 26))):
         scene.credit(account, 1)
         scene.exit(account, NOW + 1_000)
@@ -82,9 +73,8 @@ def test_a_large_exit_goes_before_16_earlier_ones_in_its_last_36_hours(rule_set,
     assert (len(served), any(served)) == (16, is_served)
 
 
-@pytest.mark.parametrize(("rule_set", "first"), [(2, 1), (3, 2)])
-def test_the_16_largest_forged_payments_are_vetoed_first(scene, rule_set, first):
-    scene.rule_set = rule_set
+def test_the_16_largest_forged_payments_are_vetoed_first(scene):
+    first = 2
     for amount in range(1, 18):
         queue(scene, amount.to_bytes(32), amount)
     state, vetoes = VetoRule().derive(scene.context(), VetoRule().initial())

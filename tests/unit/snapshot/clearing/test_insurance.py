@@ -4,7 +4,6 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
     CREDIT_LIFE_S,
@@ -57,14 +56,13 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
     assert env.close(ALICE, chain=B) == -2_000 * USD
 
 
-@pytest.mark.parametrize(("rule_set", "takes_claim"), [(3, True), (NEWEST_RULE_SET, False)])
-def test_a_loss_is_paid_with_what_other_venues_owe_the_loser(rule_set, takes_claim) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_loss_is_paid_with_what_other_venues_owe_the_loser() -> None:
+    env = ClearingEnv()
     hedged(env)
     deliver_all(env, 24)  # A's pool is still empty, so Alice's gain is not paid
     assert env.balance(INSURANCE, A) == FUND
     ledger = decode(env.snapshot.state.rules[LEDGER_STATE])
-    assert any((chain, owner) == (A, HOUSE_B) for chain, _, owner in ledger.settled) is takes_claim
+    assert not any((chain, owner) == (A, HOUSE_B) for chain, _, owner in ledger.settled)
     env.deposit(HOUSE_A, A, 10_000 * USD)  # others lose at A later
     deliver_all(env, 24)
     assert env.balance(INSURANCE, A) == FUND
@@ -102,13 +100,12 @@ def test_insurance_pays_the_net_loss_over_all_venues(won: int) -> None:
     assert wealth(env, HOUSE_B) == 2_000 * USD
 
 
-@pytest.mark.parametrize(("rule_set", "covered"), [(2, 0), (3, 1_900)])
-def test_from_rule_set_3_on_credit_that_a_flow_reserves_postpones_no_cover(rule_set, covered):
-    env = ClearingEnv(rule_set=rule_set)
+def test_from_rule_set_3_on_credit_that_a_flow_reserves_postpones_no_cover():
+    env = ClearingEnv()
     env.deposit(ALICE, A, 100 * USD)
     env.deposit(INSURANCE, A, FUND)
     env.chains[B].log("Perps", "Promised(bytes32,uint256)", [ALICE], ["uint256"], 1)
     env.chains[B].set_position(ALICE, ETH, UNIT, -4_000 * USD)
     assert env.close(ALICE) == -2_000 * USD
     deliver_all(env, 24)
-    assert FUND - env.balance(INSURANCE, A) == covered * USD
+    assert FUND - env.balance(INSURANCE, A) == 1_900 * USD

@@ -3,7 +3,6 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.lenders import BAD_DEBT_WAIT_S
 from keeper.snapshot.clearing.pool_credit import LIFETIME_S
 from tests.support.clearing_model import (
@@ -133,7 +132,7 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
 
 def test_before_rule_set_6_a_request_for_a_withdrawal_or_credit_drops_a_loan() -> None:
     """Both would be granted in one view, on the same money."""
-    env = ClearingEnv(rule_set=5)
+    env = ClearingEnv()
     for account in (LENA, LEO):
         env.deposit(account, A, 1_000 * USD)
         env.request_pool(account, lend=900 * USD)
@@ -183,7 +182,7 @@ def test_requests_wait_while_a_price_is_stale() -> None:
 def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders_under_rule_set_6(
     ether: int, waits: bool, least: int
 ) -> None:
-    env = ClearingEnv(rule_set=6)
+    env = ClearingEnv()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     env.deposit(HOUSE, A, ether * 10**15, WETH)  # thousandths: losers pay with what they have
@@ -250,9 +249,8 @@ def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
     assert total_balance(env, LENA) >= 7_000 * USD - 2
 
 
-@pytest.mark.parametrize(("rule_set", "paid"), [(3, 4_000), (NEWEST_RULE_SET, 0)])
-def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share(rule_set, paid):
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share():
+    env = ClearingEnv()
     env.deposit(INSURANCE, A, 5_000 * USD)
     for account in (LENA, LEO):
         env.deposit(account, A, 4_000 * USD)
@@ -269,9 +267,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share(ru
     assert total_balance(env, LENA) == 0
     elapse(env, 60)
     run_views(env)
-    assert total_balance(env, LENA) == paid * USD, (
-        "from rule set 4 on, the open position needs cover"
-    )
+    assert total_balance(env, LENA) == 0 * USD, "from rule set 4 on, the open position needs cover"
     env.close(ALICE)
     elapse(env, env.parameters.clearing.credit_blocks)
     run_views(env, 60)

@@ -130,25 +130,17 @@ def test_a_deposit_is_refunded_unless_the_pool_is_solvent_and_then_covered(
     assert (ALICE not in shares.lenders) == is_refunded
 
 
-@pytest.mark.parametrize(("rule_set", "least"), [(1, 10_000), (2, USD), (3, 100 * USD)])
-def test_a_deposit_has_a_minimum(scene, rule_set, least):
-    scene.rule_set = rule_set
+def test_a_deposit_has_a_minimum(scene):
+    least = 100 * USD
     scene.hold(ALICE, WORTH)
     assert can_lend(scene, least)
     assert not can_lend(scene, least - 1)
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "part", "paid"),
-    [
-        (3, 100_000, 100 * USD),
-        (3, 900_000, 900 * USD),
-        (3, 900_001, WORTH),
-        (2, 900_001, 900_001_000),
-    ],
+    ("part", "paid"), [(100_000, 100 * USD), (900_000, 900 * USD), (900_001, WORTH)]
 )
-def test_a_withdrawal_that_would_leave_less_than_100_dollars_takes_all(scene, rule_set, part, paid):
-    scene.rule_set = rule_set
+def test_a_withdrawal_that_would_leave_less_than_100_dollars_takes_all(scene, part, paid):
     scene.request_pool(BOB, part=part)
     assert serve(scene)[0] == {BOB: -paid}
 
@@ -164,21 +156,17 @@ def test_the_same_money_is_not_lent_twice_in_one_view(scene, second, is_taken):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "result", "sent", "most"),
+    ("result", "sent", "most"),
     [
-        (5, 0, 0, 1_000),
-        (5, 300, 0, 1_000),
-        (5, -300, 0, 700),
-        (4, -300, 100, 700),
-        (4, -300, 300, 700),
-        (4, -300, -50, 700),
-        (3, -300, 100, 600),  # the payment in flight counts twice
+        (0, 0, 1_000),
+        (300, 0, 1_000),
+        (-300, 0, 700),
+        (-300, 100, 700),
+        (-300, 300, 700),
+        (-300, -50, 700),
     ],
 )
-def test_an_account_lends_only_the_dollars_that_it_does_not_owe(
-    scene, rule_set, result, sent, most
-):
-    scene.rule_set = rule_set
+def test_an_account_lends_only_the_dollars_that_it_does_not_owe(scene, result, sent, most):
     scene.hold(ALICE, WORTH)
     scene.hold(ALICE, ETHER, WETH)
     scene.realise(ALICE, result * USD)
@@ -186,12 +174,8 @@ def test_an_account_lends_only_the_dollars_that_it_does_not_owe(
     assert lends_at_most(scene, most * USD)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "payable", "most"),
-    [(2, None, 900), (3, None, 700), (4, PPM, 900), (4, PPM // 2, 700)],
-)
-def test_a_gain_at_a_pool_that_cannot_pay_offsets_no_loss(scene, rule_set, payable, most):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("payable", "most"), [(None, 700), (PPM, 900), (PPM // 2, 700)])
+def test_a_gain_at_a_pool_that_cannot_pay_offsets_no_loss(scene, payable, most):
     scene.hold(ALICE, WORTH)
     scene.realise(ALICE, -300 * USD)
     scene.realise(ALICE, 200 * USD, scene.other)
@@ -219,18 +203,15 @@ def test_an_unanswered_request_for_credit_bars_a_deposit_before_rule_set_6(
     scene.credit(ALICE, 0, nonce=5)
     scene.request_credit(ALICE, limit, nonce)
     assert can_lend(scene, WORTH)
-    scene.rule_set = 5
     assert can_lend(scene, WORTH) == lends
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "requested", "ready", "lends"),
-    [(5, 0, 0, True), (5, 1, 0, False), (5, 0, NOW, False), (6, 1, 0, True), (6, 0, NOW, False)],
+    ("requested", "ready", "lends"), [(0, 0, True), (1, 0, True), (0, NOW, False)]
 )
 def test_an_exit_bars_a_deposit_as_does_an_open_withdrawal_before_rule_set_6(
-    scene, rule_set, requested, ready, lends
+    scene, requested, ready, lends
 ):
-    scene.rule_set = rule_set
     scene.hold(ALICE, WORTH)
     scene.request_release(ALICE, requested)
     scene.exit(ALICE, ready)
@@ -246,11 +227,8 @@ def test_requests_wait_until_every_chains_cut_has_passed_them(scene, lag_s):
     assert serve(scene, JOINING)[1] == JOINING
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "lag_s", "wait_s"), [(5, 0, 0), (5, 700, 700), (5, 961, 960), (4, 700, 0)]
-)
-def test_a_deposit_is_priced_later_by_the_lead_of_the_fastest_chain(scene, rule_set, lag_s, wait_s):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("lag_s", "wait_s"), [(0, 0), (700, 700), (961, 960)])
+def test_a_deposit_is_priced_later_by_the_lead_of_the_fastest_chain(scene, lag_s, wait_s):
     scene.tune_chain(finality_s=960)
     scene.cut_times[scene.here] -= lag_s
     scene.hold(ALICE, WORTH)
@@ -259,19 +237,12 @@ def test_a_deposit_is_priced_later_by_the_lead_of_the_fastest_chain(scene, rule_
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "size", "age_s", "waits"),
-    [
-        (5, UNIT, 199, True),
-        (5, UNIT, 200, False),
-        (5, UNIT, 201, False),
-        (5, 0, 199, False),
-        (4, UNIT, 199, False),
-    ],
+    ("size", "age_s", "waits"),
+    [(UNIT, 199, True), (UNIT, 200, False), (UNIT, 201, False), (0, 199, False)],
 )
 def test_a_withdrawal_from_an_exposed_pool_is_priced_a_finality_period_later(
-    scene, rule_set, size, age_s, waits
+    scene, size, age_s, waits
 ):
-    scene.rule_set = rule_set
     scene.cut_times[scene.here] -= 100
     scene.position(CAROL, size)
     scene.request_pool(BOB, part=PPM, age_s=age_s)

@@ -3,7 +3,6 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from keeper.settings.rules import NEWEST_RULE_SET
 from tests.support.clearing_model import E8, ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 from tests.unit.snapshot.clearing.test_small_amounts import run
 
@@ -14,9 +13,8 @@ def shares_of(env):
     return decode(env.snapshot.state.rules["transfer"]).pool_shares[B]
 
 
-@pytest.mark.parametrize(("rule_set", "dollars"), [(1, 105_263), (2, 100_000)])
-def test_shares_are_priced_when_the_lenders_knowledge_is_final(rule_set, dollars):
-    env = ClearingEnv(rule_set=rule_set)
+def test_shares_are_priced_when_the_lenders_knowledge_is_final():
+    env = ClearingEnv()
     for account, amount in ((HOUSE, 100_000), (ALICE, 30_000), (LENA, 100_000)):
         env.deposit(account, A, amount * USD)
     env.request_credit(ALICE, 10_500 * USD)
@@ -34,7 +32,7 @@ def test_shares_are_priced_when_the_lenders_knowledge_is_final(rule_set, dollars
     env.chains[B].elapse(790)
     run(env, 30)
     shares = shares_of(env)
-    assert abs(200_000 * shares.lenders[LENA].shares // shares.total - dollars) <= 1
+    assert abs(200_000 * shares.lenders[LENA].shares // shares.total - 100_000) <= 1
 
 
 def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
@@ -50,13 +48,11 @@ def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
     assert env.balance(LENA, A) >= 1_000 * USD - 1
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "cents", "joining"), [(2, 60, 0), (2, 100, USD), (NEWEST_RULE_SET, 100, 0)]
-)
-def test_a_dust_account_cannot_lend(rule_set, cents, joining):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize("cents", [60, 100])
+def test_a_dust_account_cannot_lend(cents):
+    env = ClearingEnv()
     for chain in (A, B):
         env.deposit(LENA, chain, cents * USD // 100)
     env.request_pool(LENA, lend=USD)
     run(env, 4)
-    assert shares_of(env).unpriced_deposits(LENA) == joining
+    assert shares_of(env).unpriced_deposits(LENA) == 0

@@ -8,7 +8,6 @@ from keeper.contracts.records import ledger
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled
 from keeper.contracts.records.vault import queued_leaves
 from keeper.margin.cover import CHARGE_AFTER_S
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing import transfer
 from tests.support.clearing_model import (
     ETH,
@@ -69,7 +68,7 @@ def test_a_write_off_reads_no_other_account_at_another_venue(monkeypatch):
 
 @pytest.mark.parametrize(("gain", "shared"), [(10_000, 20_000), (1_000, 4_000)])
 def test_under_rule_set_3_profits_bear_all_bad_debts_in_one_pass(monkeypatch, gain, shared):
-    env, winners = crashed(rule_set=3), {trader(100): 1, trader(101): 3}
+    env, winners = crashed(), {trader(100): 1, trader(101): 3}
     for winner, weight in winners.items():
         env.chains[B].set_position(winner, ETH, -UNIT, (2_000 + weight * gain) * USD)
     monkeypatch.setattr(transfer, "unsettled", read := Mock(wraps=unsettled))
@@ -80,17 +79,15 @@ def test_under_rule_set_3_profits_bear_all_bad_debts_in_one_pass(monkeypatch, ga
     assert sum(len(call.args) == 3 for call in read.call_args_list) == 1  # a read of all accounts
 
 
-@pytest.mark.parametrize("rule_set", [3, NEWEST_RULE_SET])
-def test_a_pool_that_holds_too_little_pays_equal_parts_over_several_nettings(monkeypatch, rule_set):
+def test_a_pool_that_holds_too_little_pays_equal_parts_over_several_nettings(monkeypatch):
     monkeypatch.setattr(transfer, "MAX_PER_VIEW", 4)
-    env, winners = ClearingEnv(rule_set=rule_set), [trader(number) for number in range(10)]
+    env, winners = ClearingEnv(), [trader(number) for number in range(10)]
     env.deposit(HOUSE, B, 50_000 * USD)
     for winner in winners:
         env.chains[B].add_realised(winner, 10_000 * USD)
         env.chains[B].add_realised(HOUSE, -10_000 * USD)
-    if rule_set > 3:  # an insolvent pool pays once its shortfall is final
-        after_netting(env)
-        env.pause(CHARGE_AFTER_S)
+    after_netting(env)
+    env.pause(CHARGE_AFTER_S)
     for _ in range(5):
         after_netting(env)
     paid = [(fields(one)[1], fields(one)[3]) for one in env.sealed if one.kind == "Transfer"]

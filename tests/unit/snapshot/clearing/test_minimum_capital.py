@@ -7,7 +7,6 @@ import pytest
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.pool_value import pool_holdings
 from keeper.snapshot.clearing.release import SMALL_SAMPLE, SMALL_SLOTS
@@ -34,9 +33,9 @@ def add_small(env, count):
     return accounts
 
 
-@pytest.mark.parametrize(("rule_set", "dollars", "granted"), [(2, 1, 1), (3, 99, 0), (3, 105, 1)])
-def test_a_credit_or_a_position_needs_the_minimum(rule_set, dollars, granted):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("dollars", "granted"), [(99, 0), (105, 1)])
+def test_a_credit_or_a_position_needs_the_minimum(dollars, granted):
+    env = ClearingEnv()
     env.deposit(ALICE, A, dollars * USD)
     env.request_credit(ALICE, USD // 10)
     env.deposit(BOB, A, (dollars + 200) * USD)
@@ -48,11 +47,10 @@ def test_a_credit_or_a_position_needs_the_minimum(rule_set, dollars, granted):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "lent", "part", "stays"),
-    [(2, 2, 999_999, 1), (3, 99, 0, 0), (3, 100, 0, 1), (3, 202, 500_000, 1), (3, 198, 500_000, 0)],
+    ("lent", "part", "stays"), [(99, 0, 0), (100, 0, 1), (202, 500_000, 1), (198, 500_000, 0)]
 )
-def test_a_lender_keeps_the_minimum_or_gets_everything_back(rule_set, lent, part, stays):
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_lender_keeps_the_minimum_or_gets_everything_back(lent, part, stays):
+    env = ClearingEnv()
     env.deposit(HOUSE, A, 100_000 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.deposit(ALICE, A, lent * USD)
@@ -64,12 +62,12 @@ def test_a_lender_keeps_the_minimum_or_gets_everything_back(rule_set, lent, part
     assert stays or lent * USD - 1 <= env.balance(ALICE, A) <= lent * USD
 
 
-@pytest.mark.parametrize(("rule_set", "size", "paid"), [(2, 0, 0), (3, 1, 0), (3, 0, USD // 10)])
-def test_only_the_last_loss_is_collected_below_the_vaults_minimum(rule_set, size, paid):
+@pytest.mark.parametrize(("size", "paid"), [(1, 0), (0, USD // 10)])
+def test_only_the_last_loss_is_collected_below_the_vaults_minimum(size, paid):
     base = Parameters.devnet([A, B])
     chains = tuple(replace(chain, transfer_minimum=USD) for chain in base.margin.chains)
     parameters = replace(base, margin=replace(base.margin, chains=chains))
-    env = ClearingEnv(rule_set=rule_set, parameters=parameters)
+    env = ClearingEnv(parameters=parameters)
     env.deposit(ALICE, A, 200 * USD)
     env.chains[B].set_position(ALICE, ETH, size, -20 * size)
     env.chains[B].add_realised(ALICE, -USD // 10)
@@ -77,9 +75,9 @@ def test_only_the_last_loss_is_collected_below_the_vaults_minimum(rule_set, size
     assert env.balance(HOUSE, A) == paid
 
 
-@pytest.mark.parametrize(("rule_set", "extra", "omitted"), [(2, 1, 0), (3, 0, 0), (3, 1, 1)])
-def test_many_small_accounts_are_omitted_until_they_hold_more(rule_set, extra, omitted):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("extra", "omitted"), [(0, 0), (1, 1)])
+def test_many_small_accounts_are_omitted_until_they_hold_more(extra, omitted):
+    env = ClearingEnv()
     env.deposit(ALICE, A, 50 * USD)
     small = add_small(env, MAX_SMALL + extra)
     assert set(env.snapshot.legs) == ({ALICE} if omitted else {ALICE, *small})
@@ -126,13 +124,10 @@ def test_omitted_accounts_leave_release_slots_to_the_others():
     assert [fields(decision)[0] for decision in env.view().decisions] == [ALICE]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "loss", "debts"),
-    [(2, 1, (501, 501)), (3, 1, (1, 500)), (3, -100, (0, 400)), (4, -100, (0, 500))],
-)
-def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(rule_set, loss, debts):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("loss", "debts"), [(1, (1, 500)), (-100, (0, 500))])
+def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(loss, debts):
+    env = ClearingEnv()
     for chain, dollars in ((A, loss), (B, 500)):
         env.chains[chain].set_position(ALICE, ETH, UNIT, -(2_000 + dollars) * USD)
-    pools = pool_holdings(env.network, env.parameters, env.view().book, rules=rules_of(rule_set))
+    pools = pool_holdings(env.network, env.parameters, env.view().book)
     assert (pools[A].bad_debt / USD, pools[B].bad_debt / USD) == debts

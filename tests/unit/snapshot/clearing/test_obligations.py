@@ -12,7 +12,6 @@ from keeper.margin.book import Book
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing import conservation, exit_challenge, transfer
 from keeper.snapshot.clearing.outstanding import worst_requirement
 from keeper.snapshot.clearing.pool_value import deficits
@@ -38,27 +37,22 @@ ALICE, VENUE = trader(1), b"\x07" * 20
 @pytest.mark.parametrize(("limit", "size", "owes"), [(0, 0, False), (USD, 0, True), (0, -1, True)])
 def test_an_exit_is_challenged_for_a_credit_or_a_position_but_not_for_collateral(limit, size, owes):
     legs = Leg(B, VENUE, USDC, LegKind.COLLATERAL, USD), Leg(B, VENUE, ETH, LegKind.PERP, size)
-    context = SimpleNamespace(
-        rules=rules_of(3), legs={ALICE: legs}, parameters=Parameters.devnet((A, B))
-    )
+    context = SimpleNamespace(legs={ALICE: legs}, parameters=Parameters.devnet((A, B)))
     assert exit_challenge._has_obligations(context, ALICE, {(B, VENUE): limit}) is owes
 
 
-@pytest.mark.parametrize(("rule_set", "share"), [(1, 50), (2, 100)])
-def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(
-    monkeypatch, rule_set, share
-):
+def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(monkeypatch):
     monkeypatch.setattr(transfer, "paying_value", lambda dollars: dollars * USD)
     clearing = SimpleNamespace(
         balances=SimpleNamespace(spendable=lambda *_: [100]),
         pool=b"pool",
         spec=SimpleNamespace(id=B),
-        context=SimpleNamespace(rules=rules_of(rule_set), pool_pays=lambda _: True),
+        context=SimpleNamespace(pool_pays=lambda _: True),
     )
     shares = transfer.VenueClearing._payouts(
         clearing, b"venue", {ALICE: 200 * USD, bytes(32): 200 * USD}
     )
-    assert shares[ALICE] == share * USD
+    assert shares[ALICE] == 100 * USD
 
 
 def worst(limit, leg_cost=0):
@@ -85,9 +79,9 @@ def test_queued_payments_are_summed_by_asset_without_unknown_tokens():
     assert conservation.clearing_sums(env.network, tables, {}).queued == {USDC: 12}
 
 
-def with_expired_credits(rule_set, sizes, **options):
+def with_expired_credits(sizes, **options):
     """Return a model in which Alice has 1,000 dollars, and positions whose credits have expired."""
-    env = ClearingEnv(rule_set=rule_set, **options)
+    env = ClearingEnv(**options)
     env.deposit(ALICE, A, 1_000 * USD)
     for chain in sizes:
         env.request_credit(ALICE, 440 * USD // len(sizes), chain)
@@ -100,9 +94,9 @@ def with_expired_credits(rule_set, sizes, **options):
     return env
 
 
-@pytest.mark.parametrize(("rule_set", "withdrawn"), [(2, 950), (3, 600)])
-def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge(rule_set, withdrawn):
-    env = with_expired_credits(rule_set, {A: 2, B: -2})
+def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge():
+    withdrawn = 600
+    env = with_expired_credits({A: 2, B: -2})
     free = account_of(env.view(), ALICE)["free_collateral_uusd"]
     assert withdrawn * USD <= free < (withdrawn + 200) * USD
     for dollars in (950, 600):
@@ -112,31 +106,29 @@ def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge(r
                 env.bring(decision)
     assert env.balance(ALICE, A) == (1_000 - withdrawn) * USD
     env.close(ALICE, chain=B)
-    assert env.view().margins[ALICE].healthy is (rule_set == 3)
+    assert not env.view().margins[ALICE].healthy
 
 
-@pytest.mark.parametrize(("rule_set", "granted"), [(2, [A, B]), (3, [A])])
-def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position(rule_set, granted):
-    env = with_expired_credits(rule_set, {A: 4}, network=FOURTH_NETWORK)
+def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position():
+    env = with_expired_credits({A: 4}, network=FOURTH_NETWORK)
     for chain, limit in {A: 0, B: 440 * USD}.items():
         env.request_credit(ALICE, limit, chain)
         env.view()
     in_flight = [d for d in env.snapshot.state.outstanding if d.fields[0] == ALICE]
-    assert [decision.chain for decision in in_flight] == granted
+    assert [decision.chain for decision in in_flight] == [A]
 
 
-@pytest.mark.parametrize(("rule_set", "counted"), [(3, 1_000), (4, 500)])
-def test_from_rule_set_4_on_a_granted_withdrawal_lowers_the_health_at_once(rule_set, counted):
-    env = with_expired_credits(rule_set, {B: 2})
+def test_from_rule_set_4_on_a_granted_withdrawal_lowers_the_health_at_once():
+    env = with_expired_credits({B: 2})
     env.request_withdraw(ALICE, A, 500 * USD)
     (release,) = (one for one in env.view().decisions if one.kind == "Release")
-    assert env.view().margins[ALICE].equity == pytest.approx(counted * USD, rel=0.01)
+    assert env.view().margins[ALICE].equity == pytest.approx(500 * USD, rel=0.01)
     env.bring(release)
     assert env.view().margins[ALICE].equity == pytest.approx(500 * USD, rel=0.01)
 
 
 def test_insurance_pays_no_debt_that_an_undelivered_withdrawal_covers():
-    env = with_expired_credits(4, {B: 2})
+    env = with_expired_credits({B: 2})
     insurance = system_account(env.network, SystemAccount.INSURANCE)
     env.deposit(insurance, A, 1_000 * USD)
     env.request_withdraw(ALICE, A, 500 * USD)
@@ -149,13 +141,12 @@ def test_insurance_pays_no_debt_that_an_undelivered_withdrawal_covers():
     assert (env.balance(ALICE, A), env.balance(insurance, A)) == (500 * USD, 1_000 * USD)
 
 
-@pytest.mark.parametrize(("rule_set", "is_short"), [(3, True), (4, False)])
-def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit(rule_set, is_short):
+def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit():
     env, weth = ClearingEnv(), symbol("WETH")
     marks = Marks(dict.fromkeys((ETH, weth), 2_000 * 10**8), {}, env.parameters.margin, {B: 0})
     held = Leg(B, VENUE, weth, LegKind.COLLATERAL, 10**18)  # it pays $1,900
     book = Book(marks, {ALICE: (Leg(B, VENUE, ETH, LegKind.PERP, 0, -1_900 * USD), held)})
-    assert bool(deficits(env.network, env.parameters, book, rules_of(rule_set))[ALICE]) is is_short
+    assert not deficits(env.network, env.parameters, book, rules_of(rule_set))[ALICE]
 
 
 def test_a_pools_credit_counts_a_debtors_ether_as_transfers_take_it():

@@ -8,8 +8,8 @@ from keeper.snapshot.clearing.outstanding import free_collateral
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
 
 
-def free_dollars(rule_set, gain, chain, limit):
-    env, account = ClearingEnv(rule_set=rule_set), trader(1)
+def free_dollars(gain, chain, limit):
+    env, account = ClearingEnv(), trader(1)
     env.deposit(HOUSE, B, 100_000 * USD)
     env.deposit(account, A, 10_000 * USD)
     env.chains[B].set_position(account, ETH, 5 * UNIT, (gain - 10_000) * USD)
@@ -21,25 +21,18 @@ def free_dollars(rule_set, gain, chain, limit):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "gain", "chain", "limit", "counted"),
-    [
-        (4, 1_000, B, 600, 900),
-        (5, 1_000, B, 600, 0),
-        (5, 1_000, B, 0, 900),
-        (5, 1_000, A, 600, 900),
-        (5, -1_000, B, 600, -1_000),
-    ],
+    ("gain", "chain", "limit", "counted"),
+    [(1_000, B, 600, 0), (1_000, B, 0, 900), (1_000, A, 600, 900), (-1_000, B, 600, -1_000)],
 )
-def test_a_gain_is_not_free_while_its_venue_has_a_credit(rule_set, gain, chain, limit, counted):
-    without = free_dollars(rule_set, 0, chain, limit)
-    assert free_dollars(rule_set, gain, chain, limit) - without == counted
+def test_a_gain_is_not_free_while_its_venue_has_a_credit(gain, chain, limit, counted):
+    without = free_dollars(0, chain, limit)
+    assert free_dollars(gain, chain, limit) - without == counted
 
 
-@pytest.mark.parametrize(("rule_set", "is_granted"), [(4, True), (5, False)])
-def test_a_gain_does_not_secure_a_credit_at_its_own_venue(rule_set, is_granted):
-    env, account = ClearingEnv(rule_set=rule_set), trader(1)
+def test_a_gain_does_not_secure_a_credit_at_its_own_venue():
+    env, account = ClearingEnv(), trader(1)
     env.deposit(HOUSE, B, 100_000 * USD)
     env.deposit(account, A, 1_000 * USD)
     env.chains[B].set_position(account, ETH, 5 * UNIT, -1_000 * USD)  # a gain of $9,000
     env.request_credit(account, 2_000 * USD)
-    assert ("Credit" in [decision.kind for decision in env.view().decisions]) == is_granted
+    assert "Credit" not in [decision.kind for decision in env.view().decisions]

@@ -56,13 +56,11 @@ def test_a_release_lowers_the_opening_balance_in_proportion(left, released, now,
 @pytest.mark.parametrize("without", ["bind", "guard", "limit", "successor", "rule"])
 def test_a_release_that_no_contract_limits_still_trips_the_breaker(without):
     scene = limited(without)
-    scene.rule_set = 5 if without == "rule" else scene.rule_set
     assert after(scene, 1_000, 500, scene.send_release(ALICE, 500 * K)) == (1_000, True)
 
 
-@pytest.mark.parametrize(("rule_set", "trips"), [(5, True), (6, False)])
-def test_a_granted_withdrawal_of_a_whole_vault_trips_no_breaker(rule_set, trips):
-    env = ClearingEnv(rule_set=rule_set, rules=(*ClearingEnv.rules, BreakerRule()))
+def test_a_granted_withdrawal_of_a_whole_vault_trips_no_breaker():
+    env = ClearingEnv(rules=(*ClearingEnv.rules, BreakerRule()))
     env.chains[B].table = limited().chains[B].table
     env.deposit(ALICE, B, 1_000 * K)
     env.view()
@@ -72,7 +70,7 @@ def test_a_granted_withdrawal_of_a_whole_vault_trips_no_breaker(rule_set, trips)
             if decision.kind == "Release":
                 env.bring(decision)
     assert env.balance(ALICE, B) == 0
-    assert bool(decode(env.snapshot.state.rules["breakers"]).board) == trips
+    assert not decode(env.snapshot.state.rules["breakers"]).board
 
 
 def test_a_release_on_another_chain_excuses_nothing():

@@ -52,42 +52,30 @@ def free(scene, *limits):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "coins", "limits", "needed"),
+    ("coins", "limits", "needed"),
     [
-        (5, 0, (), 0),
-        (5, 0, (0,), 0),
-        (5, 0, (1,), 100),
-        (2, 0, (1,), 1),
-        (5, 0, (300, 200), 500),
-        (2, 0, (0, 200), 200),
-        (5, 4, (300,), 400),
-        (5, 4, (500,), 500),
-        (5, 4, (300, 200), 600),
-        (3, 4, (0, 200), 600),
-        (2, 4, (0, 200), 400),
+        (0, (), 0),
+        (0, (0,), 0),
+        (0, (1,), 100),
+        (0, (300, 200), 500),
+        (0, (0, 200), 200),
+        (4, (300,), 400),
+        (4, (500,), 500),
+        (4, (300, 200), 600),
+        (4, (0, 200), 600),
     ],
 )
-def test_each_venue_needs_the_larger_of_its_limit_and_its_positions(
-    scene, rule_set, coins, limits, needed
-):
-    scene.rule_set = rule_set
+def test_each_venue_needs_the_larger_of_its_limit_and_its_positions(scene, coins, limits, needed):
     scene.hold(ALICE, 1_000 * USD)
     scene.position(ALICE, coins * UNIT)
     assert free(scene, *(limit * USD for limit in limits)) == (1_000 - needed) * USD
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "long", "short", "needed"),
-    [
-        (2, 3 * UNIT, 2 * UNIT, 128),
-        (3, 3 * UNIT, 2 * UNIT, 300),
-        (3, 2 * UNIT, 4 * UNIT, 400),
-        (3, 1, 4 * UNIT, 400),
-        (3, 1, 0, 100),
-    ],
+    ("long", "short", "needed"),
+    [(3 * UNIT, 2 * UNIT, 300), (2 * UNIT, 4 * UNIT, 400), (1, 4 * UNIT, 400), (1, 0, 100)],
 )
-def test_a_hedge_needs_the_margin_of_its_larger_side(scene, rule_set, long, short, needed):
-    scene.rule_set = rule_set  # rule set 2 takes 5 % of the net value and 0.7 % of the hedged one
+def test_a_hedge_needs_the_margin_of_its_larger_side(scene, long, short, needed):
     scene.hold(ALICE, 1_000 * USD)
     scene.position(ALICE, long)
     scene.position(ALICE, -short, chain=scene.other)
@@ -111,23 +99,16 @@ def test_the_highest_ratio_applies_to_the_credits_of_all_venues(scene):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "gain", "limit", "left"),
-    [(5, 100, 300, 700), (4, 100, 300, 790), (5, -100, 300, 600), (5, 100, 0, 990)],
+    ("gain", "limit", "left"), [(100, 300, 700), (-100, 300, 600), (100, 0, 990)]
 )
-def test_an_open_gain_does_not_secure_a_credit_at_its_own_venue(scene, rule_set, gain, limit, left):
-    scene.rule_set = rule_set
+def test_an_open_gain_does_not_secure_a_credit_at_its_own_venue(scene, gain, limit, left):
     scene.hold(ALICE, 1_000 * USD)
     scene.position(ALICE, UNIT, gain * USD)
     assert free(scene, limit * USD) == left * USD
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "limit", "left"), [(5, 0, 1_799), (4, 100, 1_499), (5, 100, 1_329)]
-)
-def test_volatile_collateral_takes_its_latency_haircut_again_for_a_credit(
-    scene, rule_set, limit, left
-):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("limit", "left"), [(0, 1_799), (100, 1_329)])
+def test_volatile_collateral_takes_its_latency_haircut_again_for_a_credit(scene, limit, left):
     scene.tune(
         "margin",
         underlyings=tuple(replace(row, jump_ppm=(100_000,) * 6) for row in FLAT.margin.underlyings),
@@ -145,11 +126,8 @@ def test_nothing_is_free_without_prices(scene, size, limit):
     assert free(scene, limit, USD) is None
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "quote", "after"), [(2, -70, -70), (2, -50, -61), (3, -50, -64)]
-)
-def test_a_gain_includes_funding_from_rule_set_3_on(scene, rule_set, quote, after):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("quote", "after"), [(-70, -70), (-50, -64)])
+def test_a_gain_includes_funding_from_rule_set_3_on(scene, quote, after):
     scene.price(ETH, 2_050 * E8)
     context = scene.context()
     leg = Leg(
@@ -159,20 +137,12 @@ def test_a_gain_includes_funding_from_rule_set_3_on(scene, rule_set, quote, afte
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "granted", "promised", "coming", "limit"),
-    [
-        (5, 0, 0, 0, 0),
-        (5, 30, 0, 20, 30),
-        (5, 30, 0, 40, 40),
-        (3, 30, 50, 0, 50),
-        (4, 30, 50, 0, 153),
-        (4, 200, 50, 0, 200),
-    ],
+    ("granted", "promised", "coming", "limit"),
+    [(0, 0, 0, 0), (30, 0, 20, 30), (30, 0, 40, 40), (30, 50, 0, 153), (200, 50, 0, 200)],
 )
 def test_the_largest_of_the_granted_promised_and_coming_credit_is_active(
-    scene, rule_set, granted, promised, coming, limit
+    scene, granted, promised, coming, limit
 ):
-    scene.rule_set = rule_set
     scene.add_bitcoin()
     scene.price(ETH, 2_050 * E8)
     scene.position(ALICE, -100)  # 5 % are 102.5 µUSD, to which a flow's promise adds
@@ -201,13 +171,13 @@ def test_an_accounts_releases_and_rebates_are_deducted_once(scene, held, left):
     assert [leg.size for leg in legs] == [left, 9]
 
 
-@pytest.mark.parametrize(("rule_set", "fee"), [(1, 0), (2, 59_600)])
-def test_each_bitcoin_payment_in_flight_reserves_a_fee(scene, rule_set, fee):
-    scene.rule_set = rule_set
+def test_each_bitcoin_payment_in_flight_reserves_a_fee(scene):
     scene.add_bitcoin()
     for amount in (100_000, 300_000):
         scene.send_release(ALICE, amount, WBTC, BITCOIN)
-    assert list(reserved_tokens(scene.context(), scene.outstanding).values()) == [400_000 + 2 * fee]
+    assert list(reserved_tokens(scene.context(), scene.outstanding).values()) == [
+        400_000 + 2 * 59_600
+    ]
 
 
 @pytest.mark.parametrize(

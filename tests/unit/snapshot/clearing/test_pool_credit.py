@@ -132,11 +132,11 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
     assert [decision.limit for decision in active] == [0, less_reserve(1_000 * USD)]
 
 
-@pytest.mark.parametrize(("rule_set", "slots", "limits"), [(2, 1, [0]), (2, 0, []), (1, 1, [])])
+@pytest.mark.parametrize(("slots", "limits"), [(1, [0]), (0, [])])
 def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
-    monkeypatch, rule_set, slots, limits
+    monkeypatch, slots, limits
 ) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv()
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)

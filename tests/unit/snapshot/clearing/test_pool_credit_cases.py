@@ -107,20 +107,11 @@ def test_only_a_venue_without_heartbeats_gets_a_fifth_credit_in_flight(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "nonce", "size", "expected"),
-    [
-        (2, 1, UNIT, [0]),
-        (2, 0, UNIT, []),
-        (2, 1, 0, []),
-        (1, 1, UNIT, []),
-        (2, MAX_NONCE, UNIT, []),
-    ],
+    ("nonce", "size", "expected"),
+    [(1, UNIT, [0]), (0, UNIT, []), (1, 0, []), (MAX_NONCE, UNIT, [])],
 )
 @pytest.mark.parametrize("is_priced", [True, False])
-def test_a_credit_of_0_is_renewed_while_positions_are_open(
-    scene, rule_set, nonce, size, expected, is_priced
-):
-    scene.rule_set = rule_set
+def test_a_credit_of_0_is_renewed_while_positions_are_open(scene, nonce, size, expected, is_priced):
     scene.credit(scene.pool, 0, nonce)
     scene.position(ALICE, size)
     if not is_priced:
@@ -138,16 +129,13 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit_and_the_other_is_served(s
     assert pool_room(scene.context(), scene.spec) == PoolRoom(0, 0, 1)
 
 
-@pytest.mark.parametrize(("rule_set", "expected"), [(1, []), (2, [0])])
-def test_a_break_of_finality_takes_even_the_smallest_credit(scene, rule_set, expected):
-    scene.rule_set = rule_set
+def test_a_break_of_finality_takes_even_the_smallest_credit(scene):
     scene.credit(scene.pool, 1, left_s=3_000)
-    assert [
-        fields_of(credit, CreditFields).limit for credit in zero_credits(scene.context())
-    ] == expected
+    assert [fields_of(credit, CreditFields).limit for credit in zero_credits(scene.context())] == [
+        0
+    ]
 
 
-@pytest.mark.parametrize("rule_set", [4, 5])
 @pytest.mark.parametrize(
     ("stale", "leaving", "free"),
     [
@@ -159,9 +147,8 @@ def test_a_break_of_finality_takes_even_the_smallest_credit(scene, rule_set, exp
     ],
 )
 def test_stale_tokens_leaving_shares_and_three_times_a_stale_position_secure_nothing(
-    scene, rule_set, stale, leaving, free
+    scene, stale, leaving, free
 ):
-    scene.rule_set = rule_set
     scene.hold(scene.pool, 20_000 * USD)
     scene.hold(scene.pool, ETHER, WETH)
     scene.position(ALICE, UNIT)
@@ -175,19 +162,16 @@ def test_stale_tokens_leaving_shares_and_three_times_a_stale_position_secure_not
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "left_s", "size", "loss", "paid"),
+    ("left_s", "size", "loss", "paid"),
     [
-        (5, -1, 0, 0, 5_000 * USD),
-        (5, 0, 0, 0, 4_300 * USD),  # the credit of $700 is still in force
-        (5, 0, UNIT, 0, 4_000 * USD),  # a gap of 50 % costs $1,000
-        (3, 0, UNIT, 0, 4_300 * USD),
-        (4, -1, 0, USD, 5_000 * USD),  # the pool has no tokens for the loss yet
-        (4, -1, 0, USD - 1, 5_001 * USD - 1),
-        (3, -1, 0, USD, 5_001 * USD),
+        (-1, 0, 0, 5_000 * USD),
+        (0, 0, 0, 4_300 * USD),  # the credit of $700 is still in force
+        (0, UNIT, 0, 4_000 * USD),  # a gap of 50 % costs $1,000
+        (-1, 0, USD, 5_000 * USD),  # the pool has no tokens for the loss yet
+        (-1, 0, USD - 1, 5_001 * USD - 1),
     ],
 )
-def test_the_last_lender_leaves_what_the_pool_needs(scene, rule_set, left_s, size, loss, paid):
-    scene.rule_set = rule_set
+def test_the_last_lender_leaves_what_the_pool_needs(scene, left_s, size, loss, paid):
     scene.hold(scene.pool, 5_000 * USD)
     scene.credit(scene.pool, 700 * USD, left_s=left_s)
     scene.hold(ALICE, 1_000 * USD)
@@ -198,22 +182,17 @@ def test_the_last_lender_leaves_what_the_pool_needs(scene, rule_set, left_s, siz
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "leaving", "overdue", "in_doubt", "reserved", "capacity"),
+    ("leaving", "overdue", "in_doubt", "capacity"),
     [
-        (5, 0, 0, False, 3_000, 4_500),
-        (5, 200, 0, True, 3_000, 3_600),
-        (5, 200, 500_000, False, 3_000, 1_800),
-        (5, 1_000, 0, False, 3_000, 0),
-        (4, 0, 0, False, 1_000, 4_500),
-        (4, 200, 0, False, 3_500, 3_600),
-        (4, 200, 0, True, 1_000, 3_600),
-        (4, 0, 1, False, 1_000, 0),
+        (0, 0, False, 4_500),
+        (200, 0, True, 3_600),
+        (200, 500_000, False, 1_800),
+        (1_000, 0, False, 0),
     ],
 )
 def test_open_losses_and_waiting_lenders_raise_the_use_of_a_pool(
-    scene, rule_set, leaving, overdue, in_doubt, reserved, capacity
+    scene, leaving, overdue, in_doubt, capacity
 ):
-    scene.rule_set = rule_set
     scene.hold(scene.pool, 1_500 * USD)
     scene.hold(ALICE, 9_000 * USD)
     scene.position(ALICE, UNIT, -3_000 * USD)
@@ -222,7 +201,7 @@ def test_open_losses_and_waiting_lenders_raise_the_use_of_a_pool(
     scene.restrict(RestrictedAction.WITHDRAW)
     lend(scene, leaving, (PoolRequest(NOW - 4_000, BOB, 0, 0, overdue),))
     index = serve(scene)[1].borrowing[scene.here]
-    assert (index.reserved, index.capacity) == (reserved * USD, capacity * USD)
+    assert (index.reserved, index.capacity) == (3_000 * USD, capacity * USD)
 
 
 @pytest.mark.parametrize(
@@ -268,12 +247,10 @@ def test_a_pools_credit_counts_until_its_last_second(scene, left_s, granted):
     assert pool_room(scene.context(), scene.spec).granted == granted
 
 
-@pytest.mark.parametrize(("rule_set", "free"), [(4, 800), (5, 600)])
-def test_a_committed_withdrawal_secures_no_credit_from_rule_set_5_on(scene, rule_set, free):
-    scene.rule_set = rule_set
+def test_a_committed_withdrawal_secures_no_credit_from_rule_set_5_on(scene):
     scene.hold(scene.pool, 1_000)
     lend(scene, 200, (PoolRequest(NOW, BOB, 0, 0, 250_000),))  # a quarter of the other 800
-    assert pool_room(scene.context(), scene.spec).free == free
+    assert pool_room(scene.context(), scene.spec).free == 600
 
 
 @pytest.mark.parametrize(("version", "count"), [(0, 0), (4, 1)])

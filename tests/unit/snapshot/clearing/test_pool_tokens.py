@@ -63,9 +63,9 @@ def large_haircut():
     return replace(base, margin=replace(base.margin, assets=tuple(assets)))
 
 
-def lent_pool(rule_set, coins, **options):
+def lent_pool(coins, **options):
     """Lena has two thirds of a pool of 30,000 USDC and some WETH, and Leo has the rest."""
-    env = ClearingEnv(rule_set=rule_set, parameters=large_haircut(), **options)
+    env = ClearingEnv(parameters=large_haircut(), **options)
     for lender, amount in ((LENA, 20_000 * USD), (LEO, 10_000 * USD)):
         env.deposit(lender, A, amount)
         env.request_pool(lender, lend=amount)
@@ -75,17 +75,16 @@ def lent_pool(rule_set, coins, **options):
     return env
 
 
-@pytest.mark.parametrize(("rule_set", "dollars", "coins"), [(5, 28_000, 0), (6, 20_000, 4)])
-def test_the_first_lender_to_leave_takes_its_share_of_each_token(rule_set, dollars, coins):
-    env = lent_pool(rule_set, 6 * COIN)
+def test_the_first_lender_to_leave_takes_its_share_of_each_token():
+    env = lent_pool(6 * COIN)
     env.request_pool(LENA, part=ALL)
     run_views(env, 30)
-    assert env.balance(LENA, A) / USD == pytest.approx(dollars, abs=0.1)
-    assert env.balance(LENA, A, WETH) / COIN == pytest.approx(coins, abs=1e-4)
+    assert env.balance(LENA, A) / USD == pytest.approx(20_000, abs=0.1)
+    assert env.balance(LENA, A, WETH) / COIN == pytest.approx(4, abs=1e-4)
 
 
 def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool():
-    env = lent_pool(6, 6 * COIN)
+    env = lent_pool(6 * COIN)
     for lender in (LENA, LEO):
         env.request_pool(lender, part=ALL)
     run_views(env, 40)
@@ -94,16 +93,15 @@ def test_lenders_who_leave_together_get_the_same_mix_and_empty_the_pool():
 
 
 def test_a_little_weth_in_the_pool_causes_no_second_payment_and_no_warning():
-    env = lent_pool(6, COIN // 100)
+    env = lent_pool(COIN // 100)
     assert warnings(env, LENA) == []
     env.request_pool(LENA, part=ALL)
     run_views(env, 30)
     assert (env.balance(LENA, A) // USD, env.balance(LENA, A, WETH)) == (20_013, 0)
 
 
-@pytest.mark.parametrize("rule_set", [5, 6])
-def test_a_lender_is_told_its_part_of_the_pools_weth(rule_set):
-    env = lent_pool(rule_set, 6 * COIN)
+def test_a_lender_is_told_its_part_of_the_pools_weth():
+    env = lent_pool(6 * COIN)
     (text,) = warnings(env, LEO)
     assert "$3,999.99" in text
     assert "WETH" in text
@@ -122,9 +120,9 @@ def test_a_lender_is_told_if_no_keeper_lists_the_tokens_of_a_pool_that_can_hold_
     )
 
 
-def short_against_weth(rule_set=6):
+def short_against_weth():
     """Alice is short $20,000 against a pool of $100,000 in WETH, whose haircut is 25 %."""
-    env = ClearingEnv(rule_set=rule_set, parameters=large_haircut())
+    env = ClearingEnv(parameters=large_haircut())
     env.deposit(HOUSE, A, 50 * COIN, WETH)
     env.deposit(ALICE, A, 3_000 * USD)
     env.request_credit(ALICE, 1_000 * USD)
@@ -134,9 +132,9 @@ def short_against_weth(rule_set=6):
     return env
 
 
-@pytest.mark.parametrize(("rule_set", "limit"), [(5, 90_000), (6, 45_000)])
-def test_the_pools_limit_is_what_it_has_after_the_price_gap(rule_set, limit):
-    env = short_against_weth(rule_set)
+def test_the_pools_limit_is_what_it_has_after_the_price_gap():
+    limit = 45_000
+    env = short_against_weth()
     assert last_credit(env, HOUSE) == limit * USD
     assert decode(env.snapshot.state.rules["transfer"]).borrowing[B].capacity == pytest.approx(
         limit * USD, rel=1e-4
@@ -144,8 +142,8 @@ def test_the_pools_limit_is_what_it_has_after_the_price_gap(rule_set, limit):
 
 
 def test_the_pools_weth_raises_its_requirement_against_shorts_only():
-    def requirements(rule_set):
-        env = short_against_weth(rule_set)
+    def requirements():
+        env = short_against_weth()
         short = covers_in(env.snapshot.state.rules)[B].requirement
         env.close(ALICE)
         env.increase(ALICE, 10 * UNIT)
@@ -157,7 +155,7 @@ def test_the_pools_weth_raises_its_requirement_against_shorts_only():
 
 
 def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
-    env = lent_pool(6, 15 * COIN)
+    env = lent_pool(15 * COIN)
     env.deposit(ALICE, A, 9_000 * USD)
     env.request_credit(ALICE, 2_000 * USD)
     run_views(env)
@@ -170,10 +168,9 @@ def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
 
 
 @pytest.mark.parametrize("debt", [7_000, 4_000])
-@pytest.mark.parametrize(("rule_set", "is_netted"), [(6, False), (7, True)])
-def test_a_gain_that_secures_a_debt_is_not_paid_in_weth(rule_set, is_netted, debt):
+def test_a_gain_that_secures_a_debt_is_not_paid_in_weth(debt):
     def keeps_the_difference(skip):
-        env = ClearingEnv(rule_set=rule_set, parameters=large_haircut())
+        env = ClearingEnv(parameters=large_haircut())
         env.deposit(INSURANCE, B, 50_000 * USD)
         env.deposit(HOUSE, B, 50_000 * USD)
         env.deposit(pool_account(NETWORK, A), A, 50 * COIN, WETH)
@@ -185,12 +182,12 @@ def test_a_gain_that_secures_a_debt_is_not_paid_in_weth(rule_set, is_netted, deb
         return env.balance(ALICE, A, WETH) == (7_800 - debt) * COIN // 2_000
 
     # The order of the venues changes from one netting to the next.
-    assert all(map(keeps_the_difference, range(0, 24, 4))) == is_netted
+    assert all(map(keeps_the_difference, range(0, 24, 4)))
 
 
-def winner(rule_set, delay):
+def winner(delay):
     """Alice has 3,000 USDC, and realises $10,000 some views after a netting."""
-    env = short_against_weth(rule_set)
+    env = short_against_weth()
     set_price(env, 1_000)
     run_views(env, 4 + delay)
     env.close(ALICE)
@@ -198,7 +195,7 @@ def winner(rule_set, delay):
 
 
 def test_under_rule_set_5_a_credit_and_a_payment_in_weth_overdraw_the_budget():
-    env = winner(5, 0)
+    env = winner(0)
     env.request_credit(ALICE, 6_400 * USD)
     run_views(env)
     assert basis(env)["free_uusd"] < -1_000 * USD
@@ -207,7 +204,7 @@ def test_under_rule_set_5_a_credit_and_a_payment_in_weth_overdraw_the_budget():
 def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():
     outcomes = set()
     for delay in range(4):
-        env = winner(6, delay)
+        env = winner(delay)
         env.request_credit(ALICE, 6_400 * USD)
         run_views(env)
         assert basis(env)["free_uusd"] >= 0
@@ -227,7 +224,7 @@ def basis(env, account=ALICE):
 
 
 def test_a_payment_in_flight_counts_as_the_weth_that_will_arrive():
-    env = winner(6, 0)
+    env = winner(0)
     run_views(env, 5, undelivered="Transfer")
     in_flight = basis(env)["free_uusd"]
     env.bring([one for one in env.sealed if one.kind == "Transfer"][-1])
@@ -245,7 +242,7 @@ def deliver_transfers(env):
 
 @pytest.mark.parametrize(("price", "loan"), [(700, 0), (1_000, 2_000), (900, 2_000)])
 def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(price, loan):
-    env = winner(6, 0)
+    env = winner(0)
     run_views(env, 5, undelivered="Transfer")
     set_price(env, price)
     if loan:
@@ -263,7 +260,7 @@ def test_the_arrival_of_weth_changes_neither_the_budget_nor_the_pools_cover(pric
 
 @pytest.mark.parametrize("price", [1_800, 2_200])
 def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(price):
-    env = lent_pool(6, 6 * COIN)
+    env = lent_pool(6 * COIN)
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     set_price(env, price)
@@ -275,7 +272,7 @@ def test_a_lender_bears_no_price_move_of_the_weth_that_another_is_being_paid(pri
 
 
 def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens():
-    env = lent_pool(6, 6 * COIN)
+    env = lent_pool(6 * COIN)
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     env.pause(600)
@@ -287,7 +284,7 @@ def test_an_expired_payment_to_a_lender_is_made_again_in_the_same_tokens():
 
 @pytest.mark.parametrize("views_in_queue", [0, 2])
 def test_a_stopped_payment_to_a_lender_is_made_again_in_the_same_tokens(views_in_queue):
-    env = lent_pool(6, 6 * COIN, rules=(*ClearingEnv.rules, VetoRule()))
+    env = lent_pool(6 * COIN, rules=(*ClearingEnv.rules, VetoRule()))
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     share, *dollars = (one for one in env.snapshot.state.outstanding if one.kind == "Transfer")
@@ -310,7 +307,7 @@ def test_a_stopped_payment_to_a_lender_is_made_again_in_the_same_tokens(views_in
 
 
 def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
-    env = lent_pool(6, 50 * COIN)
+    env = lent_pool(50 * COIN)
     env.deposit(HOUSE, A, -30_000 * USD)
     env.deposit(ALICE, A, 30_000 * USD)
     env.request_credit(ALICE, 4_000 * USD)
@@ -328,7 +325,7 @@ def test_lenders_leave_enough_if_the_pools_weth_also_backs_open_gains():
 
 
 def test_an_expired_share_of_weth_never_counts_as_dollars():
-    env = lent_pool(6, 6 * COIN)
+    env = lent_pool(6 * COIN)
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     in_flight = basis(env, LENA)["free_uusd"]
@@ -359,7 +356,7 @@ def without_weth_price(env):
 
 
 def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
-    env = without_weth_price(lent_pool(7, 6 * COIN))
+    env = without_weth_price(lent_pool(6 * COIN))
     env.request_pool(LENA, part=ALL)
     run_views(env, 20, undelivered="Transfer")
     env.pause(600)
@@ -369,7 +366,7 @@ def test_an_expired_payment_of_a_stale_token_is_made_again_in_that_token():
 
 
 def test_lenders_leave_a_pool_that_has_only_a_stale_token():
-    env = lent_pool(7, 6 * COIN)
+    env = lent_pool(6 * COIN)
     env.deposit(HOUSE, A, -30_000 * USD)
     without_weth_price(env).request_pool(LENA, part=ALL)
     run_views(env, 40)
@@ -377,7 +374,7 @@ def test_lenders_leave_a_pool_that_has_only_a_stale_token():
 
 
 def test_no_winner_is_paid_in_a_stale_token():
-    env = without_weth_price(lent_pool(7, 6 * COIN))
+    env = without_weth_price(lent_pool(6 * COIN))
     env.chains[B].add_realised(ALICE, 35_000 * USD)
     env.chains[B].add_realised(HOUSE, -35_000 * USD)
     run_views(env, 20)

@@ -65,20 +65,10 @@ def test_a_pool_is_worth_its_tokens_less_gains_and_unpriced_deposits(scene):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "here", "elsewhere", "bad_debt"),
-    [
-        (3, -100, 0, 0),
-        (3, -101, 0, 1),
-        (3, -30, -500, 30),
-        (3, 30, -500, 0),
-        (2, 30, -500, 370),
-        (2, 0, -500, 0),
-    ],
+    ("here", "elsewhere", "bad_debt"),
+    [(-100, 0, 0), (-101, 0, 1), (-30, -500, 30), (30, -500, 0), (0, -500, 0)],
 )
-def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(
-    scene, rule_set, here, elsewhere, bad_debt
-):
-    scene.rule_set = rule_set
+def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(scene, here, elsewhere, bad_debt):
     scene.hold(ALICE, 100)
     scene.realise(ALICE, here)
     scene.realise(ALICE, elsewhere, scene.other)
@@ -86,16 +76,13 @@ def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "loss", "deficit"),
+    ("loss", "deficit"),
     [
-        (2, 1_000, 316_666_668),  # the USDC count $50, and the WETH 95 % of $666.666666
-        (3, 1_000, 266_666_668),  # the USDC count $100
-        (4, 1_000, 266_666_667),  # the WETH is rounded once, as in a transfer
-        (4, 700, 0),
+        (1_000, 266_666_667),  # the WETH is rounded once, as in a transfer
+        (700, 0),
     ],
 )
-def test_a_debtors_collateral_counts_as_transfers_take_it(scene, rule_set, loss, deficit):
-    scene.rule_set = rule_set
+def test_a_debtors_collateral_counts_as_transfers_take_it(scene, loss, deficit):
     scene.price(USDC, E8 // 2)
     scene.hold(ALICE, 100 * USD)
     scene.hold(ALICE, ETHER // 3, WETH)
@@ -237,11 +224,9 @@ def test_a_pools_tokens_without_a_price_are_worth_nothing(scene):
     assert value_of(scene) == PoolValue(7, 7)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "network", "count"), [(3, NETWORK, 0), (4, FIRST_NETWORK, 0), (4, NETWORK, 2)]
-)
-def test_covers_need_rule_set_4_and_contracts_with_pools(scene, rule_set, network, count):
-    scene.rule_set, scene.network = rule_set, network
+@pytest.mark.parametrize(("network", "count"), [(FIRST_NETWORK, 0), (NETWORK, 2)])
+def test_covers_need_rule_set_4_and_contracts_with_pools(scene, network, count):
+    scene.network = network
     assert len(with_covers(scene.context()).covers) == count
 
 

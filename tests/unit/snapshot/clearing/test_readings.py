@@ -28,7 +28,7 @@ class Probe(DecisionRule):
 
 def test_the_incremental_cascade_reading_equals_a_fresh_one():
     probe = Probe()
-    env = ClearingEnv(rules=(probe,), rule_set=4)
+    env = ClearingEnv(rules=(probe,))
 
     def hold(number, coins):
         size = coins * UNIT
@@ -78,12 +78,9 @@ def test_finality_is_broken_once_more_than_f_members_see_another_cut_block(witne
     assert list(breaks) == [FinalityBroken(A, "2 keepers see another final block 5")] * broken
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "collateral", "trips"),
-    [(4, 400_000, True), (5, 400_000, False), (5, 50_000, True)],
-)
-def test_only_simulated_bad_debt_trips_the_cascade_breaker(rule_set, collateral, trips):
-    env = ClearingEnv(rules=rules(NETWORK), rule_set=rule_set)
+@pytest.mark.parametrize(("collateral", "trips"), [(400_000, False), (50_000, True)])
+def test_only_simulated_bad_debt_trips_the_cascade_breaker(collateral, trips):
+    env = ClearingEnv(rules=rules(NETWORK))
     env.deposit(trader(1), A, collateral * USD)
     env.chains[B].set_position(trader(1), ETH, 1_000 * UNIT, -2_000_000 * USD)
     env.view()

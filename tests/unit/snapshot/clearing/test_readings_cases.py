@@ -82,17 +82,10 @@ def test_a_price_is_read_with_its_age_and_its_mean(scene, stale, ages, age_s, me
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "debt", "fund", "owed"),
-    [
-        (2, 10 * USD, 7, 10 * USD),
-        (2, 11 * USD, 0, 11 * USD),
-        (2, 10 * USD - 1, -7, 0),
-        (1, 1, 0, 1),
-        (1, -1, 0, 0),
-    ],
+    ("debt", "fund", "owed"),
+    [(10 * USD, 7, 10 * USD), (11 * USD, 0, 11 * USD), (10 * USD - 1, -7, 0), (-1, 0, 0)],
 )
-def test_deficits_count_from_ten_dollars_after_advances(scene, rule_set, debt, fund, owed):
-    scene.rule_set = rule_set
+def test_deficits_count_from_ten_dollars_after_advances(scene, debt, fund, owed):
     scene.realise(INSURANCE, fund)
     scene.realise(ALICE, -debt - 3 * USD)
     advanced = {ALICE: [Leg(scene.here, scene.vault, USDC, LegKind.COLLATERAL, 3 * USD)]}
@@ -154,13 +147,9 @@ def test_the_hub_pauses_up_to_64_scopes_and_another_chain_only_itself(scene):
     ]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "was_paused", "kinds"),
-    [(4, False, [ScopePaused]), (5, False, []), (5, True, [ScopeUnpaused])],
-)
-def test_the_exclusion_of_a_feed_is_no_pause(rule_set, was_paused, kinds):
+@pytest.mark.parametrize(("was_paused", "kinds"), [(False, []), (True, [ScopeUnpaused])])
+def test_the_exclusion_of_a_feed_is_no_pause(was_paused, kinds):
     scene, scope, last = Scene(A, B), EXCLUSION_PREFIX.ljust(32, b"\0"), b"\xff" * 32
-    scene.rule_set = rule_set
     for paused in (scope, last):
         scene.log(PAUSE, [paused], True, 0)
     board = tuple(
@@ -193,11 +182,8 @@ def test_each_chain_is_read_with_the_age_and_the_time_of_its_cut():
     assert read(scene, ClockReading) == [ClockReading(A, NOW), ClockReading(B, NOW - 70)]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "is_confirmed", "count"), [(5, True, 1), (5, False, 0), (4, True, 0)]
-)
-def test_only_a_confirmed_gap_is_a_fault_of_its_feed(scene, rule_set, is_confirmed, count):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("is_confirmed", "count"), [(True, 1), (False, 0)])
+def test_only_a_confirmed_gap_is_a_fault_of_its_feed(scene, is_confirmed, count):
     scene.price(ETH, gaps=(FeedGap(scene.here, 90, 90, 100, NOW - 60, is_confirmed),))
     feeds = feed_readings(scene.context(), ())
     assert [(feed.chain, feed.market) for feed in feeds if feed.fault] == [

@@ -8,7 +8,6 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
 from keeper.contracts.records.ledger import LossLedger
-from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing.recovery import collateral_corrections, recovery_entries
 from keeper.snapshot.forgery import RECOVERY_S, Forgery, SealEffect
 from tests.support.clearing_model import (
@@ -104,13 +103,15 @@ def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(so
     )
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "version", "gain", "loss", "owed"),
-    [(3, 0, 0, 0, 0), (3, 0, 90, 0, 0), (3, 0, 0, 90, 0), (3, 0, 70, 90, 70), (3, 0, 200, 200, 100),
-     (3, 4, 0, 0, 100), (2, 0, 0, 0, 100)],
-)  # fmt: skip
+@pytest.mark.parametrize(('version', 'gain', 'loss', 'owed'), [
+(0, 0, 0, 0),
+(0, 90, 0, 0),
+(0, 0, 90, 0),
+(0, 70, 90, 70),
+(0, 200, 200, 100),
+(4, 0, 0, 100)])  # fmt: skip
 def test_bonuses_of_an_older_contract_count_as_far_as_the_venue_confirms_them(
-    rule_set, version, gain, loss, owed
+    version, gain, loss, owed
 ):
     chain, venue = ClearingEnv().chains[B], address(B, "Perps")
     chain.add_realised(THIEF, 1_000 + gain)
@@ -119,7 +120,6 @@ def test_bonuses_of_an_older_contract_count_as_far_as_the_venue_confirms_them(
     chains = tuple(replace(spec, version=version) for spec in NETWORK.chains)
     context = SimpleNamespace(
         network=replace(NETWORK, chains=chains),
-        rules=rules_of(rule_set),
         tables={B: chain.table},
         forgery=Forgery((effect, effect)),
         vaults_at_cut=tuple,

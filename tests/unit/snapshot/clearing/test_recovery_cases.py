@@ -84,21 +84,20 @@ def test_other_tokens_are_owed_at_their_price_and_returned_pro_rata(scene):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "network", "profit", "loss", "owed"),
+    ("network", "profit", "loss", "owed"),
     [
-        (1, SECOND_NETWORK, 0, 0, 0),
-        (2, SECOND_NETWORK, 0, 0, 100),
-        (3, FOURTH_NETWORK, 0, 0, 100),
-        (3, SECOND_NETWORK, 500, 500, 100),
-        (3, SECOND_NETWORK, 70, 500, 70),
-        (3, SECOND_NETWORK, 500, 51, 51),
-        (3, SECOND_NETWORK, -5, 500, 0),
+        (SECOND_NETWORK, 0, 0, 0),
+        (FOURTH_NETWORK, 0, 0, 100),
+        (SECOND_NETWORK, 500, 500, 100),
+        (SECOND_NETWORK, 70, 500, 70),
+        (SECOND_NETWORK, 500, 51, 51),
+        (SECOND_NETWORK, -5, 500, 0),
     ],
 )
 def test_two_bonuses_of_older_contracts_are_reversed_only_while_unsettled(
-    scene, rule_set, network, profit, loss, owed
+    scene, network, profit, loss, owed
 ):
-    scene.rule_set, scene.network = rule_set, network
+    scene.network = network
     scene.realise(ALICE, -loss)
     scene.realise(BOB, profit + 13 + 7)
     scene.ledger = scene.ledger.book(((scene.key(BOB), 13),))

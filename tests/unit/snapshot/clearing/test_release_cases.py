@@ -78,11 +78,8 @@ def test_a_position_keeps_its_margin_and_at_a_stale_price_three_times_its_value(
     assert not is_released(scene, 1)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "result", "most"), [(2, -1, USD), (3, -1, USD - 1), (3, 1, USD)]
-)
-def test_stale_collateral_secures_no_unsettled_loss(scene, rule_set, result, most):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("result", "most"), [(-1, USD - 1), (1, USD)])
+def test_stale_collateral_secures_no_unsettled_loss(scene, result, most):
     scene.hold(ALICE, USD)
     scene.hold(ALICE, ETHER, WETH)
     scene.price(WETH, stale=True)
@@ -90,11 +87,8 @@ def test_stale_collateral_secures_no_unsettled_loss(scene, rule_set, result, mos
     assert releases_at_most(scene, most)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "size", "holds"), [(4, UNIT, ((ALICE, 200 * USD),)), (4, 0, ()), (3, UNIT, ())]
-)
-def test_a_release_counts_at_once_against_open_positions(scene, rule_set, size, holds):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("size", "holds"), [(UNIT, ((ALICE, 200 * USD),)), (0, ())])
+def test_a_release_counts_at_once_against_open_positions(scene, size, holds):
     scene.hold(ALICE, ETHER, WETH)
     scene.position(ALICE, size)
     scene.request_release(ALICE, ETHER // 10, WETH)
@@ -111,13 +105,9 @@ def test_a_tokens_breaker_stops_only_that_token(scene, asset, expected):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "here", "elsewhere", "expected"),
-    [(4, 3, 1, True), (4, 4, 0, False), (4, 5, 0, False), (3, 3, 1, False)],
+    ("here", "elsewhere", "expected"), [(3, 1, True), (4, 0, False), (5, 0, False)]
 )
-def test_an_account_has_four_releases_in_flight_in_each_queue(
-    scene, rule_set, here, elsewhere, expected
-):
-    scene.rule_set = rule_set
+def test_an_account_has_four_releases_in_flight_in_each_queue(scene, here, elsewhere, expected):
     scene.hold(ALICE, USD)
     scene.send("Credit", BOB, 1, 1, NOW)
     for chain in [scene.here] * here + [scene.other] * elsewhere:
@@ -126,18 +116,11 @@ def test_an_account_has_four_releases_in_flight_in_each_queue(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "in_flight", "amount", "count"),
-    [
-        (3, 255, 100_000, 2),
-        (3, 256, 100_000, 1),
-        (3, 257, 100_000, 1),
-        (2, 256, 100_000, 2),
-        (5, 0, 99_999, 1),
-    ],
+    ("in_flight", "amount", "count"),
+    [(255, 100_000, 2), (256, 100_000, 1), (257, 100_000, 1), (0, 99_999, 1)],
 )
-def test_bitcoin_releases_have_a_minimum_and_half_of_the_places(rule_set, in_flight, amount, count):
+def test_bitcoin_releases_have_a_minimum_and_half_of_the_places(in_flight, amount, count):
     scene = Scene()
-    scene.rule_set = rule_set
     scene.add_bitcoin()
     for asset, chain in ((WBTC, BITCOIN), (USDC, B)):
         scene.hold(ALICE, 10**6, asset, chain)
@@ -206,7 +189,6 @@ def test_an_open_request_of_an_omitted_account_keeps_its_backoff_outside_the_sam
 
 def test_the_last_place_goes_to_the_request_with_the_fewest_answers():
     scene, state = Scene(), b""
-    scene.rule_set = 3
     scene.cut_times[B] += 120
     for _ in range(511):
         scene.send_release(CAROL, 1)
@@ -236,22 +218,18 @@ def test_stale_collateral_secures_no_unused_credit(scene, stale, most):
     assert releases_at_most(scene, most * USD)
 
 
-@pytest.mark.parametrize("rule_set", [1, 2])
-def test_a_balance_on_another_chain_adds_nothing_to_a_release(scene, rule_set):
-    scene.rule_set = rule_set
+def test_a_balance_on_another_chain_adds_nothing_to_a_release(scene):
     for chain in scene.chains:
         scene.hold(ALICE, USD, chain=chain)
     assert releases_at_most(scene, USD)
 
 
-@pytest.mark.parametrize(("rule_set", "kept"), [(1, 1), (2, 0)])
-def test_a_request_above_the_balance_is_forgotten_from_rule_set_2_on(scene, rule_set, kept):
-    scene.rule_set = rule_set
+def test_a_request_above_the_balance_is_forgotten_from_rule_set_2_on(scene):
     scene.hold(ALICE, USD)
     scene.request_release(ALICE, USD)
     state, _ = ReleaseRule().derive(scene.context(), b"")
     scene.hold(ALICE, USD - 1)
-    assert len(backoff.decode(ReleaseRule().derive(scene.context(), state)[0])) == kept
+    assert len(backoff.decode(ReleaseRule().derive(scene.context(), state)[0])) == 0
 
 
 def test_the_receiver_of_a_forged_transfer_does_not_withdraw_as_a_small_account(scene):
@@ -267,7 +245,6 @@ def test_the_receiver_of_a_forged_transfer_does_not_withdraw_as_a_small_account(
 @pytest.mark.parametrize(("answers", "served"), [((1, 2), 0), ((2, 1), 1)])
 def test_among_repeated_requests_the_number_of_answers_decides_and_not_the_wait(answers, served):
     scene, backoffs = Scene(), {}
-    scene.rule_set = 3
     for account, count in zip((ALICE, BOB), answers, strict=True):
         scene.hold(account, USD)
         scene.request_release(account, USD)

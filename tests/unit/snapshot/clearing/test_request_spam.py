@@ -7,7 +7,6 @@ import pytest
 
 from keeper.contracts.records.positions import pool_account
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from tests.support.clearing_model import (
@@ -46,17 +45,14 @@ def answered(env: ClearingEnv, views: int, accounts: list[bytes]) -> set[bytes]:
 
 
 @pytest.mark.parametrize("named", [False, True])
-@pytest.mark.parametrize(
-    ("rule_set", "places"), [(2, MAX_IN_FLIGHT["Release"]), (NEWEST_RULE_SET, 48)]
-)
-def test_thousands_of_unservable_requests_starve_no_other(named, rule_set, places) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_thousands_of_unservable_requests_starve_no_other(named) -> None:
+    env = ClearingEnv()
     # an owner may choose any index, so small account ids cost a few hashes each
     for number in range(700):
         ask(env, b"\0" + trader(10_000 + number)[1:], env.token(A) if named else STRANGE)
     for _ in range(12):  # as many of them as may be are in flight
         env.view()
-    assert len(env.snapshot.state.outstanding) == (places if named else 0)
+    assert len(env.snapshot.state.outstanding) == (48 if named else 0)
     honest = [trader(number) for number in range(1, 9)]
     for account in honest:
         env.deposit(account, A, 200 * USD)
@@ -70,12 +66,9 @@ def test_thousands_of_unservable_requests_starve_no_other(named, rule_set, place
     assert answered(env, 20, honest) == set(honest)
 
 
-@pytest.mark.parametrize(("rule_set", "is_granted"), [(2, False), (3, True)])
-def test_from_rule_set_3_on_traders_leave_slots_for_the_pools_credits(
-    monkeypatch, rule_set, is_granted
-):
+def test_from_rule_set_3_on_traders_leave_slots_for_the_pools_credits(monkeypatch):
     monkeypatch.setitem(MAX_IN_FLIGHT, "Credit", 72)
-    env, accounts = ClearingEnv(rule_set=rule_set), [trader(number) for number in range(1, 21)]
+    env, accounts = ClearingEnv(), [trader(number) for number in range(1, 21)]
     for account in accounts:
         env.deposit(account, A, 2 * USD)
     for _ in range(MAX_PER_ACCOUNT):  # a newer request keeps the venue from accepting a credit
@@ -83,7 +76,7 @@ def test_from_rule_set_3_on_traders_leave_slots_for_the_pools_credits(
             env.request_credit(account, 1)
         env.view()
     env.deposit(HOUSE, B, 1_000 * USD)
-    assert (answered(env, 6, [HOUSE]) == {HOUSE}) is is_granted
+    assert answered(env, 6, [HOUSE]) == {HOUSE}
 
 
 def test_no_decision_for_unknown_tokens_or_useless_credits() -> None:
@@ -104,14 +97,13 @@ def test_a_request_for_zero_is_answered_only_before_contract_version_5(network, 
     assert [fields(credit)[1] for credit in env.view().decisions] == limits
 
 
-@pytest.mark.parametrize(("rule_set", "count"), [(5, MAX_PER_ACCOUNT), (6, 1)])
-def test_answers_in_flight_per_account_are_bounded(rule_set: int, count: int) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_answers_in_flight_per_account_are_bounded() -> None:
+    env = ClearingEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     for _ in range(3 * MAX_PER_ACCOUNT):
         env.request_credit(ALICE, USD)
         env.view()
-    assert len(env.snapshot.state.outstanding) == count
+    assert len(env.snapshot.state.outstanding) == 1
 
 
 def test_a_busy_account_does_not_starve_the_settlement_of_others(

@@ -4,7 +4,6 @@ import pytest
 
 from keeper.common.units import symbol
 from keeper.margin.cover import CHARGE_AFTER_S
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import (
     CREDIT_LIFE_S,
@@ -133,9 +132,8 @@ def test_loss_on_one_chain_is_paid_from_collateral_on_the_other() -> None:
     assert abs(after - before) <= before // 100
 
 
-@pytest.mark.parametrize(("rule_set", "while_insolvent"), [(3, 50), (NEWEST_RULE_SET, 0)])
-def test_profit_is_paid_from_the_pools_balance(rule_set, while_insolvent) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_profit_is_paid_from_the_pools_balance() -> None:
+    env = ClearingEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     with_position(env, ALICE, 2 * UNIT, 300 * USD)
     env.prices[ETH] = 2_100 * 10**8
@@ -143,7 +141,7 @@ def test_profit_is_paid_from_the_pools_balance(rule_set, while_insolvent) -> Non
     assert settle(env) == []
     env.deposit(HOUSE, A, 50 * USD)
     settle(env)
-    assert env.balance(ALICE, A) == (1_000 + while_insolvent) * USD
+    assert env.balance(ALICE, A) == (1_000 + 0) * USD
     env.deposit(HOUSE, B, 1_000 * USD)
     settle(env)
     assert env.balance(ALICE, A) + env.balance(ALICE, B) == 1_000 * USD + profit

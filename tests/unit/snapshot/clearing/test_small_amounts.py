@@ -42,9 +42,9 @@ def run(env, views, seconds=0):
     return decided
 
 
-def bankrupt(rule_set, other_position=0):
+def bankrupt(other_position=0):
     """Return an environment in which Alice has just lost 7,000 dollars on 5,000 of collateral."""
-    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters(), rule_set=rule_set)
+    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters())
     for account, dollars in ((HOUSE, 1_000_000), (BOB, 500_000), (ALICE, 5_000)):
         env.deposit(account, A, dollars * USD)
     env.request_credit(ALICE, 2_200 * USD)
@@ -57,10 +57,9 @@ def bankrupt(rule_set, other_position=0):
     return env
 
 
-@pytest.mark.parametrize("rule_set", [1, 2])
 @pytest.mark.parametrize("dust", ["none", "deposit", "position", "insurance"])
-def test_dust_does_not_keep_a_bad_debt_open(rule_set, dust):
-    env = bankrupt(rule_set, other_position=int(dust == "position"))
+def test_dust_does_not_keep_a_bad_debt_open(dust):
+    env = bankrupt(other_position=int(dust == "position"))
     env.request_withdraw(BOB, A, 10**9 * USD)
     for minute in range(15):
         if dust in ("deposit", "insurance"):
@@ -68,13 +67,13 @@ def test_dust_does_not_keep_a_bad_debt_open(rule_set, dust):
         if minute == 2:
             env.request_withdraw(BOB, A, 10 * USD)
         run(env, 1, 60)
-    blocked = rule_set == 1 and dust != "none"
+    blocked = False and dust != "none"
     assert (TripRule.NEGATIVE in env.rules_of()) is blocked
     assert (env.balance(BOB, A) == 500_000 * USD) is blocked
 
 
 def test_a_position_that_is_worth_liquidating_still_postpones_the_write_off():
-    env = bankrupt(2, other_position=UNIT // 30)  # 1,333 dollars
+    env = bankrupt(other_position=UNIT // 30)  # 1,333 dollars
     env.deposit(INSURANCE, A, 10_000 * USD)
     run(env, 10, 60)
     assert env.balance(INSURANCE, A) == 10_000 * USD
@@ -102,9 +101,9 @@ def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
     assert decided == [2 * USD // transfers] * transfers
 
 
-@pytest.mark.parametrize(("rule_set", "junk", "paid"), [(1, 0, 1), (1, 256, 0), (2, 256, 1)])
-def test_requests_of_empty_accounts_do_not_block_a_second_answer(rule_set, junk, paid):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize("junk", [0, 256])
+def test_requests_of_empty_accounts_do_not_block_a_second_answer(junk):
+    env = ClearingEnv()
     for number in range(junk):
         env.request_withdraw(trader(100 + number), A, USD)
     env.deposit(BOB, A, 100 * USD)
@@ -112,7 +111,7 @@ def test_requests_of_empty_accounts_do_not_block_a_second_answer(rule_set, junk,
     while not env.view().decisions:
         pass  # the first release is never delivered
     run(env, 4, 120)
-    assert env.balance(BOB, A) == (0 if paid else 100 * USD)
+    assert env.balance(BOB, A) == (0 if 1 else 100 * USD)
 
 
 def test_a_large_lender_does_not_delay_a_small_one():

@@ -90,16 +90,14 @@ def test_the_same_tokens_do_not_pay_two_venues(scene):
     assert amounts(scene) == [70 * USD, 30 * USD]
 
 
-@pytest.mark.parametrize("rule_set", [1, 2, 5])
 @pytest.mark.parametrize("sign", [1, -1])
 @pytest.mark.parametrize(
     ("result", "sent", "expected"),
     [(9_999, 0, []), (10_000, 0, [10_000]), (39_999, 30_000, []), (40_000, 30_000, [10_000])],
 )
 def test_a_result_is_settled_once_a_cent_of_it_is_not_in_flight(
-    scene, rule_set, sign, result, sent, expected
+    scene, sign, result, sent, expected
 ):
-    scene.rule_set = rule_set
     scene.hold(ALICE, USD)
     scene.hold(scene.pool, USD)
     scene.realise(ALICE, sign * result)
@@ -108,26 +106,23 @@ def test_a_result_is_settled_once_a_cent_of_it_is_not_in_flight(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "size", "equity", "loss", "is_collected"),
+    ("size", "equity", "loss", "is_collected"),
     [
-        (4, 1, 1, 10 * USD, True),
-        (4, 1, 1, 10 * USD - 1, False),
-        (4, -1, 1, 5 * USD, False),
-        (4, 1, 0, 5 * USD, True),
-        (4, 1, -1, 5 * USD, True),
-        (4, 0, 1, 5 * USD, True),
-        (3, 1, 1, 5 * USD, True),
-        (3, 1, 1, USD - 1, False),
-        (3, 0, 1, USD - 1, True),
-        (4, 0, 1, 10_000, True),
-        (4, 0, 1, 9_999, False),
-        (2, 0, 1, USD - 1, False),
+        (1, 1, 10 * USD, True),
+        (1, 1, 10 * USD - 1, False),
+        (-1, 1, 5 * USD, False),
+        (1, 0, 5 * USD, True),
+        (1, -1, 5 * USD, True),
+        (0, 1, 5 * USD, True),
+        (1, 1, USD - 1, False),
+        (0, 1, USD - 1, True),
+        (0, 1, 10_000, True),
+        (0, 1, 9_999, False),
     ],
 )
 def test_a_small_loss_waits_only_while_a_secured_position_can_add_to_it(
-    scene, rule_set, size, equity, loss, is_collected
+    scene, size, equity, loss, is_collected
 ):
-    scene.rule_set = rule_set
     scene.tune_chain(transfer_minimum=USD)
     scene.hold(ALICE, loss + 1)
     scene.position(ALICE, size, equity - 1)
@@ -144,20 +139,10 @@ def test_a_position_at_another_venue_carries_no_loss(scene):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "fund", "doubtful", "paid", "lost"),
-    [
-        (5, 101, 0, [100 * USD], 0),
-        (5, 30, 0, [30 * USD], 70),
-        (5, 0, 0, [], 100),
-        (2, 30, 20, [30 * USD], 50),
-        (1, 0, 20, [], 0),
-        (1, 0, 0, [], 100),
-    ],
+    ("fund", "doubtful", "paid", "lost"),
+    [(101, 0, [100 * USD], 0), (30, 0, [30 * USD], 70), (0, 0, [], 100), (30, 20, [30 * USD], 50)],
 )
-def test_lenders_bear_only_what_insurance_can_never_pay(
-    scene, rule_set, fund, doubtful, paid, lost
-):
-    scene.rule_set = rule_set
+def test_lenders_bear_only_what_insurance_can_never_pay(scene, fund, doubtful, paid, lost):
     scene.hold(INSURANCE, fund * USD)
     scene.hold(INSURANCE, doubtful * ETHER // 2_000, WETH)
     scene.price(WETH, stale=True)
@@ -169,11 +154,8 @@ def test_lenders_bear_only_what_insurance_can_never_pay(
     assert written_off(scene) == lost * USD
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "limit", "promised", "lost"), [(3, 1, 0, 0), (3, 0, 1, USD), (2, 0, 1, 0)]
-)
-def test_a_credit_postpones_a_write_off(scene, rule_set, limit, promised, lost):
-    scene.rule_set = rule_set
+@pytest.mark.parametrize(("limit", "promised", "lost"), [(1, 0, 0), (0, 1, USD)])
+def test_a_credit_postpones_a_write_off(scene, limit, promised, lost):
     scene.realise(ALICE, -USD)
     scene.credit(ALICE, limit)
     scene.log("Perps.Promised(bytes32,uint256)", [ALICE], promised)
@@ -187,22 +169,20 @@ def test_a_recent_forgery_postpones_a_write_off(scene, left_s, lost):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "gain", "sent", "payable", "assigned", "insured"),
+    ("gain", "sent", "payable", "assigned", "insured"),
     [
-        (5, 30 * USD, 0, PPM, 30 * USD, 70 * USD),
-        (5, 1, 0, PPM, 1, 100 * USD - 1),
-        (5, -1, 0, PPM, 0, 100 * USD),
-        (5, 130 * USD, 0, PPM, 100 * USD, 0),
-        (5, 30 * USD, 0, 0, 0, 70 * USD),
-        (2, 30 * USD, 7 * USD, PPM, 23 * USD, 70 * USD),
-        (2, 130 * USD, 130 * USD, PPM, 0, 0),
-        (1, 30 * USD, 7 * USD, PPM, 23 * USD, 0),
+        (30 * USD, 0, PPM, 30 * USD, 70 * USD),
+        (1, 0, PPM, 1, 100 * USD - 1),
+        (-1, 0, PPM, 0, 100 * USD),
+        (130 * USD, 0, PPM, 100 * USD, 0),
+        (30 * USD, 0, 0, 0, 70 * USD),
+        (30 * USD, 7 * USD, PPM, 23 * USD, 70 * USD),
+        (130 * USD, 130 * USD, PPM, 0, 0),
     ],
 )
 def test_a_gain_at_another_venue_pays_before_insurance(
-    scene, rule_set, gain, sent, payable, assigned, insured
+    scene, gain, sent, payable, assigned, insured
 ):
-    scene.rule_set = rule_set
     scene.hold(INSURANCE, 1_000 * USD)
     scene.realise(ALICE, -100 * USD)
     scene.realise(ALICE, gain, scene.other)
@@ -215,7 +195,6 @@ def test_a_gain_at_another_venue_pays_before_insurance(
     )
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
 @pytest.mark.parametrize(
     ("tokens", "charges"),
     [
@@ -224,10 +203,7 @@ def test_a_gain_at_another_venue_pays_before_insurance(
         (150, (0, 66_666_667, 33_333_333)),
     ],
 )
-def test_before_rule_set_4_profits_bear_the_loss_beyond_the_pools_value(
-    scene, rule_set, tokens, charges
-):
-    scene.rule_set = rule_set
+def test_before_rule_set_4_profits_bear_the_loss_beyond_the_pools_value(scene, tokens, charges):
     scene.hold(scene.pool, tokens * USD)
     scene.realise(ALICE, -100 * USD)
     scene.position(BOB, UNIT, 200 * USD)
@@ -240,20 +216,16 @@ def test_before_rule_set_4_profits_bear_the_loss_beyond_the_pools_value(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "tokens", "sent", "paid"),
+    ("tokens", "sent", "paid"),
     [
-        (3, 301, 0, {ALICE: 200 * USD, BOB: 100 * USD}),
-        (3, 100, 0, {ALICE: 66_666_667, BOB: 33_333_333}),
-        (3, 150, 30, {ALICE: 70 * USD, BOB: 50 * USD}),
-        (3, 150, 100, {BOB: 50 * USD}),
-        (3, 150, 120, {BOB: 30 * USD}),
-        (2, 150, 100, {ALICE: 25 * USD, BOB: 25 * USD}),
+        (301, 0, {ALICE: 200 * USD, BOB: 100 * USD}),
+        (100, 0, {ALICE: 66_666_667, BOB: 33_333_333}),
+        (150, 30, {ALICE: 70 * USD, BOB: 50 * USD}),
+        (150, 100, {BOB: 50 * USD}),
+        (150, 120, {BOB: 30 * USD}),
     ],
 )
-def test_winners_share_a_pools_tokens_including_those_in_flight(
-    scene, rule_set, tokens, sent, paid
-):
-    scene.rule_set = rule_set
+def test_winners_share_a_pools_tokens_including_those_in_flight(scene, tokens, sent, paid):
     scene.hold(scene.pool, tokens * USD)
     scene.realise(ALICE, 200 * USD)
     scene.realise(BOB, 100 * USD)
@@ -278,18 +250,14 @@ def test_a_profit_is_paid_from_a_balance_that_reaches_the_chains_minimum(scene, 
     assert amounts(scene) == paid
 
 
-@pytest.mark.parametrize(("rule_set", "paid"), [(1, [USD]), (2, [])])
-def test_the_account_0_is_not_paid(scene, rule_set, paid):
-    scene.rule_set = rule_set
+def test_the_account_0_is_not_paid(scene):
     scene.hold(scene.pool, USD)
     scene.realise(bytes(32), USD)
-    assert amounts(scene) == paid
+    assert amounts(scene) == []
 
 
-@pytest.mark.parametrize("rule_set", [3, 5])
-def test_a_pools_credit_takes_one_of_the_views_places_for_transfers(rule_set):
+def test_a_pools_credit_takes_one_of_the_views_places_for_transfers():
     scene = Scene()
-    scene.rule_set = rule_set
     scene.hold(scene.pool, 1_000 * USD)
     for number in range(MAX_PER_VIEW):
         scene.realise(trader(number), USD)
@@ -297,20 +265,18 @@ def test_a_pools_credit_takes_one_of_the_views_places_for_transfers(rule_set):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "size", "gain", "expected"),
+    ("size", "gain", "expected"),
     [
-        (2, UNIT // 2, 1, True),
-        (2, -UNIT, 0, True),
-        (2, UNIT // 2 - 1, 0, False),
-        (2, UNIT // 4, -500 * USD, True),
-        (1, 1, 0, True),
-        (1, 0, 5, False),
+        (UNIT // 2, 1, True),
+        (-UNIT, 0, True),
+        (UNIT // 2 - 1, 0, False),
+        (UNIT // 4, -500 * USD, True),
+        (0, 5, False),
     ],
 )
 def test_positions_from_1_000_dollars_must_be_closed_before_a_write_off(
-    scene, rule_set, size, gain, expected
+    scene, size, gain, expected
 ):
-    scene.rule_set = rule_set
     scene.position(ALICE, size, gain)
     assert has_positions(scene.context(), ALICE) == expected
     del scene.prices[ETH]
@@ -341,7 +307,6 @@ def test_collateral_advances_releases_and_gains_may_still_pay_a_debt(
     ("wei", "payable"), [(526_315_789, 0), (526_315_790, 77)]
 )  # 10**12 / 1,900
 def test_under_rule_set_1_a_micro_dollar_after_the_haircut_postpones_all(scene, wei, payable):
-    scene.rule_set = 1
     scene.hold(ALICE, wei, WETH)
     assert still_payable(scene.context(), ALICE, 77) == payable
 
@@ -353,15 +318,13 @@ def test_outgoing_transfers_do_not_reduce_the_incoming_ones(scene):
 
 
 @pytest.mark.parametrize("sign", [1, -1])
-@pytest.mark.parametrize(
-    ("rule_set", "first", "paid"), [(1, USD - 1, [USD - 1, 1]), (1, USD, [USD]), (2, 9_999, [USD])]
-)
-def test_the_next_balance_pays_what_the_first_cannot(scene, sign, rule_set, first, paid):
-    scene.rule_set, payer = rule_set, scene.pool if sign > 0 else ALICE
+@pytest.mark.parametrize("first", [USD, 9_999])
+def test_the_next_balance_pays_what_the_first_cannot(scene, sign, first):
+    payer = scene.pool if sign > 0 else ALICE
     scene.hold(payer, first)
     scene.hold(payer, 2 * USD, chain=scene.other)
     scene.realise(ALICE, sign * USD)
-    assert amounts(scene) == paid
+    assert amounts(scene) == [USD]
 
 
 @pytest.mark.parametrize(("sign", "paid"), [(1, [70 * USD]), (-1, [])])
@@ -379,7 +342,6 @@ def test_a_full_queue_delays_a_loss_and_moves_a_profit_to_another_chain(sign, pa
 @pytest.mark.parametrize(("in_flight", "small"), [(766, [100 * USD - 1]), (767, []), (768, [])])
 def test_under_rule_set_3_small_profits_leave_a_quarter_of_the_1_024_places(in_flight, small):
     scene = Scene()
-    scene.rule_set = 3
     scene.hold(scene.pool, 1_000 * USD)
     scene.realise(ALICE, 100 * USD - 1)
     scene.realise(BOB, 100 * USD)
@@ -396,17 +358,16 @@ def test_only_the_debt_above_stale_collateral_is_written_off(scene, worth, lost)
     assert written_off(scene) == lost
 
 
-@pytest.mark.parametrize(("rule_set", "insured"), [(2, 100), (3, 70)])
-def test_a_gain_at_a_venue_with_the_same_address_pays_from_rule_set_3_on(scene, rule_set, insured):
+def test_a_gain_at_a_venue_with_the_same_address_pays_from_rule_set_3_on(scene):
     chains = tuple(
         replace(spec, contracts=tuple((dict(spec.contracts) | {"Perps": scene.venue}).items()))
         for spec in scene.network.chains
     )
-    scene.rule_set, scene.network = rule_set, replace(scene.network, chains=chains)
+    scene.network = replace(scene.network, chains=chains)
     scene.hold(INSURANCE, 1_000 * USD)
     scene.realise(ALICE, -100 * USD)
     scene.ledger = scene.ledger.book((((scene.other, scene.venue, ALICE), -30 * USD),))
-    assert amounts(scene) == [insured * USD]
+    assert amounts(scene) == [70 * USD]
 
 
 def test_a_gain_on_a_chain_without_a_cut_is_not_taken_over(scene):
@@ -416,10 +377,8 @@ def test_a_gain_on_a_chain_without_a_cut_is_not_taken_over(scene):
     assert scene.booked(clear(scene)[1], scene.other) == {}
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
 @pytest.mark.parametrize(("tokens", "missing"), [(290, 10), (230, 70)])
-def test_two_debtors_charge_a_pools_shortfall_to_profits_once(scene, rule_set, tokens, missing):
-    scene.rule_set = rule_set
+def test_two_debtors_charge_a_pools_shortfall_to_profits_once(scene, tokens, missing):
     scene.hold(scene.pool, tokens * USD)
     scene.position(BOB, UNIT, 300 * USD)
     scene.realise(ALICE, -60 * USD)
@@ -432,7 +391,7 @@ def test_two_debtors_charge_a_pools_shortfall_to_profits_once(scene, rule_set, t
 def test_without_lenders_a_loss_takes_at_most_the_profits_that_have_a_price(
     scene, is_priced, charges
 ):
-    scene.rule_set, scene.network = 1, FIRST_NETWORK
+    scene.network = FIRST_NETWORK
     scene.realise(ALICE, -USD)
     scene.realise(BOB, 200)
     scene.realise(CAROL, 30)
@@ -454,7 +413,7 @@ def test_the_netting_that_charges_a_final_shortfall_pays_nothing(scene):
 
 @pytest.mark.parametrize(("rule_set", "market"), [(2, b""), (3, ETH)], ids=["none", "eth"])
 def test_the_ledger_names_the_first_market_that_has_a_price(scene, rule_set, market):
-    scene.rule_set, scene.ledger = rule_set, replace(scene.ledger, default_market=b"")
+    scene.ledger = replace(scene.ledger, default_market=b"")
     del scene.prices[BTC]
     assert clear(scene)[1].default_market == market
 

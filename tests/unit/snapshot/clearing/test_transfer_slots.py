@@ -1,17 +1,14 @@
 """Small profits, such as fill fees, leave transfer slots for large results."""
 
-import pytest
-
 from keeper.snapshot.clearing import transfer
 from tests.support.clearing_model import HOUSE, USD, B, ClearingEnv, fields, trader
 
 ALICE = trader(1)
 
 
-@pytest.mark.parametrize(("rule_set", "small"), [(2, 40), (3, 10)])
-def test_from_rule_set_3_on_small_profits_take_only_their_slots(monkeypatch, rule_set, small):
+def test_from_rule_set_3_on_small_profits_take_only_their_slots(monkeypatch):
     monkeypatch.setattr(transfer, "SMALL_PROFIT_SLOTS", 10)
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv()
     env.deposit(HOUSE, B, 10_000 * USD)
 
     def payees(profits):
@@ -21,5 +18,5 @@ def test_from_rule_set_3_on_small_profits_take_only_their_slots(monkeypatch, rul
         decisions = [decision for _ in range(5) for decision in env.view().decisions]
         return [fields(decision)[1] for decision in decisions if decision.kind == "Transfer"]
 
-    assert len(payees({trader(number): USD for number in range(2, 42)})) == small
+    assert len(payees({trader(number): USD for number in range(2, 42)})) == 10
     assert payees({ALICE: 100 * USD}) == [ALICE]

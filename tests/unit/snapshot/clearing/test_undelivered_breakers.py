@@ -16,8 +16,8 @@ VAULT_ONLY = replace(NETWORK.chain(B), contracts=(("Vault", NETWORK.chain(B).vau
 WITHOUT_BREAKER = replace(NETWORK, chains=(NETWORK.chain(A), VAULT_ONLY))
 
 
-def started(rule_set, network=WITHOUT_BREAKER):
-    env = BreakerEnv(rules=(BreakerRule(), ReleaseRule()), rule_set=rule_set, network=network)
+def started(network=WITHOUT_BREAKER):
+    env = BreakerEnv(rules=(BreakerRule(), ReleaseRule()), network=network)
     env.deposit(ALICE, B, 1_000 * USD)
     env.chains[A].set_position(ALICE, ETH, UNIT, -2_000 * USD)
     env.view()
@@ -45,19 +45,18 @@ def reorg(env):
     env.forged, env.forgers = (replace(env.chains[B].head(), hash=b"\xff" * 32),), 2
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
 @pytest.mark.parametrize("incident", [pause, bad_debt, price_spike, reorg])
 @pytest.mark.parametrize("network", [WITHOUT_BREAKER, NETWORK], ids=["no contract", "no slot"])
-def test_a_trip_stops_releases_in_its_first_view(monkeypatch, network, incident, rule_set):
+def test_a_trip_stops_releases_in_its_first_view(monkeypatch, network, incident):
     if network is NETWORK:
         monkeypatch.setitem(MAX_IN_FLIGHT, "BreakerChange", 0)
-    env = started(rule_set, network)
+    env = started(network)
     incident(env)
-    assert releases(env) == (rule_set < 3)
+    assert not releases(env)
 
 
 def test_the_governor_lifts_each_curse_of_a_chain_without_a_breaker_on_the_hub():
-    env, key = started(3), (chain_scope(B), RestrictedAction.SIGN)
+    env, key = started(), (chain_scope(B), RestrictedAction.SIGN)
     for nonce in (1, 2):
         reorg(env)
         (change,) = env.view().decisions
@@ -74,7 +73,7 @@ def test_the_governor_lifts_each_curse_of_a_chain_without_a_breaker_on_the_hub()
 
 
 def test_the_governor_lifts_the_actions_of_a_curse_one_by_one():
-    env = started(3, NETWORK)
+    env = started(NETWORK)
     reorg(env)
     changes, env.forgers = env.view().decisions, 0
     assert len(changes) == len(RestrictedAction)
@@ -87,7 +86,7 @@ def test_the_governor_lifts_the_actions_of_a_curse_one_by_one():
 
 
 def test_an_earlier_lift_does_not_end_a_curse_that_waits_for_a_slot(monkeypatch):
-    env = started(3, NETWORK)
+    env = started(NETWORK)
     graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.SIGN, 0, 1, 0)
     with monkeypatch.context() as patch:
         patch.setitem(MAX_IN_FLIGHT, "BreakerChange", 0)

@@ -1,9 +1,6 @@
 """A queued decision that consensus never made is stopped, and a legitimate one is left alone."""
 
-from dataclasses import replace
-
 from keeper.common.hashing import keccak
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
 from tests.support.clearing_model import FIRST_NETWORK, USD, A, B, ClearingEnv, address, trader
 
@@ -62,7 +59,6 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
 
 def test_rule_set_3_stops_the_largest_forgery_first():
     env = guarded_env()
-    env.setting = replace(env.setting, rule_set=NEWEST_RULE_SET)
     for number in range(70):
         queue(env, keccak(bytes([number])))
     queue(env, b"\xff" * 32, amount=2)
@@ -70,7 +66,7 @@ def test_rule_set_3_stops_the_largest_forgery_first():
 
 
 def test_a_veto_lasts_sixty_blocks_on_the_first_contracts():
-    env = ClearingEnv(network=FIRST_NETWORK, rule_set=1, rules=(VetoRule(),))
+    env = ClearingEnv(network=FIRST_NETWORK, rules=(VetoRule(),))
     queue(env, FORGED)
     (stop,) = stops(env)
     (cut,) = (block for block in env.snapshot.header.cut if block.chain == A)

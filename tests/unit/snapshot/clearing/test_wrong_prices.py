@@ -37,11 +37,9 @@ def restore_price(env, market):
 
 
 @pytest.mark.parametrize("is_realised", [False, True])
-@pytest.mark.parametrize(
-    ("rule_set", "pool", "grants"), [(2, 100, True), (3, 100, False), (3, 2_000, True)]
-)
-def test_a_gain_secures_credit_only_if_its_pool_can_pay(rule_set, pool, grants, is_realised):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("pool", "grants"), [(100, False), (2_000, True)])
+def test_a_gain_secures_credit_only_if_its_pool_can_pay(pool, grants, is_realised):
+    env = ClearingEnv()
     env.deposit(HOUSE, B, pool * USD)
     env.deposit(ALICE, A, 300 * USD)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
@@ -52,9 +50,8 @@ def test_a_gain_secures_credit_only_if_its_pool_can_pay(rule_set, pool, grants, 
     assert (ALICE in [account for account, *_ in decided(env, "Credit")]) is grants
 
 
-@pytest.mark.parametrize(("rule_set", "waits"), [(2, False), (3, True)])
-def test_a_lender_gets_no_shares_at_a_disputed_price(rule_set, waits):
-    env = ClearingEnv(rule_set=rule_set, rules=(BreakerRule(), TransferRule()))
+def test_a_lender_gets_no_shares_at_a_disputed_price():
+    env = ClearingEnv(rules=(BreakerRule(), TransferRule()))
     for account in (HOUSE, ALICE, LENA):
         env.deposit(account, A, 4_000 * USD)
     env.chains[B].set_position(ALICE, ETH, UNIT, -2_000 * USD)
@@ -70,14 +67,13 @@ def test_a_lender_gets_no_shares_at_a_disputed_price(rule_set, waits):
 
     env.prices[ETH] = 4_000 * E8
     env.request_pool(LENA, lend=1_000 * USD)
-    assert has_shares() is not waits
+    assert not has_shares()
     restore_price(env, ETH)
     assert has_shares()
 
 
-@pytest.mark.parametrize("rule_set", [2, 3])
-def test_a_loss_is_neither_collected_nor_written_off_at_a_disputed_price(rule_set):
-    env = ClearingEnv(rule_set=rule_set, rules=(BreakerRule(), TransferRule()))
+def test_a_loss_is_neither_collected_nor_written_off_at_a_disputed_price():
+    env = ClearingEnv(rules=(BreakerRule(), TransferRule()))
     env.deposit(INSURANCE, A, 5_000 * USD)
     env.deposit(ALICE, A, 10**18, WETH)
     env.view()
@@ -85,9 +81,6 @@ def test_a_loss_is_neither_collected_nor_written_off_at_a_disputed_price(rule_se
     env.chains[B].set_position(ALICE, ETH, UNIT, -2_500 * USD)
     env.close(ALICE)
     transfers = decided(env, "Transfer")
-    if rule_set == 2:
-        assert transfers[0][3] == 10**18
-        return
     assert not transfers
     restore_price(env, WETH)
     ((payer, _, _, amount, *_),) = decided(env, "Transfer")
@@ -100,12 +93,10 @@ def realise(env, chain, dollars):
     env.chains[chain].add_realised(pool_account(env.network, chain), -dollars * USD)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "pool", "offsets"), [(2, 100, True), (3, 100, False), (3, 2_000, True)]
-)
+@pytest.mark.parametrize(("pool", "offsets"), [(100, False), (2_000, True)])
 @pytest.mark.parametrize("action", ["lend", "exit"])
-def test_a_profit_offsets_a_loss_only_if_its_pool_can_pay(rule_set, pool, offsets, action):
-    env = ClearingEnv(rule_set=rule_set, rules=(TransferRule(), ExitChallengeRule()))
+def test_a_profit_offsets_a_loss_only_if_its_pool_can_pay(pool, offsets, action):
+    env = ClearingEnv(rules=(TransferRule(), ExitChallengeRule()))
     env.deposit(HOUSE, B, pool * USD)
     env.deposit(ALICE, A, 1_000 * USD)
     realise(env, A, -800)
@@ -123,11 +114,9 @@ def test_a_profit_offsets_a_loss_only_if_its_pool_can_pay(rule_set, pool, offset
         assert (ALICE in shares.lenders) is offsets
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "loss", "waits"), [(2, 800, False), (3, 800, True), (3, 0, False)]
-)
-def test_collateral_at_a_stale_price_secures_no_unsettled_loss(rule_set, loss, waits):
-    env = ClearingEnv(rule_set=rule_set, rules=(ReleaseRule(),))
+@pytest.mark.parametrize(("loss", "waits"), [(800, True), (0, False)])
+def test_collateral_at_a_stale_price_secures_no_unsettled_loss(loss, waits):
+    env = ClearingEnv(rules=(ReleaseRule(),))
     env.deposit(ALICE, A, 1_000 * USD)
     env.deposit(ALICE, A, 10**18, WETH)
     realise(env, B, -loss)
@@ -141,11 +130,9 @@ def test_collateral_at_a_stale_price_secures_no_unsettled_loss(rule_set, loss, w
         assert decided(env, "Release")
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "pool", "secures"), [(2, 100, True), (3, 100, False), (3, 2_000, True)]
-)
-def test_earned_funding_secures_a_withdrawal_only_if_its_pool_can_pay(rule_set, pool, secures):
-    env = ClearingEnv(rule_set=rule_set, rules=(ReleaseRule(),))
+@pytest.mark.parametrize(("pool", "secures"), [(100, False), (2_000, True)])
+def test_earned_funding_secures_a_withdrawal_only_if_its_pool_can_pay(pool, secures):
+    env = ClearingEnv(rules=(ReleaseRule(),))
     env.deposit(HOUSE, B, pool * USD)
     env.deposit(ALICE, A, 1_000 * USD)
     position = "Position(bytes32,bytes32,int256,int256,int256)"

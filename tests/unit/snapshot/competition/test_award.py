@@ -1,6 +1,5 @@
 """The auction from task through commit, freeze, reveal and award to its end, and attacks on it."""
 
-from dataclasses import replace
 from fractions import Fraction
 from functools import partial
 from types import SimpleNamespace
@@ -348,7 +347,7 @@ def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock() -> None:
 
 
 def test_before_rule_set_5_a_bid_above_the_maximum_bonus_is_ignored() -> None:
-    env = liquidatable_env(rule_set=4)
+    env = liquidatable_env()
     (task,) = env.competition.tasks
     most = task.value * env.parameters.liquidation.bonus_max_ppm // 10**6
     award = auction(env, {K[0]: most + 1, K[1]: most, K[2]: 7 * USD})
@@ -572,10 +571,9 @@ def test_each_contract_generation_gets_its_own_award_format(
     assert call.data[:4].hex() == selector
 
 
-@pytest.mark.parametrize(("rule_set", "halt_s", "charged"), [(1, 20, 1), (2, 20, 0), (2, 0, 1)])
-def test_a_short_halt_of_the_chain_costs_the_winner_nothing(rule_set, halt_s, charged) -> None:
+@pytest.mark.parametrize(("halt_s", "charged"), [(20, 0), (0, 1)])
+def test_a_short_halt_of_the_chain_costs_the_winner_nothing(halt_s, charged) -> None:
     env = liquidatable_env()
-    env.setting = replace(env.setting, rule_set=rule_set)
     env.chains[B].elapse(300)  # the block rate is known
     env.view()
     assert auction(env, {K[0]: 10 * USD}) is not None

@@ -96,38 +96,30 @@ def test_the_best_bid_within_bonus_and_bond_wins_at_the_second_price(bids, field
     assert outcomes(step(view_of(*LEGS, **fields), revealed(bids), bonds=bonds)) == awarded
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "bid", "count"),
-    [(5, 34.999999, 0), (5, 35, 1), (5, 900, 1), (4, 140, 1), (4, 140.000001, 0)],
-)
-def test_standing_bids_count_from_a_quarter_of_the_bonus_to_all_of_it(rule_set, bid, count):
+@pytest.mark.parametrize(("bid", "count"), [(34.999999, 0), (35, 1), (900, 1), (140, 1)])
+def test_standing_bids_count_from_a_quarter_of_the_bonus_to_all_of_it(bid, count):
     early = revealed({"A": 50, "B": bid}, view=TASK.view - 1)
-    assert len(step(view_of(*LEGS, rule_set=rule_set), early).awards) == count
+    assert len(step(view_of(*LEGS), early).awards) == count
+
+
+@pytest.mark.parametrize("rival", [94, 99.999999])
+def test_a_frequent_winner_yields_to_a_lower_bid_only_before_rule_set_5(rival):
+    state = step(view_of(*LEGS), revealed({"A": 100, "B": rival}), recent=(WINNER,) * 32)
+    assert state.recent == (WINNER,) * 31 + (KEEPERS["A"],)
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "rival", "recent"), [(4, 95, "B"), (4, 94, "A"), (5, 99.999999, "A")]
-)
-def test_a_frequent_winner_yields_to_a_lower_bid_only_before_rule_set_5(rule_set, rival, recent):
-    state = step(
-        view_of(*LEGS, rule_set=rule_set), revealed({"A": 100, "B": rival}), recent=(WINNER,) * 32
-    )
-    assert state.recent == (WINNER,) * 31 + (KEEPERS[recent],)
-
-
-@pytest.mark.parametrize(
-    ("members", "rule_set", "ranks", "ranked"),
+    ("members", "ranks", "ranked"),
     [
-        ({"A": 7, "B": 8}, 5, 4, "wxBA"),
-        ({"A": 7, "B": 8, "C": 9}, 5, 3, "wCB"),
-        ({"A": 6, "B": 8}, 5, 4, "wxyz"),
-        ({"A": 7, "B": 8}, 5, 2, "wx"),
-        ({"A": 7, "B": 8}, 5, 1, "w"),
-        ({"A": 7, "B": 8}, 3, 4, "wxyz"),
+        ({"A": 7, "B": 8}, 4, "wxBA"),
+        ({"A": 7, "B": 8, "C": 9}, 3, "wCB"),
+        ({"A": 6, "B": 8}, 4, "wxyz"),
+        ({"A": 7, "B": 8}, 2, "wx"),
+        ({"A": 7, "B": 8}, 1, "w"),
     ],
 )
-def test_the_two_best_members_back_an_outsiders_award(members, rule_set, ranks, ranked):
-    context = view_of(*LEGS, rule_set=rule_set, parameters=changed("competition", ranks=ranks))
+def test_the_two_best_members_back_an_outsiders_award(members, ranks, ranked):
+    context = view_of(*LEGS, parameters=changed("competition", ranks=ranks))
     state = step(context, revealed({"w": 50, "x": 40, "y": 30, "z": 20} | members))
     assert outcomes(state) == [(ranked, 40)]
     assert state.awards[0].is_backed is not ranked.islower()
@@ -180,15 +172,14 @@ def test_each_award_of_a_view_locks_its_winners_bond():
     assert [award.lock for award in state.awards] == [3 * usd(lock) for lock in (40, 40, 30)]
 
 
-@pytest.mark.parametrize("rule_set", [3, 5])
-def test_tasks_beyond_one_views_awards_stay_open(rule_set):
-    context, tasks = traders(50, rule_set=rule_set)
+def test_tasks_beyond_one_views_awards_stay_open():
+    context, tasks = traders(50)
     state = step(
         context, revealed({"A": 9}, tasks[:25]), revealed({"B": 9}, tasks[25:]), tasks=tasks
     )
     assert [task.target for task in state.tasks] == [task.target for task in tasks[48:]]
     ids = [award.task.id for award in state.awards]
-    assert (ids == sorted(ids)) is (rule_set == 3)
+    assert not (ids == sorted(ids))
 
 
 @pytest.mark.parametrize(
@@ -200,11 +191,10 @@ def test_a_round_opens_near_a_liquidation_unless_five_await_reveals(equity, wait
     assert step(view_of(cash(equity), perp(100_000)), *rounds).collecting == (VIEW if opens else 0)
 
 
-@pytest.mark.parametrize(("rule_set", "kept"), [(3, 1_024), (4, 1_076)])
-def test_from_rule_set_4_on_every_charge_that_is_not_sealed_is_kept(rule_set, kept):
+def test_from_rule_set_4_on_every_charge_that_is_not_sealed_is_kept():
     charges = (Charge(bytes(32), WINNER, 1, bytes(20)),) * 1_100
-    state = step(view_of(rule_set=rule_set), charges=charges, nonce=9)
-    assert (len(state.charges), state.nonce) == (kept, 9 + 24)
+    state = step(view_of(), charges=charges, nonce=9)
+    assert (len(state.charges), state.nonce) == (1_076, 9 + 24)
 
 
 def test_no_winner_is_liable_after_a_view_in_which_the_rule_failed():
@@ -249,15 +239,11 @@ def test_a_system_account_near_liquidation_opens_no_round(account, collecting):
     assert step(context).collecting == collecting
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "voids", "won"), [(5, 21, 3), (5, 22, 3), (5, 23, 2), (5, 24, 1), (2, 24, 3)]
-)
-def test_two_rebates_take_the_places_of_awards_if_the_voids_leave_none(
-    monkeypatch, rule_set, voids, won
-):
+@pytest.mark.parametrize(("voids", "won"), [(21, 3), (22, 3), (23, 2), (24, 1)])
+def test_two_rebates_take_the_places_of_awards_if_the_voids_leave_none(monkeypatch, voids, won):
     monkeypatch.setattr(award_rules, "MAX_AWARDS_PER_VIEW", 3)
     (unhealthy, tasks), payer = traders(4), NETWORK.account(WINNER)
-    context = view_of(others={**unhealthy.legs, payer: [cash(90)]}, rule_set=rule_set)
+    context = view_of(others={**unhealthy.legs, payer: [cash(90)]})
     event = "Vault.Balance(bytes32,address,uint256)"
     context = with_event(context, A, event, [payer, address(A, "USDC")], usd(90))
     result = OrderResult(bytes(32), 0, 0, WINNER, AwardOutcome.DELIVERED, WINNER, 0, usd(7))

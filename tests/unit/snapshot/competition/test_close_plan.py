@@ -14,7 +14,6 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.network.runners.auction.market_view import market_view
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.close_plan import (
     MIN_HEDGE_BONUS_PPM,
     ClosePlan,
@@ -176,8 +175,8 @@ def test_a_venues_own_requirement_closes_only_positions_there():
     assert account.value(closes) < 10_000 * USD
 
 
-def network_with(thousands, health=0.995, rule_set=NEWEST_RULE_SET) -> ClearingEnv:
-    env = ClearingEnv(rule_set=rule_set)
+def network_with(thousands, health=0.995) -> ClearingEnv:
+    env = ClearingEnv()
     *positions, collateral = Account(thousands, health).legs
     for leg in positions:
         env.chains[leg.chain].set_position(OWNER, leg.market, leg.size, leg.quote)
@@ -196,7 +195,7 @@ def auction(env: ClearingEnv):
 
 
 def test_a_partial_hedge_loses_only_enough_of_its_larger_side():
-    assert len(network_with([1_000, -600], rule_set=2).competition.tasks) == 2
+    assert len(network_with([1_000, -600]).competition.tasks) == 2
     env = network_with([1_000, -600])
     award = auction(env)
     env.chains[A].elapse(4)
@@ -255,12 +254,10 @@ def test_a_capped_bonus_grows_until_it_pays_for_gas():
     assert len(policy_bids(env, gas_price)) == 2
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "percent", "awards"), [(2, 10, 1), (3, 10, 0), (3, 30, 1), (3, 200, 0)]
-)
-def test_standing_bids_for_a_task_of_another_size_award_nothing(rule_set, percent, awards):
-    (task,) = network_with([1_000], 0.97, rule_set).competition.tasks
-    env, outsider = network_with([1_000], 1.02, rule_set), b"\x01" * 20
+@pytest.mark.parametrize(("percent", "awards"), [(10, 0), (30, 1), (200, 0)])
+def test_standing_bids_for_a_task_of_another_size_award_nothing(percent, awards):
+    (task,) = network_with([1_000], 0.97).competition.tasks
+    env, outsider = network_with([1_000], 1.02), b"\x01" * 20
     env.bond(outsider)
     loss = env.view().margins[OWNER].requirement // 20
     shares = dict.fromkeys(env.addresses, percent) | {outsider: 40}
@@ -284,21 +281,19 @@ def test_a_standing_bid_for_a_hedge_assumes_no_more_than_the_real_bonus():
     assert next(task for task in tasks if task.target == real.target).bonus <= real.bonus
 
 
-@pytest.mark.parametrize(("rule_set", "tasks"), [(2, 1), (3, 0)])
-def test_an_open_award_counts_after_another_position_has_become_the_largest(rule_set, tasks):
-    env = network_with([0, 400, 0, 400], 0.97, rule_set)
+def test_an_open_award_counts_after_another_position_has_become_the_largest():
+    env = network_with([0, 400, 0, 400], 0.97)
     auction(env)
     env.prices |= {ETH: 1_900 * E8, BTC: 42_000 * E8}
     assert not env.view().margins[OWNER].healthy
-    assert len(env.competition.tasks) == tasks
+    assert len(env.competition.tasks) == 0
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "event", "is_fined"),
-    [(2, "", False), (3, "", True), (3, "recovery in its turn", False), (3, "closed", False)],
+    ("event", "is_fined"), [("", True), ("recovery in its turn", False), ("closed", False)]
 )
-def test_a_price_after_the_winners_turn_is_no_excuse(rule_set, event, is_fined):
-    env = network_with([0, 400], rule_set=rule_set)
+def test_a_price_after_the_winners_turn_is_no_excuse(event, is_fined):
+    env = network_with([0, 400])
     award, chain = auction(env), env.chains[B]
     if event == "recovery in its turn":
         chain.elapse(10)
@@ -352,7 +347,7 @@ def test_an_account_without_equity_pays_only_the_floor(thousands, rate):
 
 @pytest.mark.parametrize("thousands", [1, 20, 1_000])
 def test_the_built_in_policy_bids_for_a_bonus_at_the_floor(thousands):
-    env = network_with([thousands], health=0.001, rule_set=NEWEST_RULE_SET)
+    env = network_with([thousands], health=0.001)
     env.deposit(pool_account(env.network, A), A, 10**6 * USD)  # an empty pool would deleverage it
     env.view()
     env.auction(dict.fromkeys(env.addresses, policy_bids(env)))

@@ -49,11 +49,11 @@ def test_all_closes_together_stay_within_the_limit_on_liquidated_value(window, c
     assert closed_dollars(0, window=window) == closed
 
 
-def with_positions(pool_value, positions, rule_set=5):
+def with_positions(pool_value, positions):
     """Return a network with one account for each (market, signed value, gain) in dollars."""
     base = Parameters.devnet([A, B])
     limits = replace(base.liquidation, window_value=10**7 * USD)
-    env = ClearingEnv(parameters=replace(base, liquidation=limits), rule_set=rule_set)
+    env = ClearingEnv(parameters=replace(base, liquidation=limits))
     env.deposit(HOUSE, B, (pool_value + sum(gain for *_, gain in positions)) * USD)
     for number, (market, value, gain) in enumerate(positions):
         env.deposit(trader(number), A, abs(value) * USD)
@@ -67,33 +67,23 @@ SPLIT = [(ETH, 150_000, 15_000), *[(ETH, 50_000, 5_000)] * 3]
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "pool_value", "positions", "closed", "places"),
+    ("pool_value", "positions", "closed", "places"),
     [
-        (5, 13_950, SPLIT, [75_000, 25_000, 25_000, 25_000], [1, 1, 1, 1]),
-        (4, 13_950, [(ETH, 250_000, 9_000), SPLIT[1]], [150_000, 0], [1, 2]),
-        (5, 13_950, [(ETH, 250_000, 9_000), SPLIT[1]], [100_000, 50_000], [2, 1]),
+        (13_950, SPLIT, [75_000, 25_000, 25_000, 25_000], [1, 1, 1, 1]),
+        (13_950, [(ETH, 250_000, 9_000), SPLIT[1]], [100_000, 50_000], [2, 1]),
         (
-            5,
             13_950,
             [(ETH, 240_000, 9_000), (BTC, 60_000, 0)],
             [147_097, 0],
             [1, 2],
         ),  # BTC needs 5.9 %
         # ETH is closed only until both of its sides are equal.
-        (
-            5,
-            0,
-            [SPLIT[0], (ETH, -100_000, 0), (BTC, -60_000, -600)],
-            [50_000, 0, 60_000],
-            [1, 1, 2],
-        ),
+        (0, [SPLIT[0], (ETH, -100_000, 0), (BTC, -60_000, -600)], [50_000, 0, 60_000], [1, 1, 2]),
     ],
 )
-def test_closes_and_forecast_places_follow_one_order(
-    rule_set, pool_value, positions, closed, places
-):
+def test_closes_and_forecast_places_follow_one_order(pool_value, positions, closed, places):
     env, accounts = (
-        with_positions(pool_value, positions, rule_set),
+        with_positions(pool_value, positions),
         [*map(trader, range(len(closed)))],
     )
     values = {task.target.account: round(task.value / USD) for task in env.competition.tasks}

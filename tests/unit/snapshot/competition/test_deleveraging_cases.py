@@ -71,7 +71,6 @@ def broken(dollars, chain=B, until=NOW + 1):
     return {KEY: BrokenHedge(chain, usd(dollars), until)} if dollars else {}
 
 
-@both_rule_sets
 @pytest.mark.parametrize(
     ("position", "pool_value", "closed"),
     [
@@ -86,12 +85,11 @@ def broken(dollars, chain=B, until=NOW + 1):
         (199.999999, 0, []),
     ],
 )
-def test_a_pool_keeps_what_it_covers_one_and_a_half_times(rule_set, position, pool_value, closed):
+def test_a_pool_keeps_what_it_covers_one_and_a_half_times(position, pool_value, closed):
     covers = pool(pool_value, abs(position) / 10)
-    assert values(traders(perp(position), covers=covers, rule_set=rule_set)) == closed
+    assert values(traders(perp(position), covers=covers)) == closed
 
 
-@both_rule_sets
 @pytest.mark.parametrize(
     ("first", "window", "closed"),
     [
@@ -103,9 +101,9 @@ def test_a_pool_keeps_what_it_covers_one_and_a_half_times(rule_set, position, po
         (199, 10**6, [200_000]),
     ],
 )
-def test_the_next_position_closes_the_rest_within_the_window(rule_set, first, window, closed):
+def test_the_next_position_closes_the_rest_within_the_window(first, window, closed):
     positions = perp(first, gain=9), perp(300_000 - first, gain=-900)
-    context = traders(*positions, covers=pool(15_000), rule_set=rule_set)
+    context = traders(*positions, covers=pool(15_000))
     assert values(context, windows={(B, ETH): usd(window)}) == closed
 
 
@@ -152,13 +150,10 @@ def test_a_blocked_market_passes_no_excess_to_another(eth, window, closed):
     assert values(context, windows={(B, ETH): usd(window)}) == closed
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "shares"), [(4, {ETH: MAX_TASKS // 2, BTC: 1}), (5, {ETH: MAX_TASKS})]
-)
-def test_markets_divide_the_places_equally_only_under_rule_set_4(rule_set, shares):
+def test_markets_divide_the_places_equally_only_under_rule_set_4():
     positions = [perp(900, gain=9)] * (MAX_TASKS + 1) + [perp(900, B, BTC)]
-    planned = closes(traders(*positions, covers=pool(0), rule_set=rule_set))
-    assert Counter(close.target.market for close in planned) == shares
+    planned = closes(traders(*positions, covers=pool(0)))
+    assert Counter(close.target.market for close in planned) == {ETH: MAX_TASKS}
 
 
 @pytest.mark.parametrize(("equity", "closed"), [(30_000, 200_000), (29_999, 300_000)])
@@ -339,25 +334,22 @@ def test_a_feed_within_one_percent_is_near(side, gap, near):
     assert is_near(100 * E8 + side * gap, 100 * E8) is near
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "far", "lags"),
-    [(5, 0, False), (5, 1, False), (5, 2, True), (5, 4, True), (4, 4, False)],
-)
-def test_a_feed_lags_if_more_than_f_members_read_a_distant_price(rule_set, far, lags):
+@pytest.mark.parametrize(("far", "lags"), [(0, False), (1, False), (2, True), (4, True)])
+def test_a_feed_lags_if_more_than_f_members_read_a_distant_price(far, lags):
     readings = [SeenPrice(ETH, dollars * E8, NOW) for dollars in [102] * far + [100] * (4 - far)]
     observed = tuple(
         AttachedObservation(index, MEMBERS[index], ObservationBody(VIEW, prices=(reading,)))
         for index, reading in enumerate(readings)
     )
     context, tasks = (
-        view_of(observed=observed, rule_set=rule_set),
+        view_of(observed=observed),
         [task_of(1, pool=B), task_of(1, A)],
     )
     assert lagging_markets(context, tasks) == ({(B, ETH)} if lags else set())
 
 
 def test_rule_set_3_closes_nothing_for_a_pool():
-    assert closes(traders(perp(900), covers=pool(0), rule_set=3)) == []
+    assert closes(traders(perp(900), covers=pool(0))) == []
 
 
 def test_one_market_may_take_all_places():

@@ -139,7 +139,6 @@ def test_a_duty_never_starts_in_the_past_of_a_chain_whose_clock_is_ahead(env, mo
 
 
 def test_older_rules_leave_standby_orders_alone(env):
-    env.setting = replace(env.setting, rule_set=2)
     before, order = env.standby, env.lock()
     env.cancel(order)
     env.lock()
@@ -232,16 +231,14 @@ def test_owners_gain_at_most_the_chains_cap_from_one_window(env):
     assert penalties(env)[8:] == [(K0, env.wei(PENALTY), USER)]
 
 
-@pytest.mark.parametrize(("rule_set", "paid"), [(3, [100, 0, 0]), (4, [50, 25, 25])])
-def test_owners_missed_in_different_views_of_one_window_share_pro_rata(env, rule_set, paid):
-    env.setting = replace(env.setting, rule_set=rule_set)
+def test_owners_missed_in_different_views_of_one_window_share_pro_rata(env):
     orders = [env.guarded({K0: 0}, penalty=env.wei(usd * USD)).order for usd in (200, 100, 100)]
     for order in orders:
         env.request(order)
         env.wait(5)
     for _ in range(WINDOW_S // 2):
         env.wait(2)
-    assert [result.compensation // USD for result in env.standby.results] == paid
+    assert [result.compensation // USD for result in env.standby.results] == [50, 25, 25]
     assert sum(amount for _, amount, _ in penalties(env)) == env.wei(400 * USD)
     assert sum(amount for _, amount, to in penalties(env) if any(to)) == env.wei(200 * USD)
 

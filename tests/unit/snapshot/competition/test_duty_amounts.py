@@ -344,7 +344,6 @@ def test_a_miss_voids_the_renewal_unless_another_keeper_has_begun_it(keeper, sta
     assert outcomes(LATE, duties=duties) == [MISSED] + [VOID] * is_void
 
 
-@pytest.mark.parametrize("rule_set", [3, 5])
 @pytest.mark.parametrize(
     ("lock", "owner", "charged", "compensation"),
     [
@@ -355,13 +354,12 @@ def test_a_miss_voids_the_renewal_unless_another_keeper_has_begun_it(keeper, sta
     ],
 )
 def test_an_owner_gets_half_of_another_keepers_penalty_up_to_the_cap(
-    rule_set, lock, owner, charged, compensation
+    lock, owner, charged, compensation
 ):
     step, charges = judge(
         LATE,
         standby_lock(1, owner=owner),
         duties=(replace(DUTY, lock=lock * WEI),),
-        rule_set=rule_set,
     )
     assert (charges, step.state.results[0].compensation) == (charged, compensation)
 
@@ -375,7 +373,7 @@ def test_an_owner_gets_half_of_another_keepers_penalty_up_to_the_cap(
     ],
 )
 def test_under_rule_set_3_the_first_owners_of_a_window_use_up_the_cap(before, beneficiary, after):
-    step, charges = judge(LATE, state={"compensated": {B: before}}, rule_set=3)
+    step, charges = judge(LATE, state={"compensated": {B: before}})
     assert (charges, step.state.compensated) == ([(100 * USD, beneficiary)], {B: after})
 
 
@@ -430,7 +428,7 @@ def test_an_order_counts_once_for_each_keeper_with_its_largest_duty(rivals):
 
 
 def test_rule_set_2_awards_no_duty():
-    assert not auction(standby_lock(1), bids={KEEPER: 0}, rule_set=2)[0].roster.duties
+    assert not auction(standby_lock(1), bids={KEEPER: 0})[0].roster.duties
 
 
 @pytest.mark.parametrize(("lacking_wei", "won"), [(0, 1), (1, 0)])

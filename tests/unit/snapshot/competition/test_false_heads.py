@@ -58,9 +58,9 @@ def test_signing_a_false_head_slashes_the_full_bond_once() -> None:
     assert len(penalties(env)) == 1
 
 
-@pytest.mark.parametrize(("founded", "rule_set", "charged"), [(2, 2, 0), (2, 3, 1), (1, 3, 0)])
-def test_a_false_head_that_equals_the_id_of_a_paid_penalty(founded, rule_set, charged) -> None:
-    env = ClearingEnv(rule_set=rule_set, network=NETWORK.with_rule_set(founded))
+@pytest.mark.parametrize(("founded", "charged"), [(2, 1), (1, 0)])
+def test_a_false_head_that_equals_the_id_of_a_paid_penalty(founded, charged) -> None:
+    env = ClearingEnv(network=NETWORK.with_rule_set(founded))
     env.chains[B].elapse(10)
     env.bond(CULPRIT)
     slashed, topics = "Slashed(address,bytes32,uint256,address)", [CULPRIT.rjust(32, b"\0"), HEAD]
@@ -185,11 +185,10 @@ def test_the_evidence_holds_the_one_head_that_is_false() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "signers", "cursed", "charged"),
-    [(1, 4, True, 4), (2, 4, False, 0), (2, 1, True, 0), (2, 1, False, 1)],
+    ("signers", "cursed", "charged"), [(4, False, 0), (1, True, 0), (1, False, 1)]
 )
-def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_a_broken_finality_costs_no_bond(signers, cursed, charged) -> None:
+    env = ClearingEnv()
     for member in env.addresses:
         env.bond(member)
     if cursed:  # and lifted again before anyone accuses
@@ -201,9 +200,9 @@ def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> 
     assert len(penalties(env)) == charged
 
 
-@pytest.mark.parametrize(("rule_set", "members", "charged"), [(3, 1, 0), (4, 1, 1), (4, 2, 0)])
-def test_former_members_cannot_excuse_a_false_head(rule_set, members, charged) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("members", "charged"), [(1, 1), (2, 0)])
+def test_former_members_cannot_excuse_a_false_head(members, charged) -> None:
+    env = ClearingEnv()
     for member in env.addresses[:members]:
         env.bond(member)
         confirm(env, HEAD, member)
@@ -230,16 +229,15 @@ def test_the_previous_committee_witnesses_a_fork_for_a_time(age_s, charged) -> N
     assert len(penalties(env)) == charged
 
 
-@pytest.mark.parametrize(("rule_set", "again"), [(1, 1), (2, 0)])
-def test_one_incident_is_charged_once(rule_set, again) -> None:
-    env = ClearingEnv(rule_set=rule_set)
+def test_one_incident_is_charged_once() -> None:
+    env = ClearingEnv()
     env.chains[B].elapse(10)
     env.bond(CULPRIT)
     confirm(env)
     env.bring(*penalties(env))
     env.bond(CULPRIT)
     confirm(env, keccak(b"another block of that time"))
-    assert len(penalties(env)) == again
+    assert len(penalties(env)) == 0
 
 
 def test_each_readable_observation_is_evidence_once_with_its_whole_signature() -> None:

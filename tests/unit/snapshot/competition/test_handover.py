@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition import handover
 from tests.support.clearing_model import USD, A, B, ClearingEnv, fields
 from tests.unit.snapshot.competition.test_award import (
@@ -53,9 +52,8 @@ def test_missed_turns_stay_counted() -> None:
     assert env.competition.missed == before
 
 
-@pytest.mark.parametrize(("rule_set", "charged"), [(2, {K[0]}), (NEWEST_RULE_SET, set())])
-def test_an_award_stays_valid_while_its_key_is(rule_set, charged) -> None:
-    env = liquidatable_env(rule_set=rule_set)
+def test_an_award_stays_valid_while_its_key_is() -> None:
+    env = liquidatable_env()
     award = auction(env, {K[0]: 10 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -64,19 +62,16 @@ def test_an_award_stays_valid_while_its_key_is(rule_set, charged) -> None:
     assert env.competition.awards[0].last == start + exclusive - 1  # the whole of its window
     mine_to(env, start + exclusive + 1)
     env.view()
-    assert penalised(env) == charged
+    assert penalised(env) == set()
     assert env.competition.awards == ()
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "later_s", "is_charged"), [(2, 0, True), (3, 0, False), (3, 20, True)]
-)
-def test_only_a_turn_near_the_change_is_excused(monkeypatch, rule_set, later_s, is_charged):
+@pytest.mark.parametrize(("later_s", "is_charged"), [(0, False), (20, True)])
+def test_only_a_turn_near_the_change_is_excused(monkeypatch, later_s, is_charged):
     monkeypatch.setattr(handover, "HANDOVER_S", 5)  # the award must still be open
     env = liquidatable_env()
     award = auction(env, {K[0]: 10 * USD})
     assert award is not None
-    env.setting = replace(env.setting, rule_set=rule_set)
     mine_to(env, env.chains[B].now + later_s)
     env.hand_over({})
     env.view()
@@ -114,7 +109,7 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
 
 
 def test_before_rule_set_3_an_award_executed_before_the_change_ends_normally() -> None:
-    env = liquidatable_env(rule_set=2)
+    env = liquidatable_env()
     award = auction(env, {K[0]: 10 * USD, K[1]: 8 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -162,7 +157,7 @@ def test_a_void_in_flight_is_attested_again() -> None:
 def test_a_forged_award_excuses_the_winners_of_its_chain() -> None:
     env = liquidatable_env()
     assert auction(env, {K[0]: 10 * USD}) is not None
-    env.setting, chain = replace(env.setting, rule_set=NEWEST_RULE_SET), env.chains[B]
+    env.setting, chain = replace(env.setting), env.chains[B]
     env.view()
     assert [award.liable for award in env.competition.awards] == [True]
     chain.table = replace(chain.table, folded=bytes(32))  # keeps terminal events

@@ -11,7 +11,6 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.epoch.observer import ChainObserver
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_REVEALS_PER_VIEW
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -47,9 +46,7 @@ def commit_frame(signer: EcdsaSigner, view: int) -> bytes:
 
 def pool_with_bids(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
     """Return a bid pool that has received the commitments and reveals of these rounds."""
-    pool = BidPool(
-        NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0), rules=rules_of(NEWEST_RULE_SET)
-    )
+    pool = BidPool(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
     bidders = tuple(signers)
     for view in views:
         for signer in bidders:

@@ -6,7 +6,6 @@ import msgpack
 import pytest
 
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition.cooldown import cooldown_of
 from keeper.snapshot.competition.missed_turns import (
     COOLDOWN_S,
@@ -181,11 +180,10 @@ def test_a_winner_can_execute_after_the_market_falls_further() -> None:
     assert env.execute(award, ranks[0]) == 0
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "reduced", "charged"), [(2, True, 0), (2, False, 1), (NEWEST_RULE_SET, True, 1)]
-)
-def test_a_bonus_below_the_price_excuses_only_before_rule_set_3(rule_set, reduced, charged):
-    env = liquidatable_env(rule_set=rule_set)
+@pytest.mark.parametrize("reduced", [False, True])
+def test_a_bonus_below_the_price_excuses_only_before_rule_set_3(reduced):
+    charged = 1
+    env = liquidatable_env()
     award = expensive_award(env)
     ranks, start, exclusive = fields(award)[6:9]
     if reduced:
@@ -200,7 +198,7 @@ def test_a_bonus_below_the_price_excuses_only_before_rule_set_3(rule_set, reduce
 
 
 def test_before_rule_set_3_letting_an_unprofitable_task_expire_is_not_charged() -> None:
-    env = liquidatable_env(rule_set=2)
+    env = liquidatable_env()
     award = expensive_award(env)
     env.close(ALICE, size=3 * UNIT)
     env.prices[ETH] = env.prices[ETH] * 85 // 100
@@ -216,11 +214,9 @@ def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
     assert auction(env, {K[0]: 10 * USD}) is not None
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "is_open", "is_charged"), [(2, True, False), (3, True, True), (3, False, False)]
-)
-def test_from_rule_set_3_on_a_price_fall_excuses_no_expired_award(rule_set, is_open, is_charged):
-    env = ClearingEnv(rule_set=rule_set)
+@pytest.mark.parametrize(("is_open", "is_charged"), [(True, True), (False, False)])
+def test_from_rule_set_3_on_a_price_fall_excuses_no_expired_award(is_open, is_charged):
+    env = ClearingEnv()
     env.bond(K[0])
     env.bond(K[1])
     (subject,) = crowd(env, 1)

@@ -15,7 +15,6 @@ from tests.support.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,
     NOW,
-    RUNNER_UP,
     WINNER,
     C,
     award_of,
@@ -82,30 +81,26 @@ def test_an_expiry_is_excused_if_too_little_was_left_to_close(fields, left, is_c
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "bonus", "paid", "liable", "charged"),
+    ("bonus", "paid", "liable", "charged"),
     [
-        (5, 40, 0, True, [(50, NOBODY)]),
-        (5, 40, 0, False, []),
-        (5, 40, 50, True, [(30, NOBODY)]),  # the price is due again within an incident
-        (5, 20, 50, True, [(20, NOBODY)]),
-        (2, 40, 35, True, [(15, RUNNER_UP)]),
-        (2, 30, 0, True, [(50, RUNNER_UP)]),
-        (2, 29, 0, True, []),
+        (40, 0, True, [(50, NOBODY)]),
+        (40, 0, False, []),
+        (40, 50, True, [(30, NOBODY)]),  # the price is due again within an incident
+        (20, 50, True, [(20, NOBODY)]),
     ],
 )
-def test_a_winner_pays_if_the_next_rank_executes(rule_set, bonus, paid, liable, charged):
+def test_a_winner_pays_if_the_next_rank_executes(bonus, paid, liable, charged):
     award = award_of(TASK, liable=liable)
-    context = with_execution(view_of(rule_set=rule_set), award, rank=1, bonus=usd(bonus))
+    context = with_execution(view_of(), award, rank=1, bonus=usd(bonus))
     assert charges(context, award, (MissedTurns(WINNER, 1, NOW, 3 * usd(paid)),)) == charged
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "chain", "is_slashed", "count"),
-    [(5, A, True, 0), (5, A, False, 1), (1, A, False, 0), (1, B, False, 1)],
+    ("chain", "is_slashed", "count"), [(A, True, 0), (A, False, 1), (B, False, 1)]
 )
-def test_a_miss_that_the_hub_has_slashed_is_only_counted(rule_set, chain, is_slashed, count):
+def test_a_miss_that_the_hub_has_slashed_is_only_counted(chain, is_slashed, count):
     award = award_of(task_of(5_000, chain))
-    context = with_execution(view_of(rule_set=rule_set), award, rank=1, bonus=usd(50))
+    context = with_execution(view_of(), award, rank=1, bonus=usd(50))
     if is_slashed:
         event = "Bonds.Slashed(address,bytes32,uint256,address)"
         context = with_event(context, A, event, [WINNER, award.task.id], 1, 0)
@@ -188,21 +183,18 @@ def test_a_reported_recovery_voids_an_award_that_can_still_close_something(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "age", "in_flight", "voided"),
+    ("age", "in_flight", "voided"),
     [
-        (5, 0, 0, range(6, 30)),
-        (5, 74, 0, range(6, 30)),
-        (5, 75, 0, range(18, 30)),
-        (5, 75, 2_435, range(25, 30)),  # the queue holds 20 a second for 122 s
-        (3, 75, 0, range(12)),
-        (3, 75, 123, range(5)),  # half of the 256 shared places
-        (2, 75, 0, range(24)),
+        (0, 0, range(6, 30)),
+        (74, 0, range(6, 30)),
+        (75, 0, range(18, 30)),
+        (75, 2_435, range(25, 30)),  # the queue holds 20 a second for 122 s
     ],
 )
-def test_expired_awards_get_half_of_the_places_for_voids(rule_set, age, in_flight, voided):
+def test_expired_awards_get_half_of_the_places_for_voids(age, in_flight, voided):
     awards = [award_of(task_of(1, account=account), NOW - age) for account in ACCOUNTS[:30]]
     outstanding = (Decision("Attestation", B, b"", b"", b"", ()),) * in_flight
-    after, _, _ = follow(view_of(cut=NOW - 5, rule_set=rule_set, outstanding=outstanding), *awards)
+    after, _, _ = follow(view_of(cut=NOW - 5, outstanding=outstanding), *awards)
     assert [award.task for award in after] == [award.task for award in awards]
     assert [index for index, award in enumerate(after) if award.void_until] == list(voided)
 
@@ -216,11 +208,10 @@ def test_awards_stay_unchanged_while_their_chain_is_not_in_the_view(missing):
 
 @pytest.mark.parametrize(("left", "is_charged"), [(1_200, True), (1_199, False)])
 def test_rule_set_2_values_the_rest_of_an_expired_award_at_the_current_price(left, is_charged):
-    context = view_of(perp(-left), prices=[price(250)], rule_set=2)
+    context = view_of(perp(-left), prices=[price(250)])
     assert charges(context, award_of(task_of(5_000), NOW - 75)) == [(50, NOBODY)] * is_charged
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
-def test_a_keeper_without_a_rank_gets_no_part_of_the_winners_penalty(rule_set):
-    context = with_execution(view_of(rule_set=rule_set), award_of(TASK), rank=1)
+def test_a_keeper_without_a_rank_gets_no_part_of_the_winners_penalty():
+    context = with_execution(view_of(), award_of(TASK), rank=1)
     assert charges(context, award_of(TASK, ranks=(WINNER,))) == [(50, NOBODY)]

@@ -127,10 +127,7 @@ def test_a_task_has_the_outputs_value_and_a_positive_spread(terms, view, expecte
     ] == expected
 
 
-@pytest.mark.parametrize(("rule_set", "numbers"), [(5, [2, 1]), (2, [3, 2])])
-def test_the_largest_inputs_get_the_places_and_earlier_the_largest_spreads(
-    monkeypatch, rule_set, numbers
-):
+def test_the_largest_inputs_get_the_places_and_earlier_the_largest_spreads(monkeypatch):
     monkeypatch.setattr(orders, "MAX_TASKS", 2)
     logs = (
         *order(0, deadline=NOW),
@@ -138,19 +135,16 @@ def test_the_largest_inputs_get_the_places_and_earlier_the_largest_spreads(
         *order(2, 20 * USD, 18 * USD),
         *order(3, 10 * USD, USD),
     )
-    assert [task.order[-1] for task in auction(*logs, rule_set=rule_set).tasks] == numbers
+    assert [task.order[-1] for task in auction(*logs).tasks] == [2, 1]
 
 
-@pytest.mark.parametrize(
-    ("views", "rule_set", "stays"), [(59, 5, True), (60, 5, False), (61, 5, False), (60, 2, True)]
-)
-def test_a_task_without_bids_loses_its_place_after_60_views(monkeypatch, views, rule_set, stays):
+@pytest.mark.parametrize(("views", "stays"), [(59, True), (60, False), (61, False)])
+def test_a_task_without_bids_loses_its_place_after_60_views(monkeypatch, views, stays):
     monkeypatch.setattr(orders, "MAX_PASSED", 2)
     state = auction(
         *order(1),
         state={"tasks": (TASK,), "passed": b"earliestprevious"},
         view=VIEW + views,
-        rule_set=rule_set,
     )
     assert state.passed == (b"earliestprevious" if stays else b"previous" + TASK.order[:8])
     assert (
@@ -185,9 +179,7 @@ def test_under_rule_set_2_a_bid_counts_from_a_cent_up_to_the_unpromised_funds(
         balance(CURRENT.account(FIRST), 99 * USD),
         balance(CURRENT.account(SECOND), funds),
     )
-    state = auction(
-        *logs, bids={FIRST: 10 * USD, SECOND: bid}, state={"awards": promised}, rule_set=2
-    )
+    state = auction(*logs, bids={FIRST: 10 * USD, SECOND: bid}, state={"awards": promised})
     assert [rank.rebate for rank in state.awards[-1].ranks] == [rebate, 0]
 
 
@@ -310,7 +302,7 @@ def test_an_input_of_1500_pays_the_turns_thousandths_whoever_fills(turn, filler,
 )
 def test_under_rule_set_2_the_filling_rank_has_an_hour_to_pay_another_user(winner, filler, owed):
     award = replace(AWARD, ranks=(replace(RANKS[0], keeper=winner), *RANKS[1:]))
-    state, _ = update(*order(1, filled_for=payee(filler)), awards=(award,), rule_set=2)
+    state, _ = update(*order(1, filled_for=payee(filler)), awards=(award,))
     assert (state.rebates, [result.rebate for result in state.results]) == (
         owed,
         [] if owed else [0],

@@ -5,17 +5,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from keeper.snapshot.competition.single_view_payouts import _in_flight
 
 from keeper.common.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import rules_of
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState
-from keeper.snapshot.competition.single_view_payouts import _in_flight
 from keeper.snapshot.competition.track_records import add_executions
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.forgery import Forgery, SealEffect
@@ -94,15 +93,14 @@ def test_the_consistency_pool_pays_by_execution_record() -> None:
     assert env.balance(NETWORK.account(bad), B) == 2 * USD
 
 
-@pytest.mark.parametrize(("rule_set", "share"), [(3, 9 * USD), (4, USD // 10)])
-def test_small_liquidations_earn_a_small_share(rule_set: int, share: int) -> None:
-    env, small, large = priced(rule_set), b"\x07" * 20, b"\x08" * 20
+def test_small_liquidations_earn_a_small_share() -> None:
+    env, small, large = priced(), b"\x07" * 20, b"\x08" * 20
     env.deposit(CONSISTENCY, B, 10 * USD)
     for number in range(9):
         executed(env, number, small)
     executed(env, 9, large, bonus=891 * USD)
     pay(env)
-    assert env.balance(NETWORK.account(small), B) == share
+    assert env.balance(NETWORK.account(small), B) == USD // 10
 
 
 def refunds(protocol_balance: int) -> tuple[ClearingEnv, bytes, bytes]:
@@ -149,25 +147,24 @@ def test_a_refund_is_never_above_the_bonus() -> None:
     assert env.balance(NETWORK.account(poor), A) == USD // 10
 
 
-def priced(rule_set: int, **costs: int) -> ClearingEnv:
+def priced(**costs: int) -> ClearingEnv:
     base = Parameters.devnet([A, B])
     chains = tuple(replace(chain, **costs) for chain in base.margin.chains)
     parameters = replace(base, margin=replace(base.margin, chains=chains))
-    return ClearingEnv(rules=(PayoutRule(),), parameters=parameters, rule_set=rule_set)
+    return ClearingEnv(rules=(PayoutRule(),), parameters=parameters)
 
 
-@pytest.mark.parametrize(("rule_set", "payments"), [(1, 4), (2, 0)])
-def test_a_share_below_the_chains_minimum_stays_in_the_pool(rule_set: int, payments: int) -> None:
-    env = priced(rule_set, transfer_minimum=11 * USD)
+def test_a_share_below_the_chains_minimum_stays_in_the_pool() -> None:
+    env = priced(transfer_minimum=11 * USD)
     env.deposit(COMMITTEE, A, 40 * USD)
-    assert len(pay(env)) == payments
+    assert len(pay(env)) == 0
     env.deposit(COMMITTEE, A, 44 * USD)
     assert len(pay(env)) == 4
 
 
-@pytest.mark.parametrize(("rule_set", "refunded"), [(1, 0), (2, 3)])
-def test_members_are_refunded_for_decisions_that_arrived(rule_set: int, refunded: int) -> None:
-    env = priced(rule_set, transaction_cost=USD)
+@pytest.mark.parametrize("refunded", [0, 3])
+def test_members_are_refunded_for_decisions_that_arrived(refunded: int) -> None:
+    env = priced(transaction_cost=USD)
     env.deposit(COMMITTEE, A, 40 * USD)
     env.deposit(PROTOCOL, A, 100 * USD)
     payments = env.view(skip=env.parameters.competition.reward_ticks).decisions
@@ -192,15 +189,13 @@ def test_a_standby_claim_is_refunded_no_more_than_a_fill_costs_on_the_cheapest_c
     assert [record.gas for record in state.track_records.values()] == [costs[B]]
 
 
-@pytest.mark.parametrize(("rule_set", "records"), [(2, 1), (3, 0)])
-def test_a_forged_award_earns_no_reward(rule_set: int, records: int) -> None:
+def test_a_forged_award_earns_no_reward() -> None:
     env, spec = ClearingEnv(), NETWORK.chain(B)
     executed(env, 1, b"\x07" * 20)
     effect = SealEffect(B, spec.contract("Awards") or b"", b"", b"", 1, b"", b"", 0)
     context: Any = SimpleNamespace(
         parameters=env.parameters,
-        rules=rules_of(rule_set),
         forgery=Forgery((effect,)),
         chains_at_cut=lambda: [(spec, env.chains[B].table)],
     )
-    assert len(add_executions(context, {}, pruning_chains=spec.folds)) == records
+    assert len(add_executions(context, {}, pruning_chains=spec.folds)) == 0

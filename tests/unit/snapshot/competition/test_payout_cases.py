@@ -70,9 +70,8 @@ def present(*indices):
         ({A: 14_999}, []),
     ],
 )
-@pytest.mark.parametrize("rule_set", [5, 6])
-def test_each_vault_pays_members_by_their_views_rounded_down(balances, paid, rule_set):
-    context = funded(SystemAccount.COMMITTEE, balances, rule_set=rule_set)
+def test_each_vault_pays_members_by_their_views_rounded_down(balances, paid):
+    context = funded(SystemAccount.COMMITTEE, balances)
     state, transfers = pay(context, counts=(2, 1, 0, 0), nonce=7)
     assert transfers == [(amount, nonce) for nonce, amount in enumerate(paid, 7)]
     counts = state.counts or tuple(state.views.get(member, 0) for member in MEMBERS)
@@ -98,7 +97,7 @@ def test_the_first_payout_follows_a_whole_period(tick, transfers):
     ],
 )
 def test_rule_set_5_counts_views_anew_for_another_committee(epoch, members, counts):
-    context = view_of(observed=present(0, 2), rule_set=5)
+    context = view_of(observed=present(0, 2))
     assert pay(context, epoch=epoch, counts=(3,) * members)[0].counts == counts
 
 
@@ -120,14 +119,11 @@ def test_only_a_pools_own_transfers_in_flight_reduce_its_payout(payer):
         (95_000, {A: 10**6}, [], 0),
     ],
 )
-@pytest.mark.parametrize("rule_set", [5, 6])
-def test_gas_is_refunded_once_as_far_as_the_vaults_can_pay(
-    refunded, balances, paid, owed, rule_set
-):
+def test_gas_is_refunded_once_as_far_as_the_vaults_can_pay(refunded, balances, paid, owed):
     records = {WINNER: TrackRecord(gas=90_000), RUNNER_UP: TrackRecord()}
     earlier = ((WINNER, refunded),) if refunded else ()
     state, transfers = pay(
-        funded(SystemAccount.PROTOCOL, balances, rule_set=rule_set),
+        funded(SystemAccount.PROTOCOL, balances),
         track_records=records,
         refunded=earlier,
     )
@@ -142,19 +138,17 @@ def test_the_whole_consistency_pool_is_paid_by_executions_times_success_rate():
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "rank", "bonus", "record"),
+    ("rank", "bonus", "record"),
     [
-        (5, 0, 901, TrackRecord(904, 3, 69)),  # 100 wei are 33 µUSD, and saving doubles that
-        (5, 0, 41, TrackRecord(44, 3, 44)),
-        (5, 0, usd(200_000), TrackRecord(usd(100_000) + 3, 3, 69)),
-        (5, 1, 901, TrackRecord(3, 904, 3)),
-        (3, 0, 901, TrackRecord(4, 3, 69)),
-        (3, 1, 901, TrackRecord(3, 4, 3)),
+        (0, 901, TrackRecord(904, 3, 69)),  # 100 wei are 33 µUSD, and saving doubles that
+        (0, 41, TrackRecord(44, 3, 44)),
+        (0, usd(200_000), TrackRecord(usd(100_000) + 3, 3, 69)),
+        (1, 901, TrackRecord(3, 904, 3)),
     ],
 )
-def test_an_award_adds_to_its_winners_record(rule_set, rank, bonus, record):
+def test_an_award_adds_to_its_winners_record(rank, bonus, record):
     network = replace(NETWORK, chains=(NETWORK.chain(A), replace(NETWORK.chain(B), folds=True)))
-    context = view_of(network=network, rule_set=rule_set)
+    context = view_of(network=network)
     context = with_execution(context, award_of(task_of(1)), rank, bonus=bonus, spent=100)
     assert pay(context, track_records={WINNER: TrackRecord(3, 3, 3)})[0].track_records == {
         WINNER: record
@@ -188,12 +182,9 @@ def test_a_keeper_without_weight_has_no_share():
     }
 
 
-@pytest.mark.parametrize("rule_set", [5, 6])
-def test_one_view_makes_at_most_48_transfers_and_the_other_refunds_stay_owed(rule_set):
+def test_one_view_makes_at_most_48_transfers_and_the_other_refunds_stay_owed():
     records = {account[:20]: TrackRecord(gas=10_000) for account in ACCOUNTS[:50]}
-    state, _ = pay(
-        funded(SystemAccount.PROTOCOL, {A: usd(1)}, rule_set=rule_set), track_records=records
-    )
+    state, _ = pay(funded(SystemAccount.PROTOCOL, {A: usd(1)}), track_records=records)
     owed = sorted(refunds_owed(state.encode(), keeper) for keeper in records)
     assert owed == [0] * 48 + [10_000] * 2
 
@@ -203,18 +194,16 @@ def test_one_view_makes_at_most_48_transfers_and_the_other_refunds_stay_owed(rul
 )
 def test_each_settlement_asset_pays_whole_microdollars_while_the_other_is_empty(token, held, paid):
     parameters = changed("clearing", settlement_assets=(USDC, WETH))
-    context = view_of(parameters=parameters, observed=present(0), rule_set=5)
+    context = view_of(parameters=parameters, observed=present(0))
     topics = system_account(NETWORK, SystemAccount.COMMITTEE), address(A, token)
     context = with_event(context, A, "Vault.Balance(bytes32,address,uint256)", topics, held)
     assert pay(context)[1] == [(paid, 0)]
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "contract", "executed"), [(5, "Awards", 70), (5, "Vault", 970), (1, "Awards", 2)]
-)
-def test_a_forged_award_discards_only_the_executions_of_its_chain(rule_set, contract, executed):
+@pytest.mark.parametrize(("contract", "executed"), [("Awards", 70), ("Vault", 970)])
+def test_a_forged_award_discards_only_the_executions_of_its_chain(contract, executed):
     forgery = Forgery((SimpleNamespace(chain=A, contract=address(A, contract)),))
-    context = view_of(network=PRUNING, forgery=forgery, rule_set=rule_set)
+    context = view_of(network=PRUNING, forgery=forgery)
     for chain, bonus in ((A, 900), (B, 70)):
         context = with_execution(context, award_of(task_of(1, chain)), bonus=bonus)
     assert pay(context)[0].track_records == {WINNER: TrackRecord(executed, 0, 0)}

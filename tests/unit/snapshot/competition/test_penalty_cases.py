@@ -75,15 +75,10 @@ def test_each_incident_doubles_the_cooldown_up_to_a_limit(incidents, doublings, 
     assert MissedTurns(WINNER, incidents, NOW).cooldown_end(doublings) == NOW + 60 * minutes
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "waiting", "amounts"),
-    [(5, 23, [7, 5]), (5, 24, [12]), (5, 25, [12]), (3, 24, [7, 5])],
-)
-def test_a_charge_that_must_wait_joins_one_between_the_same_parties(rule_set, waiting, amounts):
+@pytest.mark.parametrize(("waiting", "amounts"), [(23, [7, 5]), (24, [12]), (25, [12])])
+def test_a_charge_that_must_wait_joins_one_between_the_same_parties(waiting, amounts):
     others = charge(1, RUNNER_UP, WINNER), *[charge(1)] * (waiting - 2)
-    penalties = Penalties(
-        view_of(rule_set=rule_set), AwardState(charges=(*others, charge(7, RUNNER_UP)))
-    )
+    penalties = Penalties(view_of(), AwardState(charges=(*others, charge(7, RUNNER_UP))))
     penalties.charge_default(charge(5, RUNNER_UP))
     assert [due.amount for due in penalties.due] == [1] * len(others) + amounts
 
@@ -139,11 +134,9 @@ def test_a_false_head_waits_for_the_hubs_records():
     assert accusations(replace(context, tables={B: context.tables[B]}), [], {}) == ([], {})
 
 
-@pytest.mark.parametrize(
-    ("founded", "rule_set", "is_head"), [(1, 2, True), (2, 2, True), (1, 3, True), (2, 3, False)]
-)
-def test_only_older_rules_and_networks_charge_under_the_id_of_the_head(founded, rule_set, is_head):
-    context, head = view_of(network=NETWORK.with_rule_set(founded), rule_set=rule_set), b"h" * 32
+@pytest.mark.parametrize(("founded", "is_head"), [(1, True), (2, False)])
+def test_only_older_rules_and_networks_charge_under_the_id_of_the_head(founded, is_head):
+    context, head = view_of(network=NETWORK.with_rule_set(founded)), b"h" * 32
     (due,), _ = accusations(with_false_head(context, WINNER, 7, head), [], {})
     assert (due.task == head) is is_head
 

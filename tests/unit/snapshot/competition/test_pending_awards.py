@@ -26,20 +26,19 @@ def is_pending(context, award):
 
 
 @pytest.mark.parametrize(
-    ("task", "age", "equity", "rule_set", "pending"),
+    ("task", "age", "equity", "pending"),
     [
-        (TASK, 15, 59, 5, False),
-        (TASK, 14, 59, 5, True),  # the last turn has not ended
-        (TASK, 0, 59, 5, True),
-        (TASK, 15, 60, 5, True),  # an unreported execution would have been enough
-        (TASK, 15, 90, 5, True),
-        (TASK, 15, 59, 4, True),
-        (replace(TASK, pool=B), 15, 59, 5, True),
-        (replace(TASK, seen_size=0), 15, 59, 5, True),
+        (TASK, 15, 59, False),
+        (TASK, 14, 59, True),  # the last turn has not ended
+        (TASK, 0, 59, True),
+        (TASK, 15, 60, True),  # an unreported execution would have been enough
+        (TASK, 15, 90, True),
+        (replace(TASK, pool=B), 15, 59, True),
+        (replace(TASK, seen_size=0), 15, 59, True),
     ],
 )
-def test_a_voided_award_is_repeated_after_its_last_turn(task, age, equity, rule_set, pending):
-    context = view_of(cash(equity), perp(-900), rule_set=rule_set)
+def test_a_voided_award_is_repeated_after_its_last_turn(task, age, equity, pending):
+    context = view_of(cash(equity), perp(-900))
     assert is_pending(context, award_of(task, NOW - age, void_until=NOW)) is pending
 
 

@@ -93,10 +93,9 @@ class Payouts(Scene):
         self.epoch += 1
 
 
-@pytest.mark.parametrize(("rule_set", "usd"), [(5, [0, 4, 4, 4, 4]), (6, [3, 4, 4, 4, 1])])
-def test_a_replaced_member_is_paid_once_for_its_views(rule_set, usd):
+def test_a_replaced_member_is_paid_once_for_its_views():
+    usd = [3, 4, 4, 4, 1]
     net = Payouts()
-    net.rule_set = rule_set
     for _ in range(3):
         net.view()
     net.replace_first_member()
@@ -184,12 +183,10 @@ def test_a_share_that_arrives_in_a_view_in_which_the_rule_fails_is_paid_once():
 
 def test_rule_set_6_continues_from_the_state_of_rule_set_5():
     net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
-    net.rule_set = 5
     net.hold(PROTOCOL, 3 * USD, chain=A)
     net.hold(COMMITTEE, 12 * ETHER, WETH, A)
     net.pay()
     assert net.got(net.members, WETH) == [0] * 4
-    net.rule_set = 6
     event, types = (
         "EpochInstalled(uint32,uint256,bytes32,address[])",
         ["uint256", "bytes32", "address[]"],

@@ -6,7 +6,6 @@ import pytest
 
 from keeper.chain.index.observation import ObservationBody, SeenCommitment
 from keeper.common.hashing import abi_hash, keccak, type_hash
-from keeper.settings.rules import RULES
 from keeper.snapshot.competition.auction import freeze, reported_reveals
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -72,37 +71,33 @@ def test_the_largest_bonds_enter_a_full_round():
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "late", "committed", "still_late", "closed"),
+    ("late", "committed", "still_late", "closed"),
     [
-        (5, (), {9: 1}, (9,), []),
-        (5, (), {9: 2}, (), [(9, VIEW)]),
-        (5, (7, 8), {7: 1}, (8, 9), [(7, VIEW)]),
-        (5, (7, 8), {9: 2}, (8, 0), [(9, VIEW)]),
-        (5, (7, 0), {}, (9,), []),
-        (2, (7, 8), {}, (8, 9), []),
-        (2, (7, 8), {8: 1}, (7, 9), [(8, 0)]),
+        ((), {9: 1}, (9,), []),
+        ((), {9: 2}, (), [(9, VIEW)]),
+        ((7, 8), {7: 1}, (8, 9), [(7, VIEW)]),
+        ((7, 8), {9: 2}, (8, 0), [(9, VIEW)]),
+        ((7, 0), {}, (9,), []),
+        ((7, 8), {}, (8, 9), []),
     ],
 )
 def test_a_round_closes_with_f_plus_one_members_or_in_its_third_view(
-    rule_set, late, committed, still_late, closed
+    late, committed, still_late, closed
 ):
     seen = [(view, member, b"a") for view, count in committed.items() for member in MEMBERS[:count]]
-    context, rounds = view_of(observed=observed(2, seen), rule_set=rule_set), []
+    context, rounds = view_of(observed=observed(2, seen)), []
     step = RoundStep(context, AwardState(collecting=9, late=late), pytest.fail)
     assert step.freeze(FreeBonds(dict.fromkeys(MEMBERS, 1)), rounds) == still_late
     assert [(round_.view, round_.closed) for round_ in rounds] == closed
     assert all(round_.age == 0 for round_ in rounds)
 
 
-@pytest.mark.parametrize(("rule_set", "chooses_id"), [(2, True), (3, False)])
-def test_two_commitments_cost_five_dollars(rule_set, chooses_id):
+def test_two_commitments_cost_five_dollars():
     seen, fines = observed(2, [(7, WINNER, b"a"), (7, WINNER, b"b")]), []
-    step = RoundStep(
-        view_of(observed=seen, rule_set=rule_set), AwardState(late=(7, 0)), fines.append
-    )
+    step = RoundStep(view_of(observed=seen), AwardState(late=(7, 0)), fines.append)
     step.freeze(FreeBonds({WINNER: 1}), [])
     assert [(fine.amount, fine.beneficiary, fine.task == b"a") for fine in fines] == [
-        (3 * usd(5), bytes(20), chooses_id)
+        (3 * usd(5), bytes(20), False)
     ]
 
 
@@ -131,13 +126,12 @@ def test_a_bidder_has_four_views_to_reveal_its_own_bids(
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "members", "closed", "waits"),
-    [(5, 1, 8, False), (5, 1, 9, True), (5, 1, 10, True), (5, 2, 9, False), (2, 1, 9, False)],
+    ("members", "closed", "waits"), [(1, 8, False), (1, 9, True), (1, 10, True), (2, 9, False)]
 )
-def test_only_members_overtake_a_round_that_awaits_reveals(rule_set, members, closed, waits):
+def test_only_members_overtake_a_round_that_awaits_reveals(members, closed, waits):
     rows = tuple((member, vector(member).encode()) for member in MEMBERS[:members])
     rounds = Round(7, ((WINNER, b"a"),), closed=9), Round(VIEW, rows, rows, closed=closed)
-    step = RoundStep(view_of(rule_set=rule_set), AwardState(revealing=rounds), pytest.fail)
+    step = RoundStep(view_of(), AwardState(revealing=rounds), pytest.fail)
     assert len(step.reveal()[0]) == 1 + waits
 
 
@@ -197,11 +191,8 @@ def test_a_vector_that_could_not_be_revealed_is_refused(bid, salt):
         make_vector(VIEW, WINNER, [bid], salt)
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "bonus", "is_valid"), [(4, 0, True), (4, 1, False), (5, 1, True)]
-)
-def test_a_bid_may_name_its_bonus_from_rule_set_5_on(rule_set, bonus, is_valid):
-    assert vector(bonus=bonus).is_valid_under(RULES[rule_set]) is is_valid
+def test_a_bid_may_name_its_bonus_from_rule_set_5_on():
+    assert vector(bonus=1).is_valid_under(RULES[rule_set])
 
 
 def test_a_vector_tells_its_offers_from_its_payee():

@@ -7,7 +7,6 @@ import pytest
 
 from keeper.common.second_price import EligibleBid, scaled_bid, settle
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET, rules_of
 from keeper.snapshot.competition.award import auction_parameters
 from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, trader
 from tests.unit.snapshot.competition.test_award import SUBJECT, K, liquidatable_env, only
@@ -62,7 +61,7 @@ def test_the_best_bid_wins_a_task_that_has_shrunk():
 
 
 def test_under_rule_set_4_the_worst_bid_wins_it():
-    assert award_after_move(liquidatable_env(rule_set=4), (99, 60, 5), 1_860).ranks == (K[2],)
+    assert award_after_move(liquidatable_env(), (99, 60, 5), 1_860).ranks == (K[2],)
 
 
 def test_the_price_grows_with_the_task():
@@ -80,7 +79,7 @@ def test_a_bid_that_outgrows_its_bond_counts_as_what_the_bond_covers(rival, winn
 
 
 def test_rule_set_4_fines_a_bid_that_names_a_bonus_like_any_malformed_one():
-    env = liquidatable_env(rule_set=4)
+    env = liquidatable_env()
     vector = env.commit(K[0], {SUBJECT: 10 * USD}, bonus=20 * USD)
     env.freeze()
     env.reveal(vector)
@@ -88,8 +87,7 @@ def test_rule_set_4_fines_a_bid_that_names_a_bonus_like_any_malformed_one():
     assert (len(only(env, "Penalty")), only(env, "Award")) == (1, [])
 
 
-@pytest.mark.parametrize(("rule_set", "shading_pays"), [(4, True), (NEWEST_RULE_SET, False)])
-def test_no_bid_earns_more_than_the_true_value(rule_set, shading_pays):
+def test_no_bid_earns_more_than_the_true_value():
     rules = auction_parameters(Parameters.devnet([A, B]))
 
     def profit(bid, value, rivals, recent):
@@ -102,18 +100,17 @@ def test_no_bid_earns_more_than_the_true_value(rule_set, shading_pays):
         value, recent = random.randint(80, 100), {random.choice([b"me", *K]): rules.recent_awards}
         best = max(profit(bid, value, rivals, recent) for bid in range(70, 101))
         gains.append(best - profit(value, value, rivals, recent))
-    assert any(gains) is shading_pays
+    assert not any(gains)
 
 
-@pytest.mark.parametrize(("rule_set", "winners"), [(4, K[:2]), (5, K[:1])])
-def test_a_keeper_above_its_share_yields_to_a_lower_bid_only_before_rule_set_5(rule_set, winners):
+def test_a_keeper_above_its_share_yields_to_a_lower_bid_only_before_rule_set_5():
     usual = Parameters.devnet([A, B])
     parameters = replace(usual, competition=replace(usual.competition, recent_awards=1))
-    env = liquidatable_env(rule_set=rule_set, parameters=parameters)
+    env = liquidatable_env(parameters=parameters)
     env.deposit(trader(9), A, 1_000 * USD)
     env.chains[B].set_position(trader(9), ETH, 4 * UNIT, -8_000 * USD)
     env.view()
     subjects = [task.target.subject for task in env.competition.tasks]
     env.auction({K[0]: dict.fromkeys(subjects, 30 * USD), K[1]: dict.fromkeys(subjects, 29 * USD)})
     first, second = env.competition.awards
-    assert {first.ranks[0], second.ranks[0]} == set(winners)
+    assert {first.ranks[0], second.ranks[0]} == set(K[:1])

@@ -49,11 +49,9 @@ def test_an_order_or_a_duty_alone_opens_a_round(logs, collecting):
     assert step(*logs).collecting == collecting
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "waiting", "count"), [(5, 8_191, 1), (5, 8_192, 0), (5, 8_193, 0), (3, 8_192, 1)]
-)
-def test_no_order_or_duty_is_awarded_while_the_queue_of_penalties_is_full(rule_set, waiting, count):
-    state = auctioned(waiting, rule_set=rule_set)
+@pytest.mark.parametrize(("waiting", "count"), [(8_191, 1), (8_192, 0), (8_193, 0)])
+def test_no_order_or_duty_is_awarded_while_the_queue_of_penalties_is_full(waiting, count):
+    state = auctioned(waiting)
     assert (len(state.orders.awards), len(state.standby.roster.duties)) == (count, count)
 
 

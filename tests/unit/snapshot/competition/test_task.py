@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.settings.rules import NEWEST_RULE_SET
 from keeper.snapshot.competition import selection, task, unplanned_closes
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.snapshot.competition.task_size import HALVING_VIEWS, SPARE_STALE_VIEWS
@@ -14,9 +13,9 @@ LARGE, SMALL, OTHER = trader(1), trader(2), trader(3)
 KEEPER = b"\x32" * 20
 
 
-def fallen(size: dict[bytes, int], rule_set: int = NEWEST_RULE_SET) -> ClearingEnv:
+def fallen(size: dict[bytes, int]) -> ClearingEnv:
     """Return a model in which a price fall has made accounts with these sizes liquidatable."""
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv()
     env.bond(KEEPER)
     for account, units in size.items():
         env.deposit(account, A, units * 250 * USD)
@@ -51,23 +50,19 @@ def test_a_tiny_position_does_not_displace_a_larger_one(
     assert tasks(env) == [LARGE]
 
 
-@pytest.mark.parametrize(("rule_set", "has_task"), [(2, False), (3, True)])
 def test_from_rule_set_3_on_several_tiny_positions_of_an_account_displace_no_larger_one(
-    monkeypatch, rule_set, has_task
+    monkeypatch,
 ):
-    env = fallen({LARGE: 4}, rule_set)
+    env = fallen({LARGE: 4})
     for market in (ETH, BTC):
         env.chains[B].set_position(SMALL, market, 1, -USD)
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
     env.view()
-    assert (LARGE in tasks(env)) is has_task
+    assert LARGE in tasks(env)
 
 
-@pytest.mark.parametrize(("rule_set", "market"), [(2, BTC), (3, ETH)])
-def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(
-    monkeypatch, rule_set, market
-):
-    env = ClearingEnv(rule_set=rule_set)
+def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(monkeypatch):
+    env = ClearingEnv()
     env.deposit(LARGE, A, 5_000 * USD)
     env.chains[A].set_position(LARGE, ETH, 100 * UNIT, -200_000 * USD)
     env.chains[B].set_position(LARGE, ETH, -60 * UNIT, 120_000 * USD)
@@ -77,7 +72,7 @@ def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(
     for module in (selection, unplanned_closes):
         monkeypatch.setattr(module, "MAX_LEGS", 2)
     assert env.view().margins[LARGE].equity < 0
-    assert [task.target.market for task in env.competition.tasks] == [market] * 2
+    assert [task.target.market for task in env.competition.tasks] == [ETH] * 2
 
 
 def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,9 +99,8 @@ def test_an_awarded_task_counts_once_against_the_window() -> None:
     ]
 
 
-@pytest.mark.parametrize(("rule_set", "refills"), [(2, False), (3, True)])
-def test_from_rule_set_3_on_the_window_refills_while_a_chain_finalizes_nothing(rule_set, refills):
-    env = fallen({LARGE: 40, OTHER: 30}, rule_set)
+def test_from_rule_set_3_on_the_window_refills_while_a_chain_finalizes_nothing():
+    env = fallen({LARGE: 40, OTHER: 30})
     rules = replace(env.parameters.liquidation, window_value=5_000 * USD)
     env.setting = replace(env.setting, parameters=replace(env.parameters, liquidation=rules))
     for _ in range(COMMIT_VIEWS):
@@ -117,12 +111,11 @@ def test_from_rule_set_3_on_the_window_refills_while_a_chain_finalizes_nothing(r
     assert sum(at.value for at in env.competition.tasks) < USD
     env.chains[A].elapse(rules.window_blocks)
     env.view(mine=False)
-    assert (sum(at.value for at in env.competition.tasks) > 4_999 * USD) is refills
+    assert sum(at.value for at in env.competition.tasks) > 4_999 * USD
 
 
-@pytest.mark.parametrize(("rule_set", "stays"), [(2, False), (3, True)])
-def test_from_rule_set_3_on_a_task_outlasts_a_few_stale_views(rule_set, stays):
-    env = fallen({LARGE: 4}, rule_set)
+def test_from_rule_set_3_on_a_task_outlasts_a_few_stale_views():
+    env = fallen({LARGE: 4})
     env.view()
     (first,) = env.competition.tasks
     most, price = env.setting.faults + SPARE_STALE_VIEWS, env.prices[ETH]
@@ -133,11 +126,11 @@ def test_from_rule_set_3_on_a_task_outlasts_a_few_stale_views(rule_set, stays):
         env.prices[ETH] = price
         env.view()
     (last,) = env.competition.tasks
-    assert ((last.id, last.age) == (first.id, 2 * (most + 1))) is stays
+    assert (last.id, last.age) == (first.id, 2 * (most + 1))
     del env.prices[ETH]
     for view in range(3 * most):
         env.view()
-        assert bool(tasks(env)) is (stays and view < most)
+        assert bool(tasks(env)) is (True and view < most)
 
 
 def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:

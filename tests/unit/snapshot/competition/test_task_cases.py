@@ -119,7 +119,6 @@ def test_a_tasks_bonus_is_rounded_down_and_its_reserve_up(fields, rate, bonus, r
     assert (made.age, made.pool, made.is_short) == (0, 0, False)
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
 @pytest.mark.parametrize(
     ("options", "closed"),
     [
@@ -131,14 +130,13 @@ def test_a_tasks_bonus_is_rounded_down_and_its_reserve_up(fields, rate, bonus, r
         ({"max_value": 0}, []),
     ],
 )
-def test_the_larger_position_is_closed_first_within_the_limits(rule_set, options, closed):
+def test_the_larger_position_is_closed_first_within_the_limits(options, closed):
     """Without a bonus, the target needs (17,600 − 9,240) / 0.11 = $76,000."""
     legs = cash(9_240), perp(-100_000), perp(-60_000, B, BTC)
-    context = view_of(*legs, rule_set=rule_set, parameters=changed("liquidation", bonus_ppm=0))
+    context = view_of(*legs, parameters=changed("liquidation", bonus_ppm=0))
     assert values(context, **options) == closed
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
 @pytest.mark.parametrize(
     ("window", "closed"),
     [
@@ -149,48 +147,44 @@ def test_the_larger_position_is_closed_first_within_the_limits(rule_set, options
         (0, []),
     ],
 )
-def test_the_riskiest_account_uses_the_window_first(rule_set, window, closed):
+def test_the_riskiest_account_uses_the_window_first(window, closed):
     accounts = [(cash(equity), perp(100_000)) for equity in (9_600, 10_000, 9_000)]
-    assert values(traders(*accounts, rule_set=rule_set), {(B, ETH): usd(window)}) == closed
+    assert values(traders(*accounts), {(B, ETH): usd(window)}) == closed
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
 @pytest.mark.parametrize(
     ("equity", "size"), [(29_000, 13_333.333334), (3_050, 100_000), (3_000, 100_000)]
 )
-def test_a_size_is_rounded_up_and_leaves_no_dust(rule_set, equity, size):
+def test_a_size_is_rounded_up_and_leaves_no_dust(equity, size):
     legs = cash(equity), perp(100_000, gain=-200_000)  # $300,000 without a gain
-    (close,) = closes(view_of(*legs, prices=[price(300)], rule_set=rule_set))
+    (close,) = closes(view_of(*legs, prices=[price(300)]))
     assert (close.size, close.bonus_ppm) == (usd(size), 10_000)
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
-def test_an_account_has_tasks_for_its_four_largest_positions(rule_set):
+def test_an_account_has_tasks_for_its_four_largest_positions():
     places = zip((300, 600, 100, 500, 200, 400), product((A, B), MARKETS), strict=True)
     legs = [perp(value, *place) for value, place in places]
-    assert values(view_of(*legs, rule_set=rule_set)) == [600, 500, 400, 300]
+    assert values(view_of(*legs)) == [600, 500, 400, 300]
 
 
 def test_rule_set_2_closes_both_sides_of_a_hedge_whole_the_last_chain_first():
-    context = view_of(cash(900), perp(100_000, A), perp(-100_000), rule_set=2)
+    context = view_of(cash(900), perp(100_000, A), perp(-100_000))
     assert [(close.target.chain, close.size) for close in closes(context)] == [
         (B, usd(100_000)),
         (A, usd(100_000)),
     ]
 
 
-@pytest.mark.parametrize(("rule_set", "closed"), [(3, [900, 850]), (4, [900, 100])])
-def test_from_rule_set_4_on_each_chain_gets_places(monkeypatch, rule_set, closed):
+def test_from_rule_set_4_on_each_chain_gets_places(monkeypatch):
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [perp(700)], [perp(900)], [perp(800)], [perp(100, A)], [perp(850, C)]
-    assert values(traders(*accounts, rule_set=rule_set)) == closed
+    assert values(traders(*accounts)) == [900, 100]
 
 
-@pytest.mark.parametrize(("rule_set", "closed"), [(2, [200, 100]), (3, [900])])
-def test_from_rule_set_3_on_small_positions_displace_no_large_one(monkeypatch, rule_set, closed):
+def test_from_rule_set_3_on_small_positions_displace_no_large_one(monkeypatch):
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [perp(200), perp(100, B, BTC)], [cash(1), perp(900)]
-    assert values(traders(*accounts, rule_set=rule_set)) == closed
+    assert values(traders(*accounts)) == [900]
 
 
 @pytest.mark.parametrize("side", [1, -1])
@@ -202,9 +196,8 @@ def test_only_as_many_blocked_hedges_as_places_get_a_plan(monkeypatch, side, blo
     assert values(traders(*accounts, network=with_contracts(A, Awards=None))) == closed
 
 
-@pytest.mark.parametrize(("rule_set", "bonus"), [(3, 10_000), (4, 3_334)])
-def test_from_rule_set_4_on_an_account_without_equity_pays_only_for_gas(rule_set, bonus):
-    assert closes(view_of(perp(1_500), rule_set=rule_set))[0].bonus_ppm == bonus
+def test_from_rule_set_4_on_an_account_without_equity_pays_only_for_gas():
+    assert closes(view_of(perp(1_500)))[0].bonus_ppm == 3_334
 
 
 @pytest.mark.parametrize(("market", "bonus"), [(ETH, 5_000), (BTC, 10_000)])
@@ -311,6 +304,5 @@ def test_an_account_takes_only_as_many_places_as_it_has_positions(monkeypatch):
     assert values(traders(*accounts)) == [900, 800, 50]
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
-def test_the_smallest_position_is_closed_for_its_value(rule_set):
-    assert values(view_of(perp(0.000001), rule_set=rule_set)) == [0.000001]
+def test_the_smallest_position_is_closed_for_its_value():
+    assert values(view_of(perp(0.000001))) == [0.000001]

@@ -2,17 +2,14 @@
 
 from dataclasses import replace
 
-import pytest
-
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.competition import selection
 from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 
-@pytest.mark.parametrize(("rule_set", "liquidated"), [(2, 2), (3, 4)])
-def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch, rule_set, liquidated):
+def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch):
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
-    env = ClearingEnv(rule_set=rule_set)
+    env = ClearingEnv()
     keepers = env.addresses[:2]
     for keeper in keepers:
         env.bond(keeper)
@@ -27,17 +24,16 @@ def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch, ru
         env.auction({keeper: {t.target.subject: t.reserve for t in tasks} for keeper in keepers})
         assert len(env.competition.awards) > awards
         env.view()
-    assert len({award.task.target.account for award in env.competition.awards}) == liquidated
+    assert len({award.task.target.account for award in env.competition.awards}) == 4
 
 
-@pytest.mark.parametrize(("rule_set", "liquidated"), [(3, []), (4, [trader(999)])])
-def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(rule_set, liquidated):
+def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account():
     without_awards = replace(
         NETWORK.chain(A),
         contracts=tuple(one for one in NETWORK.chain(A).contracts if one[0] != "Awards"),
     )
     network = replace(NETWORK, chains=(without_awards, NETWORK.chain(B)))
-    env = ClearingEnv(network=network, rule_set=rule_set)
+    env = ClearingEnv(network=network)
     hedges = range(selection.MAX_TASKS + 1)
     sizes = [(number, chain, size) for number in hedges for chain, size in ((A, 90), (B, -20))]
     for number, chain, size in (*sizes, (999, B, 5)):
@@ -48,4 +44,4 @@ def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account(rule_set, liq
     for chain in (A, B):
         env.deposit(pool_account(network, chain), A, 1_000_000 * USD)
     env.view()
-    assert [one.target.account for one in env.competition.tasks] == liquidated
+    assert [one.target.account for one in env.competition.tasks] == [trader(999)]

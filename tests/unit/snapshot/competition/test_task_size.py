@@ -89,11 +89,9 @@ def test_a_tasks_reserve_never_rises(before, after):
     assert (task.view, task.reserve) == (old.view, usd(after))
 
 
-@pytest.mark.parametrize(("rule_set", "busy", "age"), [(5, 0, 4), (5, 1, 4), (5, 2, 3), (2, 0, 3)])
-def test_a_task_ages_unless_more_than_f_members_are_at_their_limit(rule_set, busy, age):
-    context = view_of(
-        perp(900), parameters=changed("competition", open_awards=1), rule_set=rule_set
-    )
+@pytest.mark.parametrize(("busy", "age"), [(0, 4), (1, 4), (2, 3)])
+def test_a_task_ages_unless_more_than_f_members_are_at_their_limit(busy, age):
+    context = view_of(perp(900), parameters=changed("competition", open_awards=1))
     awards = tuple(award_of(task_of(1, A), ranks=(member,)) for member in MEMBERS[:busy])
     assert tasks(context, tasks=(task_of(1, age=3),), awards=awards)[0].age == age
 
@@ -146,21 +144,20 @@ def test_awards_add_up_within_one_window(window, total):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "awarded_at", "seen", "size", "counted"),
+    ("awarded_at", "seen", "size", "counted"),
     [
-        (5, NOW, 100, 70, 572),  # 30 of 70 were counted: 1,000 − 428
-        (5, NOW + 29, 100, 70, 572),
-        (5, NOW, 80, 70, 858),  # 10 of 70
-        (5, NOW, 100, 1, 0),
-        (5, NOW, 101, 70, 1_000),
-        (5, NOW - 1, 100, 70, 1_000),
-        (5, NOW + 30, 100, 70, 1_000),
-        (4, NOW, 100, 70, 1_000),
+        (NOW, 100, 70, 572),  # 30 of 70 were counted: 1,000 − 428
+        (NOW + 29, 100, 70, 572),
+        (NOW, 80, 70, 858),  # 10 of 70
+        (NOW, 100, 1, 0),
+        (NOW, 101, 70, 1_000),
+        (NOW - 1, 100, 70, 1_000),
+        (NOW + 30, 100, 70, 1_000),
     ],
 )
-def test_a_repeated_award_uses_the_window_once(rule_set, awarded_at, seen, size, counted):
+def test_a_repeated_award_uses_the_window_once(awarded_at, seen, size, counted):
     earlier = award_of(task_of(0, size=30, seen_size=-100), start=awarded_at + 2)
-    sizer = TaskSizer(view_of(now=NOW + 29, rule_set=rule_set), AwardState(awards=(earlier,)))
+    sizer = TaskSizer(view_of(now=NOW + 29), AwardState(awards=(earlier,)))
     sizer.add_to_window(task_of(0.001, size=size, seen_size=-seen))
     assert sizer.window_usage == {(B, ETH): (WINDOW, counted)}
 

@@ -59,25 +59,24 @@ def test_members_displace_the_last_outsiders(ranks, backed):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "count", "age", "is_backed", "may_win"),
+    ("count", "age", "is_backed", "may_win"),
     [
-        (5, 1, 9, False, (True, True, True)),
-        (5, 2, 9, True, (False, False, False)),
-        (5, 3, 9, True, (False, False, False)),
-        (5, 2, 10, True, (True, True, True)),
-        (5, 2, 11, True, (True, True, True)),
-        (5, 2, 10, False, (True, False, True)),
-        (5, 3, 10, False, (True, False, True)),
-        (3, 2, 10, True, (False, False, False)),
+        (1, 9, False, (True, True, True)),
+        (2, 9, True, (False, False, False)),
+        (3, 9, True, (False, False, False)),
+        (2, 10, True, (True, True, True)),
+        (2, 11, True, (True, True, True)),
+        (2, 10, False, (True, False, True)),
+        (3, 10, False, (True, False, True)),
     ],
 )
 def test_an_award_counts_in_its_turn_and_an_unbacked_one_until_final(
-    rule_set, count, age, is_backed, may_win
+    count, age, is_backed, may_win
 ):
     """`may_win` is for a backed award, an unbacked one, and an unbacked one on another chain."""
     parameters = changed("competition", open_awards=2)
     awards = [award_of(task_of(1), NOW - age, is_backed=is_backed)] * count
-    held = HeldAwards(view_of(parameters=parameters, rule_set=rule_set), awards)
+    held = HeldAwards(view_of(parameters=parameters), awards)
     kinds = (B, True), (B, False), (A, False)
     assert (
         tuple(held.may_win(WINNER, chain, is_backed=backed) for chain, backed in kinds) == may_win

@@ -74,10 +74,9 @@ def agree(reports, *logs, before=None, **view):
 
 
 @pytest.mark.parametrize(
-    ("changes", "rule_set", "chains"),
-    [({}, 5, [A, B]), ({}, 4, []), ({"version": 4}, 5, [A]), ({"ledger": "bitcoin"}, 5, [A])],
+    ("changes", "chains"), [({}, [A, B]), ({"version": 4}, [A]), ({"ledger": "bitcoin"}, [A])]
 )
-def test_reports_need_the_fifth_rules_and_contracts(changes, rule_set, chains):
+def test_reports_need_the_fifth_rules_and_contracts(changes, chains):
     network = replace(CURRENT, chains=(CURRENT.chain(A), replace(CURRENT.chain(B), **changes)))
     assert reported_chains(network) == chains
 

@@ -64,13 +64,12 @@ def test_a_fill_of_another_amount_does_not_prevent_the_refund():
     assert [sent.kind for sent in derive(*order(1, deadline=NOW - 1), fill)] == ["Unfilled"]
 
 
-@pytest.mark.parametrize("rule_set", [2, 5])
-def test_an_attestation_is_not_repeated_in_flight_or_after_the_order_is_closed(rule_set):
+def test_an_attestation_is_not_repeated_in_flight_or_after_the_order_is_closed():
     logs = order(1, **FILLED)
-    (sent,) = derive(*logs, rule_set=rule_set)
+    (sent,) = derive(*logs)
     assert (sent.chain, sent.key, sent.expiry) == (A, A.to_bytes(8) + padded(1), NOW + 600)
-    assert not derive(*logs, rule_set=rule_set, outstanding=(sent,))
-    assert not derive(*logs, log(A, "Intents", (CLOSED_TOPIC, 1), 0, 0), rule_set=rule_set)
+    assert not derive(*logs, outstanding=(sent,))
+    assert not derive(*logs, log(A, "Intents", (CLOSED_TOPIC, 1), 0, 0))
 
 
 @pytest.mark.parametrize(
@@ -92,14 +91,12 @@ def test_overdue_fills_precede_the_largest_fills_and_then_refunds(
     assert [sent.fields[0] for sent in derive(*logs)] == list(map(padded, numbers))
 
 
-@pytest.mark.parametrize(
-    ("awarded", "rule_set", "rebate"), [(1, 5, (7,)), (0, 5, ()), (2, 5, ()), (1, 2, ())]
-)
-def test_a_claim_names_its_own_orders_rebate(awarded, rule_set, rebate):
+@pytest.mark.parametrize(("awarded", "rebate"), [(1, (7,)), (0, ()), (2, ())])
+def test_a_claim_names_its_own_orders_rebate(awarded, rebate):
     result = OrderResult(padded(awarded), 0, 0, b"", AwardOutcome.DELIVERED)
     orders = OrderAuctions(rebates=(Rebate(b"", result, USER, A, 0, 0, tokens=7),))
     states = {"award": AwardState(orders=orders).encode()}
-    (sent,) = derive(*order(1, **FILLED), previous_states=states, rule_set=rule_set)
+    (sent,) = derive(*order(1, **FILLED), previous_states=states)
     assert sent.fields == (padded(1), OUTSIDER, *rebate)
 
 

@@ -87,33 +87,29 @@ def spent(state):
 
 
 @pytest.mark.parametrize(
-    ("coins", "rule_set", "moved"),
+    ("coins", "moved"),
     [
-        ([coin(9_000, age=60 * DAY - 1)], 5, []),
-        ([coin(9_000, age=60 * DAY), coin(291)], 5, [9_291]),
-        ([coin(9_000, age=61 * DAY)], 5, [9_000]),
-        ([coin(9_000), coin(290, age=60 * DAY)], 5, []),  # an input costs 290
-        ([coin(9_000), coin(290, age=60 * DAY)], 2, [9_000]),
-        ([coin(9_000, OLD), coin(8_000, RETIRED), coin(7_000)], 5, [9_000]),
-        ([coin(9_000, OLD, 1), coin(8_000, RETIRED)], 2, [9_000]),
-        ([coin(8_000, RETIRED)], 2, [8_000]),
-        ([coin(300, OLD)], 5, []),
+        ([coin(9_000, age=60 * DAY - 1)], []),
+        ([coin(9_000, age=60 * DAY), coin(291)], [9_291]),
+        ([coin(9_000, age=61 * DAY)], [9_000]),
+        ([coin(9_000), coin(290, age=60 * DAY)], []),  # an input costs 290
+        ([coin(9_000, OLD), coin(8_000, RETIRED), coin(7_000)], [9_000]),
+        ([coin(9_000, OLD, 1), coin(8_000, RETIRED)], [9_000]),
+        ([coin(300, OLD)], []),
         # A transaction takes the 32 largest coins: 1,001 + … + 1,032 = 32,528.
-        ([coin(1_000 + extra) for extra in range(32)], 5, []),
-        ([coin(1_000 + extra) for extra in range(33)], 5, [32_528]),
-        ([coin(1_000 + extra, OLD) for extra in range(33)], 5, [1_000, 32_528]),
+        ([coin(1_000 + extra) for extra in range(32)], []),
+        ([coin(1_000 + extra) for extra in range(33)], [32_528]),
+        ([coin(1_000 + extra, OLD) for extra in range(33)], [1_000, 32_528]),
     ],
 )
-def test_coins_move_when_they_are_old_too_many_or_under_an_earlier_key(coins, rule_set, moved):
-    assert spent(derive([coins], rule_set=rule_set)) == [(0, value) for value in moved]
+def test_coins_move_when_they_are_old_too_many_or_under_an_earlier_key(coins, moved):
+    assert spent(derive([coins])) == [(0, value) for value in moved]
 
 
 @pytest.mark.parametrize(
-    ("decisions", "rule_set", "expected"),
+    ("decisions", "expected"),
     [
-        ([transfer(2_000), release(1_000)], 5, [(0, 5_000), (2_000, 9_000)]),
-        ([transfer(2_000), release(1_000)], 2, [(1_000, 9_000)]),
-        ([release(9_000), release(1_000)], 2, [(1_000, 9_000)]),
+        ([transfer(2_000), release(1_000)], [(0, 5_000), (2_000, 9_000)]),
         (
             [
                 release(1_000, chain=A),
@@ -122,16 +118,15 @@ def test_coins_move_when_they_are_old_too_many_or_under_an_earlier_key(coins, ru
                 decision("Credit", CHAIN),
                 decision("Unfilled", CHAIN),
             ],
-            5,
             [(0, 5_000)],
         ),
     ],
 )
-def test_an_account_pays_one_decision_at_a_time_beside_its_moves(decisions, rule_set, expected):
+def test_an_account_pays_one_decision_at_a_time_beside_its_moves(decisions, expected):
     coins = [[coin(9_000, age=1), coin(5_000, OLD)]]
-    state = derive(coins, *decisions, rule_set=rule_set)
+    state = derive(coins, *decisions)
     assert spent(state) == expected
-    assert derive(coins, *decisions, state=state, rule_set=rule_set) == state
+    assert derive(coins, *decisions, state=state) == state
 
 
 def test_a_transfer_pays_to_the_current_key_and_the_receivers_exit_key():
@@ -165,37 +160,32 @@ def test_a_payout_outlasts_its_key_but_then_holds_up_no_other(earlier, keys, exp
 
 
 @pytest.mark.parametrize(
-    ("value", "blocks", "rule_set", "raised", "since"),
+    ("value", "blocks", "raised", "since"),
     [
-        (9_000, [7], 5, 0, 0),
-        (9_000, [8], 5, 1, 8),
-        (9_000, [9, 16, 17], 5, 2, 17),
-        (UNIT, range(8, 112, 8), 5, 12, 96),
-        (1_000, [8], 5, 0, 8),
-        (1_000, [8], 2, 1, 8),
+        (9_000, [7], 0, 0),
+        (9_000, [8], 1, 8),
+        (9_000, [9, 16, 17], 2, 17),
+        (UNIT, range(8, 112, 8), 12, 96),
+        (1_000, [8], 0, 8),
     ],
 )
 def test_the_fee_rises_every_8_blocks_up_to_12_times_if_the_coins_can_pay_it(
-    value, blocks, rule_set, raised, since
+    value, blocks, raised, since
 ):
     state = b""
     for block in (0, *blocks):
-        state = derive([[coin(value, OLD)]], state=state, now=NOW + block, rule_set=rule_set)
+        state = derive([[coin(value, OLD)]], state=state, now=NOW + block)
     (sent,) = payments_of(state)[CHAIN]
     assert (sent.raised, sent.since) == (raised, BLOCK + since)
 
 
-@pytest.mark.parametrize(
-    ("moves", "rule_set", "payouts"), [(0, 5, 3), (1, 5, 3), (2, 5, 3), (3, 5, 2), (0, 2, 5)]
-)
-def test_two_of_five_places_are_kept_for_moves_to_the_new_key(
-    monkeypatch, moves, rule_set, payouts
-):
+@pytest.mark.parametrize(("moves", "payouts"), [(0, 3), (1, 3), (2, 3), (3, 2)])
+def test_two_of_five_places_are_kept_for_moves_to_the_new_key(monkeypatch, moves, payouts):
     monkeypatch.setattr(bitcoin, "MAX_PAYMENTS", 5)
     monkeypatch.setattr(bitcoin, "KEY_MOVE_SLOTS", 2)
     accounts = [[coin(9_000 + number, NEW if number < 6 else OLD)] for number in range(6 + moves)]
     releases = [release(1_000 + number, number) for number in range(6)]
-    state = derive(accounts, *releases, state=derive(accounts, releases[0]), rule_set=rule_set)
+    state = derive(accounts, *releases, state=derive(accounts, releases[0]))
     assert [payout for payout, _ in spent(state)] == [0] * moves + list(
         range(1_000, 1_000 + payouts)
     )

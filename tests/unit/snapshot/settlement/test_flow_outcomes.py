@@ -118,16 +118,12 @@ def test_a_flow_whose_leg_has_escaped_aborts_on_the_other_chain():
 
 
 @pytest.mark.parametrize("recorded", [(COMMIT, 0), (ABORT, 2)])
-@pytest.mark.parametrize(
-    ("forged_on", "rule_set", "repeats"), [(B, 5, True), (A, 5, False), (A, 2, True)]
-)
-def test_a_recorded_outcome_is_repeated_unless_it_may_be_forged(
-    recorded, forged_on, rule_set, repeats
-):
+@pytest.mark.parametrize(("forged_on", "repeats"), [(B, True), (A, False)])
+def test_a_recorded_outcome_is_repeated_unless_it_may_be_forged(recorded, forged_on, repeats):
     flow = flow_of()
     effect = SealEffect(forged_on, address(forged_on, "Escrow"), b"", b"", EPOCH, b"", b"", 0)
     logs = *prepared(flow, "LL"), log(A, "Escrow", (SETTLED_TOPIC, flow.id), *recorded)
-    view = {"forgery": Forgery((effect,)), "rule_set": rule_set, **halted(B)}
+    view = {"forgery": Forgery((effect,)), **halted(B)}
     assert outcomes(*logs, **view) == [recorded] * repeats
 
 
@@ -143,25 +139,24 @@ def test_an_outcome_is_sent_unchanged_until_every_chain_has_recorded_it():
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "stored", "new", "expected"),
+    ("stored", "new", "expected"),
     [
-        (5, "", "AAAAA", "AAA"),
-        (5, "AC", "AAAA", "AAAC"),
-        (5, "CCC", "AAAA", "AAACCC"),
-        (5, "", "CCCAAAA", "AAACCC"),
-        (5, "AAAA", "A", "AAAA"),
-        (5, "AAA", "CCCCC", "AAACCCC"),
-        (2, "", "AAACC", "ACC"),
+        ("", "AAAAA", "AAA"),
+        ("AC", "AAAA", "AAAC"),
+        ("CCC", "AAAA", "AAACCC"),
+        ("", "CCCAAAA", "AAACCC"),
+        ("AAAA", "A", "AAAA"),
+        ("AAA", "CCCCC", "AAACCCC"),
     ],
 )
-def test_aborts_get_three_of_seven_places(monkeypatch, rule_set, stored, new, expected):
+def test_aborts_get_three_of_seven_places(monkeypatch, stored, new, expected):
     monkeypatch.setattr(flow_rule, "MAX_FLOWS", 7)
     kinds, logs, rows = {"A": ABORT, "C": COMMIT}, [], []
     for number, kind in enumerate(stored + new):
         flow = flow_of(SWAP[:1], EPOCH if kind == "C" else 0, number)
         logs += prepared(flow, "L")
         rows.append(FlowRow(flow.id, kinds[kind]))
-    found = outcomes(*logs, state=FlowState(tuple(rows[: len(stored)])), rule_set=rule_set)
+    found = outcomes(*logs, state=FlowState(tuple(rows[: len(stored)])))
     assert sorted(found, reverse=True) == [(kinds[kind], 0) for kind in expected]
 
 
@@ -183,25 +178,19 @@ def test_an_opening_that_the_venue_blocks_is_not_late(changes, view, late):
 
 
 @pytest.mark.parametrize(
-    ("left", "liquidated", "rule_set", "late"),
-    [
-        (99, ACCOUNT, 5, 0),
-        (100, ACCOUNT, 5, 2),
-        (101, ACCOUNT, 5, 2),
-        (99, trader(0), 5, 2),
-        (99, ACCOUNT, 3, 2),
-    ],
+    ("left", "liquidated", "late"),
+    [(99, ACCOUNT, 0), (100, ACCOUNT, 2), (101, ACCOUNT, 2), (99, trader(0), 2)],
 )
-def test_a_close_of_100_is_not_late_if_a_liquidation_left_less(left, liquidated, rule_set, late):
+def test_a_close_of_100_is_not_late_if_a_liquidation_left_less(left, liquidated, late):
     logs = *prepared(flow_of([SWAP[0], closing(USER, 100)]), "LP"), position(ACCOUNT, left)
     executed = (
         decision("Award", B, b"", liquidated, b"", ETH),
         decision("Credit", B),
         decision("Attestation", B),
     )
-    state, _ = derive(*logs, executed=executed, rule_set=rule_set)
+    state, _ = derive(*logs, executed=executed)
     assert bool(state.liquidated) == (not late)
-    assert outcomes(*logs, state=state, now=NOW + 1, rule_set=rule_set) == [(ABORT, late)]
+    assert outcomes(*logs, state=state, now=NOW + 1) == [(ABORT, late)]
     assert derive(state=state)[0] == FlowState()
 
 

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from keeper.chain.index.table import FOLDING, IndexedLog
 from keeper.common.abi import word
 from keeper.contracts.records.escrow import PREPARED_TOPIC, STAGE_LOCKED, escrowed_legs
-from keeper.settings.rules import rules_of
 from keeper.snapshot.settlement.flow_sample import SAMPLE, sampled
 from tests.support.clearing_model import ETH, B
 from tests.support.order_model import CURRENT
@@ -27,7 +26,7 @@ def test_flows_with_neighbouring_ids_do_not_hide_a_flow():
     read = set()
     for view in range(1_000, 1_003):
         context = SimpleNamespace(
-            chains_at_cut=lambda: [(spec, table)], rules=rules_of(3), view=view, previous_states={}
+            chains_at_cut=lambda: [(spec, table)], view=view, previous_states={}
         )
         ((_, records),) = sampled(context, ())
         flows = {leg.flow for leg in escrowed_legs(spec, records)}

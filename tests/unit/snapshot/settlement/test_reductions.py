@@ -115,11 +115,9 @@ def test_a_close_of_30_counts_as_far_as_earlier_closes_leave_the_position(
     assert windows.closes() == (CountedClose(B, ETH, ACCOUNT, WINDOW, *after),)
 
 
-@pytest.mark.parametrize(("rule_set", "places", "counted"), [(5, 1, 50), (5, 0, 90), (3, 1, 90)])
-def test_closes_that_the_state_does_not_record_count_in_full(
-    monkeypatch, rule_set, places, counted
-):
+@pytest.mark.parametrize(("places", "counted"), [(1, 50), (0, 90)])
+def test_closes_that_the_state_does_not_record_count_in_full(monkeypatch, places, counted):
     monkeypatch.setattr(reductions, "MAX_COUNTED_CLOSES", places)
-    windows = Windows(context(position(ACCOUNT, 50), rule_set=rule_set), FlowState())
+    windows = Windows(context(position(ACCOUNT, 50)), FlowState())
     assert windows.reserve([closing(USER, 30)] * 3)
     assert windows.rows() == ((B, ETH, WINDOW, 20 * counted),)

@@ -97,16 +97,13 @@ def test_an_included_flow_is_read_with_its_paid_legs_and_its_outcome():
 
 
 @pytest.mark.parametrize(
-    ("amounts", "decided", "rule_set", "flows"),
+    ("amounts", "decided", "flows"),
     [
-        ([100 * USD - 1, 100 * USD], [], 5, [1]),
-        ([101 * USD, 103 * USD, 102 * USD], [], 5, [1, 2]),
-        ([101 * USD, 103 * USD, 102 * USD], [2], 5, [1, 2, 0]),
-        ([101 * USD], [], 2, []),
+        ([100 * USD - 1, 100 * USD], [], [1]),
+        ([101 * USD, 103 * USD, 102 * USD], [], [1, 2]),
+        ([101 * USD, 103 * USD, 102 * USD], [2], [1, 2, 0]),
     ],
 )
-def test_the_two_largest_undecided_flows_from_100_dollars_are_always_read(
-    amounts, decided, rule_set, flows
-):
-    view = context(*payments(*amounts), previous_states=STATES, rule_set=rule_set)
+def test_the_two_largest_undecided_flows_from_100_dollars_are_always_read(amounts, decided, flows):
+    view = context(*payments(*amounts), previous_states=STATES)
     assert largest_flows(view, set(map(padded, decided))) == list(map(padded, flows))

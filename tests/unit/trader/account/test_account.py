@@ -6,7 +6,7 @@ from keeper.common.abi import calldata
 from keeper.common.units import ChainId, symbol
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.trader.account import newest
 from keeper.trader.connection.session import Connection
 from tests.support.stub_lenders import words
@@ -34,7 +34,7 @@ def test_a_feeds_answer_is_scaled_and_its_decimals_are_read_once(monkeypatch, de
         chain.id,
         (chain,),
         Parameters.devnet([1]).encode(),
-        rule_set=NEWEST_RULE_SET,
+        rule_set=RULE_SET,
     )
     monkeypatch.setattr(Connection, "chains", [chain])
     connection = Connection(spec, {}, bytes(20), None)

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
-from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
@@ -34,43 +33,38 @@ def request(dollars=22_000):
     return [(WITHDRAW_REQUESTED_TOPIC, dollars * USD, 1, 1)]
 
 
-def counted(rule_set, logs, held=HELD, **sealed):
+def counted(logs, held=HELD, **sealed):
     statement = statement_of(held, events=events(*logs), **KEEPER | sealed)
-    newest = replace(statement.newest, rules=rules_of(rule_set), heads={A: Head(99, 0)})
+    newest = replace(statement.newest, heads={A: Head(99, 0)})
     statement = replace(statement, newest=newest)
     return cancelled_withdrawals(connection_to(), statement)
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "logs", "sealed", "dollars"),
+    ("logs", "sealed", "dollars"),
     [
-        (6, [request(), CANCEL], {}, 18_000),
-        (6, [request(), request(1)], {}, 18_000),
-        (6, [request()], {}, 40_000),
-        (6, [request(), PAYMENT], {}, 40_000),
-        (6, [request(39_000), CANCEL], {}, 40_000),  # keepers refuse it
-        (6, [request(5_000), request(6_000), CANCEL], {}, 34_000),
-        (5, [request(5_000), request(6_000), CANCEL], {}, 29_000),
-        (3, [request(), CANCEL], {}, 40_000),
-        (6, [CANCEL], DEDUCTED | {"requests": (GRANTED,)}, 18_000),
-        (5, [CANCEL], DEDUCTED | {"requests": (GRANTED,)}, 18_000),
-        (5, [], DEDUCTED | {"requests": (GRANTED,)}, 40_000),
-        (5, [], DEDUCTED, 18_000),
-        (5, [request(), CANCEL], FINAL_WITHOUT_KEEPERS, 18_000),
-        (6, [request(), CANCEL], FINAL_WITHOUT_KEEPERS, 40_000),
+        ([request(), CANCEL], {}, 18_000),
+        ([request(), request(1)], {}, 18_000),
+        ([request()], {}, 40_000),
+        ([request(), PAYMENT], {}, 40_000),
+        ([request(39_000), CANCEL], {}, 40_000),  # keepers refuse it
+        ([request(5_000), request(6_000), CANCEL], {}, 34_000),
+        ([CANCEL], DEDUCTED | {"requests": (GRANTED,)}, 18_000),
+        ([], DEDUCTED | {"requests": (GRANTED,)}, 40_000),
+        ([request(), CANCEL], FINAL_WITHOUT_KEEPERS, 40_000),
     ],
 )
-def test_the_balance_lacks_what_keepers_can_deduct(rule_set, logs, sealed, dollars):
-    after, warning = counted(rule_set, logs, **sealed)
+def test_the_balance_lacks_what_keepers_can_deduct(logs, sealed, dollars):
+    after, warning = counted(logs, **sealed)
     assert cash(dollars) in after.legs
     assert bool(warning) == (dollars < 40_000)
 
 
 def test_the_warning_gives_the_amount_the_time_and_the_health():
-    newer, older = (counted(rule_set, [request(), CANCEL])[1] for rule_set in (6, 5))
+    newer, older = (counted([request(), CANCEL])[1] for rule_set in (6, 5))
     assert "22,000 USDC for up to about 21 minutes" in newer
     assert "about 87 minutes, and then liquidate by a health of 2.44" in older
 
 
 def test_an_account_without_positions_gets_no_warning():
-    assert not counted(6, [request(), CANCEL], held=HELD[:1])[1]
+    assert not counted([request(), CANCEL], held=HELD[:1])[1]

@@ -20,7 +20,6 @@ from keeper.contracts.records.vault import (
     WITHDRAW_REQUESTED_TOPIC,
 )
 from keeper.settings.network import Feed, Token
-from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import AccountLoan, AccountRequest, AwardCharge
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader import HistoryEntry, RefusedError, TradeHistory
@@ -160,15 +159,15 @@ def test_the_borrowing_fee_is_the_remainder_while_its_payment_is_not_final(histo
     assert (totals.borrowing_fee_uusd, totals.profit_uusd) == (205 * USD, -505 * USD)
 
 
-@pytest.mark.parametrize(("rule_set", "discount"), [(5, 200), (6, 40)])
-def test_a_payment_in_ether_is_valued_at_its_time_with_its_discount(history_of, rule_set, discount):
+def test_a_payment_in_ether_is_valued_at_its_time_with_its_discount(history_of):
+    discount = 40
     chains = Chains()
     chains.rounds = {1: (1, 3_000 * E8), 2: (450, 4_000 * E8), 3: (501, 2_000 * E8)}
     chains.deposit(1, ETHER, 10 * 10**18)
     chains.add(2, (REALISED_TOPIC, b"", -3_700 * USD), chain=B)
     chains.balance(5, ETHER, 9 * 10**18)
     statement = sealed(ether(9), realised=-3_700)
-    statement = replace(statement, newest=replace(statement.newest, rules=rules_of(rule_set)))
+    statement = replace(statement, newest=replace(statement.newest))
     history = history_of(chains, statement)
     payment, totals = history.movements[0], history.totals
     assert (payment.value_uusd, payment.discount_uusd) == (-4_000 * USD, discount * USD)

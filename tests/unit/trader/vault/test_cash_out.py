@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import pytest
 
 from keeper.settings.network import Token
-from keeper.settings.rules import rules_of
 from keeper.trader.vault import balances as vault
 from keeper.trader.vault import cash_out
 from tests.support.clearing_model import USD, WETH, A, B
@@ -78,7 +77,7 @@ def minimum_of(dollars):
 
 def test_rule_set_1_pays_a_gain_below_the_minimum_of_a_chain(monkeypatch):
     statement = statement_of([], realised=2, parameters=minimum_of(10))
-    statement = replace(statement, newest=replace(statement.newest, rules=rules_of(1)))
+    statement = replace(statement, newest=replace(statement.newest))
     assert "$2.00; withdraw again" in cash_out.rest_text(*reading(monkeypatch, statement))
 
 

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.settings.rules import rules_of
 from keeper.snapshot.objects import AccountRequest
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader.venue.open_withdrawals import conflict_warning
@@ -12,14 +11,11 @@ from tests.support.clearing_model import USD, B, address
 from tests.support.statements import cash, statement_of
 
 
-@pytest.mark.parametrize(
-    ("rule_set", "state", "warns"),
-    [(4, "waiting", True), (5, "waiting", True), (5, "served", False), (6, "waiting", False)],
-)
-def test_an_affordable_credit_drops_a_loan_only_before_rule_set_6(rule_set, state, warns):
+@pytest.mark.parametrize("state", ["served", "waiting"])
+def test_an_affordable_credit_drops_a_loan_only_before_rule_set_6(state):
     statement = statement_of([cash(20_000)])
     loan = AccountRequest(RequestKind.LEND, B, 1, 1_000 * USD, RequestState(state), time=500)
-    newest = replace(statement.newest, rules=rules_of(rule_set))
+    newest = replace(statement.newest)
     statement = replace(statement, newest=newest, requests=(loan,))
     warning = conflict_warning(statement, {(B, address(B, "Perps")): 100 * USD})
-    assert warning.startswith("A LOAN IS PENDING") == warns
+    assert not warning.startswith("A LOAN IS PENDING")

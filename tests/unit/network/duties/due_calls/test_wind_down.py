@@ -2,7 +2,6 @@
 
 from itertools import accumulate
 
-import pytest
 import trio
 from trio.testing import MockClock
 
@@ -18,8 +17,8 @@ from tests.support.due_calls import StubChain, run_member
 NOW = 1_800_000_000
 
 
-def with_positions(sizes, rule_set=6):
-    env = ClearingEnv(rule_set=rule_set)
+def with_positions(sizes):
+    env = ClearingEnv()
     env.deposit(HOUSE, A, 10_000_000 * USD)
     owners = {trader(number): size for number, size in enumerate(sizes, 1)}
     for account in owners:
@@ -49,9 +48,8 @@ def listed(env, age_s, closed=(), block_time=NOW):
     return [call.subject for call in wind_downs.calls(head)]
 
 
-@pytest.mark.parametrize("rule_set", [1, 6, 7])
-def test_only_the_age_of_the_venues_own_feed_decides(rule_set):
-    env = with_positions([1], rule_set)
+def test_only_the_age_of_the_venues_own_feed_decides():
+    env = with_positions([1])
     assert not env.snapshot.state.prices[ETH].stale
     assert listed(env, FEED_RETIRED_S - 3_600) == []
     assert listed(env, FEED_RETIRED_S) == [trader(1)]

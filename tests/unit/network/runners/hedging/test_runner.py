@@ -27,7 +27,7 @@ from keeper.network.runners.hedging.pending import (
 )
 from keeper.network.runners.hedging.runner import Hedger
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
-from keeper.settings.rules import NEWEST_RULE_SET
+from keeper.settings.rules import RULE_SET
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import (
     PERP,
@@ -54,7 +54,7 @@ NETWORK = NetworkSpec(
     tuple(
         ChainSpec(chain, (("Perps", bytes([chain]) * 20),), (), ()) for chain in (FIRST, SECOND)
     ),
-    b"", generation=GENERATION_2, rule_set=NEWEST_RULE_SET,
+    b"", generation=GENERATION_2, rule_set=RULE_SET,
 )  # fmt: skip
 ACCOUNT = NETWORK.account(OWNER)
 SELECTORS = {
