@@ -75,7 +75,7 @@ class Scene:
         self.venue, self.vault = address(here, "Perps"), address(here, "Vault")
         self.chains = {chain: ModelChain(chain) for chain in sorted((here, other))}
         self.cut_times = dict.fromkeys(self.chains, NOW)
-        self.ledger = LossLedger(default_market=BTC, credits_queued=True)
+        self.ledger = LossLedger(default_market=BTC)
         self.states: dict[str, bytes] = {}
         self.outstanding: list[Decision] = []
         self.prices: dict[bytes, AgreedPrice] = {}

@@ -1,12 +1,10 @@
 """A minority of members cannot move the cut or the prices."""
 
-from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
+from keeper.chain.index.observation import ObservationBody, SeenHead
 from keeper.common.units import ChainId
-from keeper.settings.network import ChainSpec, Feed, NetworkSpec
-from keeper.settings.rules import RULE_SET
+from keeper.settings.network import Feed
 from keeper.snapshot.cut import choose_cut
-from keeper.snapshot.decisions import AgreedPrice, AttachedObservation, CutBlock
-from keeper.snapshot.prices import agree_prices, max_ages_by_market
+from keeper.snapshot.decisions import AttachedObservation, CutBlock
 
 CHAIN = ChainId(1)
 MARKET = b"ETH-USD".ljust(32, b"\0")
@@ -64,47 +62,3 @@ def test_the_cut_never_goes_back() -> None:
 def test_conflicting_blocks_of_one_height_stop_the_chain() -> None:
     rows = observations([head(8)], [head(8)], [head(8, 1)], [head(8, 1)])
     assert cut(rows, parent=6) == 6
-
-
-def prices(
-    answers: list[int], ages_s: list[int], parent: int | None = None, heartbeat_s: int = 0
-) -> AgreedPrice | None:
-    observed = [
-        AttachedObservation(
-            member,
-            bytes(20),
-            ObservationBody(1, (), (SeenPrice(MARKET, answer, 1_000 - age),)),
-        )
-        for member, (answer, age) in enumerate(zip(answers, ages_s, strict=True))
-    ]
-    before = {} if parent is None else {MARKET: AgreedPrice(MARKET, parent, stale=False)}
-    feeds = (Feed(MARKET, bytes(20), heartbeat_s),)
-    chains = (ChainSpec(CHAIN, (), feeds=feeds), ChainSpec(ChainId(2), (), feeds=(QUICK,)))
-    network = NetworkSpec(bytes(32), 0, 1_000, CHAIN, chains, rule_set=RULE_SET)
-    ages_ms = max_ages_by_market(network, oracle_age_s=60)
-    agreed = agree_prices(ages_ms, before, observed, quorum=3, now_ms=1_000_000)
-    return agreed.get(MARKET)
-
-
-def test_the_lower_median_of_fresh_answers() -> None:
-    assert prices([10, 20, 30, 40], [0, 0, 0, 0]) == AgreedPrice(MARKET, 20, stale=False)
-
-
-def test_a_byzantine_member_cannot_move_the_median_outside_honest_answers() -> None:
-    assert prices([100, 101, 102, 10**15], [0, 0, 0, 0]) == AgreedPrice(MARKET, 101, stale=False)
-
-
-def test_fewer_than_a_quorum_of_fresh_answers_is_stale() -> None:
-    assert prices([10, 20, 30], [0, 0, 61], parent=15) == AgreedPrice(MARKET, 15, stale=True)
-    assert prices([10, 20, 30], [0, 0, 61]) is None
-
-
-def test_a_deviation_feed_is_fresh_until_its_heartbeat() -> None:
-    still = [0, 600, 660, 660]
-    assert prices([20] * 4, still, heartbeat_s=600) == AgreedPrice(MARKET, 20, stale=False)
-    late = prices([20] * 4, [0, 600, 661, 661], parent=15, heartbeat_s=600)
-    assert late == AgreedPrice(MARKET, 15, stale=True)
-
-
-def test_a_price_from_the_future_is_not_fresh() -> None:
-    assert prices([10, 20, 30], [0, 0, -16], parent=15) == AgreedPrice(MARKET, 15, stale=True)

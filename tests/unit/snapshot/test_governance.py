@@ -1,10 +1,10 @@
-"""Exact cases of when a proposal or an announced rule set takes effect."""
+"""Exact cases of when a proposal takes effect."""
 
 import pytest
 
 from keeper.common.hashing import abi_encode
 from keeper.snapshot import governance
-from keeper.snapshot.governance import PROPOSED_TOPIC, GovernanceState, announcement
+from keeper.snapshot.governance import PROPOSED_TOPIC, GovernanceState
 from tests.support.clearing_model import USD, A
 from tests.support.logged_context import DAY, HOUR, NOW, PARAMETERS, context, log, tuned
 from tests.support.order_model import CURRENT
@@ -41,22 +41,12 @@ def test_a_proposal_is_adopted_in_the_six_hours_after_three_days(age, expected, 
 def test_a_refused_proposal_is_judged_once(raw):
     state = advance(raw, 3 * DAY, GovernanceState(settled=b"\xff" * 32).encode())
     after = governance.decode(state)
-    assert (after.adopted, bool(after.why), after.rule_set, after.due) == (b"", True, 0, 0)
+    assert (after.adopted, bool(after.why)) == (b"", True)
     assert advance(raw, 9 * DAY, state) == advance(b"", 3 * DAY, state) == state
 
 
-@pytest.mark.parametrize(
-    ("asked", "due"), [(0, 15 * DAY), (15 * DAY - 1, 15 * DAY), (15 * DAY + 1, 15 * DAY + 1)]
-)
-def test_a_rule_set_has_a_notice_of_five_delays(asked, due):
-    state = governance.decode(advance(announcement(6, NOW + asked)))
-    assert state.due == NOW + due
-    assert [number for number in range(9) if state.announces_next(number)] == [5]
 
 
-@pytest.mark.parametrize("label", [b"other", b"rulez"])
-def test_another_label_announces_nothing(label):
-    assert governance.announced(announcement(6, NOW).replace(b"rules", label)) is None
 
 
 @pytest.mark.parametrize("data", [(), (NOW, 64, 2**254)])

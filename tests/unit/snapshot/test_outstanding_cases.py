@@ -60,7 +60,6 @@ def test_the_newest_heartbeat_and_the_payments_checked_at_this_block_stay(checke
         ({"view": 48}, 1, 2),
         ({"view": 48}, 0, 1),
         ({"view": 47}, 1, 0),
-        ({"rule_set": 2}, 1, 0),
         ({"epoch": 2}, 1, 0),
     ],
 )

@@ -19,7 +19,7 @@ from keeper.snapshot.feed_prices import (
     feed_readings,
     newest_prices,
 )
-from keeper.snapshot.prices import agree_prices, is_recent, max_ages_by_market, spread_ppm
+from keeper.snapshot.prices import is_recent, spread_ppm
 from tests.support.round_margins import DEVNET, ETH, A, B
 
 NOW, BREAKER = 10_000, b"\7" * 20
@@ -52,7 +52,7 @@ def agreed(*members, before=None, age_ms=0, excluded=()):
 def test_a_price_is_fresh_from_15_seconds_ahead_until_two_minutes_after_its_heartbeat(
     age_ms, is_fresh
 ):
-    assert is_recent(NOW, max_ages_by_market(NETWORK, 120)[ETH], 1_000 * NOW + age_ms) == is_fresh
+    assert is_recent(NOW, 180_000, 1_000 * NOW + age_ms) == is_fresh
     assert (agreed(*[{A: 5}] * 3, age_ms=age_ms) is not None) == is_fresh
 
 
@@ -81,13 +81,9 @@ def test_the_spread_ignores_the_lowest_and_the_highest_reading(readings, spread)
         ((0, 1, 2), 77, True),
     ],
 )
-def test_a_quorum_agrees_on_the_lower_median_under_every_rule_set(readings, price, stale):
+def test_a_quorum_agrees_on_the_lower_median(readings, price, stale):
     members, before = [{A: reading} for reading in readings], AgreedPrice(ETH, 77, False)
-    older = agree_prices(
-        {ETH: 0}, {ETH: before}, observations(*members), quorum=3, now_ms=1_000 * NOW
-    )
-    assert older == {ETH: AgreedPrice(ETH, price, stale)}
-    assert replace(agreed(*members, before=before), spread_ppm=0) == older[ETH]
+    assert replace(agreed(*members, before=before), spread_ppm=0) == AgreedPrice(ETH, price, stale)
 
 
 @pytest.mark.parametrize(("readers", "other"), [(1, 0), (2, 1_005), (3, 1_005)])

@@ -358,7 +358,7 @@ async def test_the_feed_of_a_halted_chain_does_not_dispute_a_crash(autojump_cloc
         observer = ChainObserver(
             network, committee_of(3), EcdsaSigner(seed_of(1)), {CHAIN: first, specs[1].id: second},
             lambda most: ((), ()), lambda: None, seen.append,
-            clock=lambda: 2 * 10**9 + trio.current_time(), reports_feeds=True,
+            clock=lambda: 2 * 10**9 + trio.current_time(),
         )  # fmt: skip
         nursery.start_soon(observer.run)
         await trio.sleep(2)

@@ -64,7 +64,7 @@ def fallen(group="competition", changes=None, is_idle=False, **options):
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        ({"changes": {"open_awards": 1}, "rule_set": 3}, "4 keepers at the limit of 1 open awards"),
+        ({"changes": {"open_awards": 1}}, "4 keepers at the limit of 1 open awards"),
         ({"group": "liquidation", "changes": {"window_value": 40_000 * USD}}, "reached its limit"),
         ({"is_idle": True}, "an award that no keeper has executed"),
         ({"bond_usd": 0}, "no keeper with a free bond bids"),

@@ -3,14 +3,15 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+from keeper.settings.rule_changes import dangers
+from keeper.trader.connection.rule_set import rule_set_in_force
+from tests.support.rule_sets_page import rule_sets
+
 from keeper.contracts.records.committee import committee_of
 from keeper.network.verify.deployed import rule_defects
 from keeper.network.verify.founder import shared_pools
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.rule_changes import dangers
-from keeper.trader.connection.rule_set import rule_set_in_force
 from p2p.types import Member
-from tests.support.rule_sets_page import rule_sets
 
 CHAIN = ChainSpec(
     1, tuple((name, name[0].encode() * 20) for name in ("Bonds", "Committee", "Perps"))

@@ -1,23 +1,14 @@
 """The status routes, with and without a committee."""
 
 import json
-from dataclasses import dataclass, replace
-from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
-from keeper.network.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 
 from keeper.common.metrics import Metrics
-from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch import follower
 from keeper.network.epoch.final_state import ViewGauges
 from keeper.node.api.status import Health, StatusRoutes
-from keeper.settings.rules import RULE_SET
-from keeper.snapshot import governance
-from keeper.snapshot.state import EMPTY_STATE
-from p2p.types import Committee, Member
-from tests.support.snapshots import SPEC
 
 
 def test_a_keeper_without_a_network_has_the_same_routes():
@@ -41,37 +32,8 @@ def test_a_keeper_without_a_network_has_the_same_routes():
     assert b"chain 1: no answer" in routes["/readyz"]("").body
 
 
-@dataclass
-class Epochs:
-    """The parts of the epoch runner that the status reads."""
-
-    phase: str
-    committee: Committee
-    newest: Any = None
-
-    @property
-    def snapshots(self) -> Any:
-        return None if self.newest is None else self
 
 
-def test_a_missing_rule_set_is_reported_before_and_after_its_date():
-    members = (Member(b"a" * 20, b"peer"),)
-    last, next_ = RULE_SET, RULE_SET + 1
-    announced = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
-    agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: announced.encode()})
-    snapshot = type("Snapshot", (), {"state": agreed})()
-    active: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
-    assert "from 2027-01-15 08:00 UTC the" in unsupported_upgrade_text(SPEC, active)
-    assert f"rule set {next_}" in unsupported_upgrade_text(SPEC, active)
-    assert unsupported_rules_text(SPEC, active) == ""
-
-    known = replace(announced)
-    snapshot.state = replace(agreed, rules={governance.STATE_KEY: known.encode()})
-    assert unsupported_upgrade_text(SPEC, active) == "", "this release has them"
-
-    left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))
-    message = unsupported_rules_text(SPEC, left)
-    assert f"rule set {next_}, which this release does not have" in message
 
 
 def test_a_follower_exports_its_final_and_sealed_views(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,6 @@ from keeper.contracts.records.ledger import decode
 from keeper.margin.borrowing import RateCurve
 from keeper.network.status.pools import pool_status
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.parameter_set import unknown_to
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.clearing import borrowing
 from keeper.snapshot.clearing.conservation import imbalances
@@ -49,11 +48,15 @@ def hold(env, account, side=1):
 
 
 def fully_used(parameters=BASE):
-    """Begin before rule set 5, so that the rate is the highest at once. The change keeps it."""
+    """Return a fully used pool whose rate has already risen to the highest."""
     env = ClearingEnv(parameters=parameters)
     env.deposit(HOUSE, A, 10_000 * USD)
     hold(env, ALICE)  # it reserves half of its value
     run(env)
+    state, before = env.snapshot.state, ledger(env)
+    risen = {**before.borrowing, B: replace(before.borrowing[B], rate_ppm=600_000)}
+    states = {**state.rules, "transfer": replace(before, borrowing=risen).encode()}
+    env.snapshot = replace(env.snapshot, state=replace(state, rules=states))
     return env
 
 
@@ -81,16 +84,6 @@ def test_each_part_of_a_period_costs_the_rate_of_its_time():
     assert env.balance(HOUSE, A) == 27_778 * USD + paid(env)
 
 
-def test_nothing_is_charged_for_the_time_before_rule_set_4_even_if_the_final_block_is_old():
-    env = fully_used()
-    run(env, 1_000 * HOUR_S)
-    env.chains[A].halted_s += 5 * HOUR_S
-    run(env)
-    env.chains[B].halted_s += 5 * HOUR_S
-    run(env)
-    assert paid(env) == 0
-    run(env, HOUR_S)
-    assert paid(env) == pytest.approx(HOURLY, rel=0.01)
 
 
 def test_a_collection_charges_few_accounts_at_a_time_and_each_once_despite_restarts(monkeypatch):
@@ -158,9 +151,8 @@ def test_a_lender_keeps_earning_on_the_part_that_is_a_traders_open_loss():
         ("borrowing_period_s", 0),
     ],
 )
-def test_the_parameters_need_rule_set_4_and_possible_values(name, value):
+def test_the_parameters_need_possible_values(name, value):
     raw = replace(BASE, clearing=replace(BASE.clearing, **{name: value})).encode()
-    assert (unknown_to(raw), unknown_to(raw)) == ([name], [])
     with pytest.raises(ValueError, match=name):
         Parameters.decode(raw)
 

@@ -51,7 +51,6 @@ def test_the_pool_that_needed_a_close_refunds_its_bonus(pool):
         {"kind": "Attestation"},
         {"kind": "Penalty"},
         {"is_new": False},
-        {"rule_set": 3},
     ],
     ids=str,
 )

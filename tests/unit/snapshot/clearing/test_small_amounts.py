@@ -118,9 +118,9 @@ def test_a_large_lender_does_not_delay_a_small_one():
     shares = PoolShares(lenders={ALICE: Lender(100, 100), BOB: Lender(999_900, 999_900)})
     worth = 1_000_000 * USD
     assert shares.pay_queue(worth, 200_000 * USD)[1] == {}
-    after, paid = shares.pay_queue(worth, 200_000 * USD, small_first=True)
+    after, paid = shares.pay_queue(worth, 200_000 * USD)
     assert (paid, after.lenders) == ({ALICE: 100 * USD}, {BOB: shares.lenders[BOB]})
-    assert shares.pay_queue(worth, worth // 2, small_first=True) == shares.pay_queue(
+    assert shares.pay_queue(worth, worth // 2) == shares.pay_queue(
         worth, worth // 2
     )
 

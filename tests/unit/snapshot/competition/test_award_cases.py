@@ -82,13 +82,10 @@ def traders(count, **fields):
         ({"A": 6.999999}, {}, {}, []),
         ({"A": 7}, {}, {}, [("A", 7)]),
         ({"A": 900, "B": 60}, {}, {}, [("AB", 60)]),
-        ({"A": 140, "B": 60}, {"rule_set": 4}, {}, [("AB", 60)]),
-        ({"A": 140.000001, "B": 60}, {"rule_set": 4}, {}, [("B", 7)]),
         ({"A": 90, "B": 60}, {}, {"A": 28}, [("BA", 28)]),
         ({"A": 90, "B": 60}, {}, {"A": 27.999999}, [("BA", 7)]),  # a backer locks nothing
-        ({"A": 90, "B": 60}, {"rule_set": 4}, {"A": 89}, [("BA", 7)]),
         # The first contracts pay up to 2.5 %, and the price is at most 80 % of that.
-        ({"A": 350, "B": 300}, {"rule_set": 4, "network": FIRST_NETWORK}, {}, [("AB", 280)]),
+        ({"A": 350, "B": 300}, {"network": FIRST_NETWORK}, {}, [("AB", 280)]),
         ({"A": 140, "B": 139}, {}, {}, [("AB", 139)]),
     ],
 )

@@ -331,10 +331,10 @@ def test_bonuses_leave_a_solvent_account_solvent_also_in_two_rounds_of_awards():
         values = [random.choice((1, -1)) * random.randint(300, 999) for _ in range(1 + seed % 4)]
         account = Account(values, random.choice((0.1, 0.2, 0.4)))
         ruined_without_the_cap += account.after(account.closes()).equity < 0
-        assert account.after(account.closes(within_equity=True)).equity >= 0, seed
-        first = account.closes({0: None}, within_equity=True)
+        assert account.after(account.closes()).equity >= 0, seed
+        first = account.closes({0: None})
         others = dict.fromkeys(range(1, len(values)))
-        rest = account.closes(others, first, within_equity=True) if others else {}
+        rest = account.closes(others, first) if others else {}
         assert account.after(first | rest).equity >= 0, seed
     assert ruined_without_the_cap > len(SEEDS) // 2
 
@@ -342,7 +342,7 @@ def test_bonuses_leave_a_solvent_account_solvent_also_in_two_rounds_of_awards():
 @pytest.mark.parametrize(("thousands", "rate"), [(1_000, MIN_HEDGE_BONUS_PPM), (1, 5_000)])
 def test_an_account_without_equity_pays_only_the_floor(thousands, rate):
     account = Account([thousands], health=0)
-    assert account.closes(within_equity=True) == {0: PositionClose(account.legs[0].size, rate)}
+    assert account.closes() == {0: PositionClose(account.legs[0].size, rate)}
 
 
 @pytest.mark.parametrize("thousands", [1, 20, 1_000])

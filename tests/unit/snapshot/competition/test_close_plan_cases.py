@@ -130,7 +130,7 @@ def test_a_position_at_its_close_factor_does_not_hold_up_a_smaller_one():
     ],
 )
 def test_the_equity_caps_the_bonus_down_to_the_cost_of_gas(value, equity, options, bonus):
-    assert plan([perp(value)], equity, within_equity=True, **options) == {0: (value, bonus)}
+    assert plan([perp(value)], equity, **options) == {0: (value, bonus)}
 
 
 @pytest.mark.parametrize(
@@ -276,4 +276,4 @@ def test_an_account_without_a_hedge_leaves_no_places_for_one():
 
 def test_nothing_is_planned_once_awards_close_everything():
     awarded = {0: PositionClose(usd(900), USUAL)}
-    assert plan([perp(900)], 0, awarded=awarded, within_equity=True) == {}
+    assert plan([perp(900)], 0, awarded=awarded) == {}

@@ -69,8 +69,6 @@ def test_an_award_that_expires_while_executable_costs_its_lock(legs, age, fields
     [
         ({}, 0.0001, True),  # a bonus of 1 µUSD
         ({}, 0.000099, False),
-        ({"rule_set": 2}, 3_000, True),  # 1 % pays the price
-        ({"rule_set": 2}, 2_999.999999, False),
         ({"network": FIRST_NETWORK}, 1_200, True),  # 2.5 % pays the price
         ({"network": FIRST_NETWORK}, 1_199.999999, False),
     ],
@@ -116,8 +114,6 @@ def test_a_miss_that_the_hub_has_slashed_is_only_counted(chain, is_slashed, coun
         (HEALTHY, 10, {}, False, 0),
         (HEALTHY, 11, {}, True, 50),
         ((), 11, {}, False, 0),
-        (HEALTHY, 10, {"rule_set": 3}, False, 50),
-        (HEALTHY, 11, {"rule_set": 2}, False, 50),
         (UNHEALTHY, 0, {"cut": NOW - 60}, True, 50),
         (UNHEALTHY, 0, {"cut": NOW - 61}, False, 0),
     ],
@@ -133,7 +129,6 @@ def test_a_recovery_in_its_turn_or_a_stale_chain_excuses_a_winner(legs, age, fie
         (-1, {}, True),
         (0, {}, False),
         (5, {}, False),
-        (5, {"rule_set": 1}, True),
         (5, {"network": FIRST_NETWORK}, True),
     ],
 )

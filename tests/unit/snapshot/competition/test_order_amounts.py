@@ -94,7 +94,6 @@ def test_the_lock_covers_the_rebate_twice_and_a_500th_of_the_value(value, rebate
     [
         ({"gives": 10 * USD, "asks": 1}, {}, [(1, 10 * USD - 1)]),
         ({"gives": 10 * USD - 1, "asks": 1}, {}, []),
-        ({"gives": 2, "asks": 1}, {"rule_set": 2}, [(1, 1)]),
         ({"gives": 990 * USD}, {}, []),
         ({"gives": 989 * USD}, {}, []),
         ({"gives": 2**70}, {}, [(990 * USD, 2**63 - 1)]),
@@ -118,7 +117,6 @@ def test_the_lock_covers_the_rebate_twice_and_a_500th_of_the_value(value, rebate
         ({"deadline": NOW + 21}, {}, []),
         ({}, halted(A), []),
         ({}, {"times": {A: NOW}}, []),
-        ({}, {"rule_set": 1}, []),
     ],
 )
 def test_a_task_has_the_outputs_value_and_a_positive_spread(terms, view, expected):
@@ -230,7 +228,6 @@ def test_an_award_and_an_owed_rebate_take_two_places(monkeypatch, places, per_ke
     ("changes", "view", "unpaid"),
     [
         ({}, {}, [7 * USD]),
-        ({}, {"rule_set": 2}, [0]),
         ({"until": NOW}, {}, []),
         ({"until": NOW + 1}, {}, []),
         ({"liable": False}, {}, []),

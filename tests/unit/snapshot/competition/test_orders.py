@@ -299,9 +299,8 @@ def test_a_bond_that_does_not_cover_the_lock_wins_nothing(env):
     assert env.orders.awards[0].keeper == K1
 
 
-@pytest.mark.parametrize("options", [{"rule_set": 1}, {"network": FIRST_NETWORK}])
-def test_older_rules_and_contracts_auction_no_order_and_keep_their_bytes(options):
-    env = OrderEnv(**options)
+def test_the_first_contracts_auction_no_order():
+    env = OrderEnv(network=FIRST_NETWORK)
     before = env.snapshot.state.rules["award"]
     env.open()
     assert env.view().state.rules["award"] == before == AwardState(epoch=1).encode()

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from keeper.snapshot.competition.single_view_payouts import _in_flight
 
 from keeper.common.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
@@ -16,7 +15,6 @@ from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState
 from keeper.snapshot.competition.track_records import add_executions
-from keeper.snapshot.decisions import Decision
 from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields
 from tests.support.standby_model import StandbyEnv
@@ -71,12 +69,6 @@ def test_nothing_is_paid_twice_while_it_is_in_flight() -> None:
     assert env.view(skip=ticks).decisions == ()
 
 
-def test_a_payment_on_its_way_leaves_the_same_vault_of_another_chain_alone() -> None:
-    """An identical deployment has the same address on every chain."""
-    vault, token, pool = b"\1" * 20, b"\2" * 20, b"\3" * 32
-    sent = Decision("Transfer", A, vault, b"", b"", (pool, bytes(32), token, 7, 1, 1))
-    context: Any = SimpleNamespace(outstanding=(sent,))
-    assert [_in_flight(context, (chain, vault, token), pool) for chain in (A, B)] == [7, 0]
 
 
 def test_the_consistency_pool_pays_by_execution_record() -> None:

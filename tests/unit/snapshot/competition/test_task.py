@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.snapshot.competition import selection, task, unplanned_closes
+from keeper.snapshot.competition import selection, task
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS
 from keeper.snapshot.competition.task_size import HALVING_VIEWS, SPARE_STALE_VIEWS
 from tests.support.clearing_model import BTC, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
@@ -69,8 +69,7 @@ def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(monkeyp
     for chain in (A, B):
         env.chains[chain].set_position(LARGE, BTC, 1, 0)
     env.prices[ETH] = 1_820 * 10**8
-    for module in (selection, unplanned_closes):
-        monkeypatch.setattr(module, "MAX_LEGS", 2)
+    monkeypatch.setattr(selection, "MAX_LEGS", 2)
     assert env.view().margins[LARGE].equity < 0
     assert [task.target.market for task in env.competition.tasks] == [ETH] * 2
 

@@ -108,7 +108,6 @@ def test_the_price_that_a_bond_covers_is_rounded_down(wei, share, covered):
     [
         ({}, 20_000, 2_001, 50, 7),  # 5 % of the minimum bonus of 1,000
         ({}, 2_222, 222, 12, 7),
-        ({"rule_set": 2}, 2_222, 222, 50, 7),
         ({"network": FIRST_NETWORK}, 20_000, 1_000, 50, 0),
     ],
 )
@@ -287,7 +286,6 @@ def test_the_accounts_nearest_to_liquidation_get_the_standing_tasks():
     ("legs", "options", "fields"),
     [
         ([perp(900)], {"windows": {(B, ETH): 0}}, {}),
-        ([perp(900)], {"awarded": [task_of(1)]}, {"rule_set": 2}),
         ([cash(90), perp(900), perp(100, B, SOL)], {"awarded": [task_of(900)]}, {}),
         ([perp(900), perp(0, B, SOL)], {}, {"prices": [price(gaps=(FeedGap(B, E8, 0, 0, 0),))]}),
     ],

@@ -123,7 +123,6 @@ SLOW = {B: {(ETH, RestrictedAction.LIQUIDATE): BreakerLevel.SLOW}}
         (WINDOW, 1_200, {}, []),
         (WINDOW, 300, {"now": NOW + 29}, [701]),
         (WINDOW, 300, {"now": NOW + 30, "cut": NOW}, [1_001]),
-        (WINDOW, 300, {"now": NOW + 30, "cut": NOW, "rule_set": 2}, [701]),
         (WINDOW + 1, 300, {}, [1_001]),
         (WINDOW, 100, {"tripped": SLOW}, [150]),  # a quarter of the limit
     ],
@@ -171,7 +170,6 @@ def test_a_repeated_award_uses_the_window_once(awarded_at, seen, size, counted):
         ({}, 3, None),
         ({"faults": 3}, 4, 5),
         ({"faults": 3}, 5, None),
-        ({"rule_set": 2}, 0, None),
     ],
 )
 def test_a_task_outlasts_f_plus_two_stale_views(fields, before, after):
@@ -192,7 +190,6 @@ HEDGE = perp(0.000001), perp(-0.000001, A)
         (HEDGE, 3_000, [task_of(1)], {}, 3_000),
         (HEDGE, 20_000, [task_of(1)], {}, 10_000),
         (HEDGE, None, [task_of(1, pool=B)], {}, None),
-        (HEDGE, None, [task_of(1)], {"rule_set": 2}, None),
         (HEDGE, None, [task_of(1)], {"network": FIRST_NETWORK}, None),
         ([perp(900), perp(0, A)], None, [task_of(1)], {}, None),
         ([cash(1), perp(-900), perp(0, A)], None, [task_of(1)], {}, None),

@@ -52,7 +52,6 @@ def derive(*logs, **view):
         (FILLED | {"gives": 249_999}, {"prices": {}}, []),
         (IN_WETH | {"gives": 10**18 // 8_000}, {}, CLAIM),
         (IN_WETH | {"gives": 10**18 // 8_000 - 1}, {}, []),
-        (IN_WETH | {"gives": 1}, {"rule_set": 2}, CLAIM),
     ],
 )
 def test_an_order_is_claimed_after_its_fill_or_refunded_after_its_deadline(terms, view, expected):

@@ -63,7 +63,6 @@ def test_trades_are_valued_by_market_and_rounded_up(legs, values):
         (replace(closing(USER, 1), vault=b"\xff" * 20), {}, False),
         (replace(closing(USER, 1), market=WETH), {}, False),
         (opening(USER, 1), FORGED, False),
-        (opening(USER, 1), FORGED | {"rule_set": 2}, True),
         (closing(USER, 1), FORGED, True),
         (opening(USER, 1), {"prices": priced(1_500 * E8)}, False),  # the account has lost its 500
         (closing(USER, 1), {"prices": priced(1_500 * E8)}, True),

@@ -77,7 +77,7 @@ def test_a_sampled_leg_holds_a_dollar_or_is_an_accepted_trade(leg, stage, is_rea
 
 
 @pytest.mark.parametrize(
-    ("count", "view"), [(2, {}), (3, {}), (4, {"rule_set": 2}), (4, {"network": UNFOLDED})]
+    ("count", "view"), [(2, {}), (3, {}), (4, {"network": UNFOLDED})]
 )
 def test_dust_is_read_while_there_are_few_legs_and_on_older_networks(count, view):
     assert read(*payments(*[1] * count), **view) == list(range(count))
