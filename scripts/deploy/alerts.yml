@@ -860,7 +860,7 @@
      "expr": "keeper_trouble{kind=\"outdated\"} > 0",
      "for": "0s",
      "labels": {
-      "severity": "warning"
+      "severity": "critical"
      },
      "annotations": {
       "summary": "A new release is needed.",
@@ -868,15 +868,15 @@
      }
     },
     {
-     "alert": "KeeperUnsafeRules",
-     "expr": "keeper_trouble{kind=\"unsafe_rules\"} > 0",
+     "alert": "KeeperRulesDiffer",
+     "expr": "keeper_trouble{kind=\"rules_differ\"} > 0",
      "for": "0s",
      "labels": {
       "severity": "warning"
      },
      "annotations": {
-      "summary": "The rule set is unsafe.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Upgrade all keepers, and ask the governor to announce the next rule set. The keeper's dashboard shows the cause."
+      "summary": "Members run different releases.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Upgrade all members to the same release. The keeper's dashboard shows the cause."
      }
     },
     {

@@ -12,9 +12,11 @@ from trio.testing import MockClock
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.network.epoch.final_state import ACCOUNTS_PER_POLL, MAX_PENDING, POLL_S, FinalState
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import STATES_KEPT, SnapshotApplication
 from keeper.snapshot.archive import Archive
-from p2p.consensus.application import Candidate
+from keeper.snapshot.state import OutdatedError
+from p2p.consensus.application import Candidate, Wrong
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of, peer_id_text
 from tests.support.p2p_simulated import SimulatedNetwork, SimulatedWire
@@ -122,6 +124,35 @@ def test_finalized_blocks_without_a_state_are_bounded() -> None:
         place = (1, view, digest(view), digest(view - 1), view)
         machine.state.on_finalized(Finalized(*place, bytes(32), b"", (), cast(Any, None)))
     assert sorted(machine.state._pending) == list(range(2 + MAX_PENDING, 2 + 2 * MAX_PENDING))
+
+
+def test_a_state_of_a_later_release_is_refused(monkeypatch) -> None:
+    async def main() -> None:
+        env = SimulatedWire(1)
+        networks = [SimulatedNetwork(env, seed) for seed in SEEDS[:2]]
+        peers = [peer_id_of(seed) for seed in SEEDS]
+        for network in networks:
+            network.set_roles(frozenset(peers), frozenset())
+        giver, taker = Machine(networks[0], tuple), Machine(networks[1], lambda: [peers[0]])
+        with monkeypatch.context() as later:
+            later.setattr("keeper.snapshot.derive.RULE_SET", RULE_SET + 1)
+            giver.agree(views=1, final=0)
+            candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))
+        assert isinstance(taker.application.validate(candidate), Wrong)
+        taker.application.adopt(digest(1), candidate)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(env.run)
+            for network in networks:
+                await nursery.start(network.run)
+            with trio.fail_after(10):
+                await taker.state.run()
+            nursery.cancel_scope.cancel()
+        assert f"rule set {RULE_SET + 1}" in taker.state.outdated.what
+        assert digest(1) not in taker.application.states
+        with pytest.raises(OutdatedError):  # a downgrade does not continue from its own store
+            giver.boot(blocks(1))
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
 @pytest.mark.parametrize("held", [True, False])

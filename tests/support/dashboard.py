@@ -48,6 +48,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.reports.member import ChosenReport
+from keeper.snapshot.rule_sets import MemberRuleSets
 from keeper.web.server import Server
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView, Role
@@ -238,7 +239,12 @@ class DashboardFixture:
             (Certificate(1, Kind.FINALIZE, header.view, digest, 0b1111, (bytes(64),) * 4),)
         )
         self.work.state = SimpleNamespace(
-            view=header.view, sealed_view=header.view, final_at=self.now, sealed_at=self.now
+            view=header.view,
+            sealed_view=header.view,
+            final_at=self.now,
+            sealed_at=self.now,
+            outdated=None,
+            application=SimpleNamespace(rule_sets=MemberRuleSets(members=4, quorum=3)),
         )
 
     def poll(self, seconds: float = 3.0) -> None:

@@ -32,6 +32,7 @@ from keeper.network.sync.newest_state import AdoptableState, NewestState, StateS
 from keeper.node.backup_state import BackupState
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import rotation_of
+from keeper.snapshot.state import OutdatedError
 from p2p.consensus.recovery import SLOT_TICKS
 from p2p.consensus.wal import Final, StoreLog
 from p2p.identity import peer_id_text
@@ -105,7 +106,10 @@ class Resumer:
         stored = parts.archive.state()
         own = stored[1] if stored else None
         place = (own.header.epoch, own.header.view) if own else (0, 0)
-        survey = await self._states.survey(self._committees(), place)
+        try:
+            survey = await self._states.survey(self._committees(), place)
+        except OutdatedError as error:
+            return _refused(ResumeAnswer(request.id), error.what, error.remedy)
         snapshot = survey.newer.snapshot if survey.newer else own
         if snapshot is None:
             return _refused(ResumeAnswer(request.id), *_NO_STATE)

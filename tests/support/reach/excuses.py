@@ -94,6 +94,11 @@ TESTED_ELSEWHERE = (
         "::test_a_slow_machine_is_named_and_the_policy_is_not_blamed",
         ("alert slow",),
     ),
+    Excuse(
+        "It needs a quorum that runs a later release.",
+        "tests/simulation/test_final_state.py::test_a_state_of_a_later_release_is_refused",
+        ("alert outdated",),
+    ),
 )
 """States that move money or decide a status, but lie beyond the checkers."""
 

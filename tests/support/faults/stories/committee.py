@@ -23,9 +23,11 @@ from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
+from keeper.network.epoch import observer
 from keeper.network.node import Node
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.settings.parameters import Parameters
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot.competition.bids import Bid, BidVector, Commit, commit_hash, make_vector
 from p2p.consensus.signing import EcdsaSigner
 from p2p.frost import messages
@@ -159,6 +161,7 @@ class WithheldReveals(Member):
             "not_validating": AlertedFault(lag, raised_s=90),
             "observations": AlertedFault(partial(self._late, world, Channel.CONSENSUS, 0.9)),
             "quorum": AlertedFault(partial(self._cut_off, world)),
+            "rules_differ": AlertedFault(partial(self._earlier_release, world)),
             "seal_gap": AlertedFault(partial(self._late_seals, world)),
             "tombstoned": AlertedFault(partial(between, partial(self._slash, world)), ends=False),
             "turned_away": AlertedFault(partial(self._turned_away, world)),
@@ -212,6 +215,18 @@ class WithheldReveals(Member):
             send(host, peer, frame)
 
         return patch.object(PeerHost, "send", changed)
+
+    def _earlier_release(self, world: World) -> AbstractContextManager[Any]:
+        """Let another member's observations name no rule set."""
+        other = next(iter(world.machine.other_homes.values())).address
+        observe = observer.ChainObserver.observe
+
+        def changed(member: Any, *inputs: Any) -> Any:
+            number = 0 if member._signer.address == other else RULE_SET
+            with patch.object(observer, "RULE_SET", number):
+                return observe(member, *inputs)
+
+        return patch.object(observer.ChainObserver, "observe", changed)
 
     def _late(self, world: World, channel: Channel, delay_s: float) -> AbstractContextManager[Any]:
         """Delay the first member's frames of consensus, or all members' frames of sealing."""

@@ -1,5 +1,6 @@
 """The alerts of a network node. The consequences of an incident raise no further alerts."""
 
+import re
 from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import Level
 from keeper.common.condition import bad
-from keeper.contracts.records.committee import KEY_REVOKED, committee_of
+from keeper.contracts.records.committee import KEY_REVOKED
 from keeper.margin.breaker import DESCRIPTIONS, TripRule
 from keeper.network.epoch.waits import Wait
 from keeper.network.status.consensus_checks import CATCH_UP_S, SEAL_GAP, STALE_VIEWS_S
@@ -25,6 +26,7 @@ from keeper.settings.rules import RULE_SET
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.member import ChosenReport
 from keeper.snapshot.rotation import Rotation
+from keeper.snapshot.state import OutdatedError
 from tests.support.clearing_model import NETWORK, A
 from tests.support.conditions import alerts
 from tests.support.dashboard import DashboardFixture
@@ -224,27 +226,33 @@ def test_a_phase_before_the_first_epoch_is_its_own_code(tmp_path: Path, phase: s
     assert kinds(page, 0) == {"starting"}
 
 
-def test_a_release_without_the_rule_set_is_not_ready(tmp_path: Path) -> None:
+def test_a_release_that_is_older_than_the_networks_is_not_ready(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
-    page.epochs.committee = committee_of(NETWORK, 2, page.committee.members, RULE_SET + 1)
+    page.work.state.outdated = OutdatedError(RULE_SET + 1)
+    assert codes(page.monitor.health().reasons) == ["outdated"]
+    page.epochs.parts = SimpleNamespace(network=replace(NETWORK, rule_set=RULE_SET + 1))
     page.epochs.phase, page.epochs.work = "outdated", None
     assert codes(page.monitor.health().reasons) == ["outdated"]
 
 
-def test_a_member_under_older_rules_names_the_faults_of_lending_and_stays_ready(tmp_path):
+def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum(tmp_path):
     page = DashboardFixture(tmp_path)
-    page.snapshots.setting = replace(page.env.setting)
+    seen = page.work.state.application.rule_sets
+    seen.note(1, 0)
     health = page.monitor.health()
-    assert (codes(health.reasons), codes(health.notes)) == ([], ["unsafe_rules"])
-    assert kinds(page, 0) == {"unsafe_rules"}
+    assert (codes(health.reasons), codes(health.notes)) == ([], ["rules_differ"])
+    seen.note(3, RULE_SET + 1)
+    assert codes(page.monitor.health().reasons) == ["rules_differ"]
     (alert,) = alerts(page.monitor)
-    assert ("feed has stopped") in alert.cause
-    assert "begins an exit" in alert.cause
-    assert "back a credit" not in alert.cause
-    assert f"announce {rule_set + 1} " in alert.remedies[0].command
-
-    page.snapshots.setting = replace(page.env.setting)
-    assert not page.monitor.health().notes
+    assert re.findall(r"member (\d) \(.*?\) runs ([\w ]+)", alert.cause) == [
+        ("1", "an earlier release"),
+        ("3", f"rule set {RULE_SET + 1}"),
+    ]
+    seen.note(1, RULE_SET)
+    (alert,) = alerts(page.monitor)
+    assert alert.remedies[0].text == "Install a newer release."
+    seen.note(3, RULE_SET)
+    assert not alerts(page.monitor)
 
 
 def test_a_member_that_must_not_vote_is_not_ready_and_says_so(tmp_path: Path) -> None:
