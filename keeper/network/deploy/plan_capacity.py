@@ -15,7 +15,6 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import (
     HOUR_S,
@@ -23,7 +22,6 @@ from keeper.settings.parameters.capacity import (
     queue_size,
     with_liquidation_limit,
 )
-from keeper.settings.rules import RULE_SETS
 from keeper.snapshot import clock
 from keeper.snapshot.clearing import credit, release, transfer
 from keeper.snapshot.competition.bids import MAX_BIDS
@@ -51,9 +49,8 @@ def per_hour(
     """Return kind → the awards, credits and releases that one chain can sustain in an hour."""
     competition, views = parameters.competition, 1000 * HOUR_S // plan.tick_ms
     turn_s, in_flight_s = _turn_s(timing, parameters), _in_flight_s(timing, parameters)
-    held, held_s = competition.open_awards, in_flight_s
-    held = min(held, sends_in_turn(turn_s, timing.block_ms))
-    held_s = min(held_s, competition.start_blocks + turn_s)
+    held = min(competition.open_awards, sends_in_turn(turn_s, timing.block_ms))
+    held_s = min(in_flight_s, competition.start_blocks + turn_s)
     by_keepers = plan.committee_size * held * HOUR_S // held_s
     by_views = {
         "Award": min(
@@ -63,11 +60,9 @@ def per_hour(
         "Release": release.MAX_PER_VIEW * views,
     }
 
-    def places(kind: str) -> int:
-        return queue_size(parameters, kind, chain)
-
     return {
-        kind: min(most, places(kind) * HOUR_S // in_flight_s) for kind, most in by_views.items()
+        kind: min(most, queue_size(parameters, kind, chain) * HOUR_S // in_flight_s)
+        for kind, most in by_views.items()
     }
 
 
@@ -220,22 +215,16 @@ def describe(
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
     parameters: Parameters,
-    deployed: NetworkSpec | None = None,
 ) -> dict[str, str]:
-    """Return a row for each chain's capacity, and one for the limit on liquidated value.
-
-    A deployed network is described by the rule set with which it was founded.
-    """
-    rows, rule_set = {}, deployed.rule_set if deployed else RULE_SETS[-1]
+    """Return a row for each chain's capacity, and one for the limit on liquidated value."""
+    rows = {}
     for chain in plan.chains:
         rates = per_hour(plan, timings[chain.id], parameters, chain.id)
         parts = [f"{rates['Award']:,} liquidations", f"{rates['Credit']:,} credits"]
         parts = parts if chain.markets else []
         parts += [f"{rates['Release']:,} withdrawals"] if chain.tokens else []
         if parts:
-            rows[f"capacity of chain {chain.id}"] = (
-                f"{', '.join(parts)} an hour under rule set {rule_set}"
-            )
+            rows[f"capacity of chain {chain.id}"] = f"{', '.join(parts)} an hour"
         if chain.markets:
             example = _example(rates["Award"], timings[chain.id], parameters)
             rows[f"liquidations on chain {chain.id}"] = example

@@ -25,15 +25,12 @@ from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.multicall import install_multicall
-from keeper.network.deploy import plan_parameters
 from keeper.network.deploy.contract_calls import creation
-from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.trader.connection.call_data import call_data
@@ -73,12 +70,12 @@ MAX_START_S = 300
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A network. It has the contract version that was released with its rule set.
+    """A network.
 
     `feeds` are those of ether on the hub and at the venues. Without them, all publish at once.
     """
 
-    rule_set: int
+    contract_version: int
     pool_usd: int
     has_bitcoin: bool = False
     venue_block_s: int = HUB_BLOCK_S
@@ -304,24 +301,14 @@ class World:
         chains = " ".join(f"--chain {chain}={anvil.url}" for chain, anvil in anvils.items())
         await keeper(f"network new net.toml --empty {chains}")
         write_private("net.toml", self._completed(await trio.Path("net.toml").read_text()))
-        rule_set = self.setting.rule_set
-        parameters = plan_parameters.parameters
-
-        def founding(plan: NetworkPlan, timings: Any, _: int) -> Parameters:
-            return parameters(plan, timings, rule_set)
-
-        version = min(rule_set, CURRENT_VERSION)
-        with (
-            patch("keeper.network.deploy.deployment.CURRENT_VERSION", version),
-            patch.object(plan_parameters, "parameters", founding),
-        ):
+        version = self.setting.contract_version
+        with patch("keeper.network.deploy.deployment.CURRENT_VERSION", version):
             consent = "--quorum-can-take-bitcoin" * self.setting.has_bitcoin
             await keeper(f"network deploy net.toml --key founder.key {consent}")
         self.member = KeeperProcess(0, Path.cwd() / "member", free_port(), free_port())
         self.urls = KeeperUrl(self.member.http_port), KeeperUrl(self.member.http_port)
         description = json.loads(await trio.Path("net.json").read_text()) | {
             "committee_size": 1,
-            "rule_set": rule_set,
             "rpc": {str(chain): [anvil.url] for chain, anvil in anvils.items()},
             "api": [url.url for url in self.urls],
         }
