@@ -7,8 +7,8 @@ An order's input (`given`) is the payment, and its output (`asked`) is delivered
 
 An order locks its payment on the origin chain. The keepers' attestation, a sealed statement of the
 fill, releases it to the filler that delivered on the destination chain. A filler therefore needs
-funds at the destination, is paid at the origin a little later, and pays the fee of the cheapest
-lane (bridge route) to move the payment back.
+funds at the destination, is paid at the origin a little later, and pays the expected fee of the
+cheapest lane (bridge route) to move the payment back.
 
 In an auction the policy bids all profit above its minimum as a rebate to the user. The winner pays
 the second bid, so bidding less would only lose orders that pay.
@@ -127,7 +127,10 @@ class Filling:
         if quote.order.needed_ms:
             min_profit = ceil_div(min_profit * config.rescue_ppm, PPM)
         if quote.profit < min_profit:
-            return f"{_output(quote.order)} would earn {quote.profit} µUSD, less than {min_profit}"
+            return (
+                f"{_output(quote.order)} would earn {quote.profit} µUSD, less than {min_profit},"
+                f" after {quote.gas_cost} for gas and {quote.return_cost} to bridge it back"
+            )
         return quote.profit - min_profit
 
 
@@ -254,19 +257,17 @@ def _quote(
 
 
 def _return_cost(view: MarketView, order: Order, income: int, config: FillingConfig) -> int:
-    """Return the lowest cost in µUSD of bridging the payment back, including native fees."""
+    """Return the lowest expected cost in µUSD of bridging the payment back.
+
+    A lane's capacity does not matter, because the payment can return later, or in parts.
+    """
     if order.origin == order.destination or not config.bridges_back:
         return 0
-    given_price = next(row for row in view.prices if row.market == order.given)
-    # `coin_cost` is a lane's gas and native fee, in units of the asset.
-    fees = [
-        ceil_div(income * lane.fee_ppm, PPM)
-        + sizing.value_ceil(
-            lane.fee_fixed + lane.coin_cost, given_price.price, given_price.decimals
-        )
+    price = next(row for row in view.prices if row.market == order.given)
+    costs = (
+        sizing.value_ceil(lane.expected_cost(order.given_amount), price.price, price.decimals)
         for lane in view.bridges
         if (lane.origin, lane.destination, lane.asset)
         == (order.origin, order.destination, order.given)
-        and lane.capacity >= order.given_amount
-    ]
-    return min(fees, default=ceil_div(income * config.return_ppm, PPM))
+    )
+    return min(costs, default=ceil_div(income * config.return_ppm, PPM))

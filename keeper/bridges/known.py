@@ -21,7 +21,7 @@ BRIDGED_USDC = ("USDC.e", "USDbC")
 ASSETS = {"cctp": ("USDC",), "across": ("USDC", "USDT", "WETH")}
 _STANDARD_S = 1_140
 """Time of a standard CCTP transfer from a chain that is not built in: that of Ethereum."""
-_CCTP_FEE_PPM = 1_400
+CCTP_FEE_PPM = 1_400
 """Circle's highest published fee for a fast transfer, 14 basis points."""
 _ACROSS_FEE_PPM = 2_000
 _ACROSS_FEE_FIXED = {"USDC": 2 * 10**6, "USDT": 2 * 10**6, "WETH": 10**15}
@@ -116,7 +116,7 @@ def section(kind: str, asset: str, chains: Collection[ChainId]) -> dict[str, Any
     contracts = table()["testnet_cctp" if is_test else "cctp"]
     if kind == "cctp":
         service = CCTP_TESTNET_SERVICE if is_test else CCTP_SERVICE
-        row |= {"fee_ppm": _CCTP_FEE_PPM, "service": service}
+        row |= {"fee_ppm": CCTP_FEE_PPM, "service": service}
     else:
         row |= {"fee_ppm": _ACROSS_FEE_PPM, "fee_fixed": _ACROSS_FEE_FIXED[asset]}
         row |= {"service": ACROSS_SERVICE}

@@ -72,6 +72,15 @@ class QuotingBridge(Protocol):
 
 
 @runtime_checkable
+class MeteredBridge(Protocol):
+    """A bridge that takes only its current fee, however high a transfer's ceiling is."""
+
+    async def current_fee_ppm(self, crossing: Crossing, fetch: Fetch) -> int | None:
+        """Return the fee that its service names, or None without an answer."""
+        ...
+
+
+@runtime_checkable
 class FilledBridge(Protocol):
     """A bridge whose relayers fill a deposit only if its fee covers their gas."""
 

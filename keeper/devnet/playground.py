@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager
 import trio
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.known import CCTP_FEE_PPM
 from keeper.chain.http import HttpRpc
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
@@ -95,7 +96,7 @@ def _bridge_settings(
     chains: Mapping[int, ChainSpec], addresses: Mapping[int, bytes], port: int
 ) -> str:
     text = (
-        '\n[bridges.usdc]\nkind = "cctp"\nasset = "USDC"\nfee_ppm = 200\n'
+        f'\n[bridges.usdc]\nkind = "cctp"\nasset = "USDC"\nfee_ppm = {CCTP_FEE_PPM}\n'
         f'service = "http://127.0.0.1:{port}"\np95_s = 15\n'
     )
     for domain, chain in chains.items():

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from keeper.common.units import ppm_ceil
 from policies.interface.legs import Account
 from policies.interface.units import Wide
 
@@ -73,8 +74,9 @@ class BridgeQuote(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     `security` is its trust model: 0 canonical, 1 optimistic, 2 bonded, 3 multisig.
 
-    `fee_ppm` and `fee_fixed` are deducted from the amount sent. `coin_cost` is the gas and the
-    bridge's fee in the native token, converted to the asset's unit.
+    At most `fee_ppm` and `fee_fixed` are deducted from the amount sent, and a transfer must allow
+    for both. `coin_cost` is the gas and the bridge's fee in the native token, converted to the
+    asset's unit.
     """
 
     bridge: bytes
@@ -90,6 +92,13 @@ class BridgeQuote(msgspec.Struct, frozen=True, array_like=True, gc=False):
     coin_cost: int = 0
     wait_ms: int = 0
     """The keeper's own wait for the origin's finality before it delivers. Add it to the latency."""
+    expected_fee_ppm: int | None = None
+    """What the bridge charges now, if `fee_ppm` is only a ceiling, as with CCTP."""
+
+    def expected_cost(self, amount: int) -> int:
+        """Return the expected fees and gas of a transfer, in the asset's unit."""
+        ppm = self.fee_ppm if self.expected_fee_ppm is None else self.expected_fee_ppm
+        return ppm_ceil(amount, ppm) + self.fee_fixed + self.coin_cost
 
 
 class Breaker(msgspec.Struct, frozen=True, array_like=True, gc=False):

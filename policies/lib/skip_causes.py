@@ -10,6 +10,8 @@ NO_BALANCE = "this keeper has no balance of"
 """A routing policy's reason has one of these if a target stays unmet."""
 CLOSED_LANES = "the keeper's limits or a fault leave its lanes no capacity"
 """A node replaces this phrase with the limit or the fault, which a policy does not see."""
+TOO_LATE, NO_FUNDS = "the deadline is only", "held there"
+"""Two reasons of a filling policy."""
 
 NOTHING_TO_DO = (
     "the account is healthy",
@@ -17,14 +19,14 @@ NOTHING_TO_DO = (
     "nothing in this market",
     "health is already at the target",
     "past its deadline",
-    "the deadline is only",
+    TOO_LATE,
     "it would lose",
     "would earn -",
     "profit -",
     "the policy is paused",
 )
 _OBSTACLES = {
-    "held there": "add funds there, or let a routing policy move them",
+    NO_FUNDS: "add funds there, or let a routing policy move them",
     "is above the limit of": "see most_value",
     "needs a bond lock": "add to the bond",
     "no free ": "add funds there",

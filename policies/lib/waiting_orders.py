@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from keeper.common.units import PPM, ceil_div
 from policies.interface.view import BridgeQuote, MarketView, Order, Price
 from policies.lib import sizing
 from policies.lib.inventory_levels import Stock
@@ -39,7 +38,7 @@ def funds_for_orders(
             continue
         missing = min(amount, needs[key] + amount - stocks[key].position)
         costs = (
-            ceil_div(missing * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
+            lane.expected_cost(missing)
             for lane in lanes
             if (lane.destination, lane.asset) == key
             and view.now_ms + lane.wait_ms + lane.p95_ms < order.deadline_ms

@@ -124,6 +124,14 @@ async def exact_terms(
     )
 
 
+async def current_fee_ppm(
+    service: str, domains: tuple[int, int], threshold: int, fetch: Fetch
+) -> int | None:
+    """Return the fee at a finality threshold, or else that of a standard transfer."""
+    ppm = await _read_fees(service, domains, fetch)
+    return None if isinstance(ppm, str) else ppm.get(threshold, ppm[FINALIZED_THRESHOLD])
+
+
 async def _read_fees(service: str, domains: tuple[int, int], fetch: Fetch) -> dict[int, int] | str:
     """Return the fee in ppm by finality threshold, or the reason why it is unknown."""
     fees = await fetch("GET", f"{service}/v2/burn/USDC/fees/{domains[0]}/{domains[1]}")

@@ -171,6 +171,12 @@ class Cctp(DeployedBridge[CctpDeployment]):
         seconds = fast_s if self._threshold == FAST_THRESHOLD else standard_s
         return ServiceQuote(await fees.exact_terms(*request, self._threshold, fetch), seconds)
 
+    async def current_fee_ppm(self, crossing: Crossing, fetch: Fetch) -> int | None:
+        """Return what Circle charges for a burn of `sends`, or None without an answer."""
+        origin, destination = self._pair(crossing)
+        domains, threshold = (origin.domain, destination.domain), self._threshold or FAST_THRESHOLD
+        return await fees.current_fee_ppm(self._service, domains, threshold, fetch)
+
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:

@@ -106,7 +106,10 @@ def join(
     ] = "",
     policy: Annotated[
         list[str] | None,
-        typer.Option(help="On a devnet: check this policy (NAME or FILE:CLASS) and run it live."),
+        typer.Option(
+            help="On a devnet: check this policy (NAME or FILE:CLASS) and run it live. A routing"
+            " policy gets the built-in filler, unless you name one."
+        ),
     ] = None,
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
 ) -> None:
@@ -170,6 +173,9 @@ def join(
         )
     for policy_name in policy or ():
         _set_live(home, policy_name)
+    kinds = config.load(home).policies
+    if policy and "routing" in kinds and "filling" not in kinds:  # as in the policy's backtest
+        _set_live(home, "filling")
     run_async(_post_devnet_bond, running, home, bond_wei)
     if len(running.keepers) < MIN_MEMBERS_FOR_SEAT:
         typer.echo(

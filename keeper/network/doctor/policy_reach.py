@@ -17,6 +17,9 @@ from keeper.settings.network import NetworkSpec
 from policies.sandbox import discovery
 from policies.sandbox.process import PolicyFault
 
+SERVED_BY_ROUTING = ("filling", "protection")
+"""The kinds of policy that spend the funds which a routing policy moves."""
+
 
 def check_reach(
     settings: Config, spec: NetworkSpec, keys: Keys | None, status: Any
@@ -25,6 +28,12 @@ def check_reach(
     live = {kind for kind in settings.policies if settings.mode_of(kind) == "live"}
     if "routing" in live:
         yield _check_routing(settings, spec)
+        if live.isdisjoint(SERVED_BY_ROUTING):
+            yield failure(
+                "routing",
+                "the policy pays for transfers, but no live filling or protection policy uses them",
+                'add filling = "filling" to [policies] and let it run live, or remove routing',
+            )
     if "filling" in live and not any(chain.contract("Intents") for chain in spec.chains):
         text = "no chain of this network takes orders"
         yield failure("filling", text, "remove filling from [policies]")

@@ -283,7 +283,7 @@ _POLICIES = {
     ),
     "policy_note": _note(
         "policy",
-        "A policy is paused, or its file differs from the running code.",
+        "A policy is paused, lets orders expire, or has a file that differs from the running code.",
     ),
 }
 

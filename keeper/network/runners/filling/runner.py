@@ -40,6 +40,7 @@ from keeper.network.objects import FillingStatus
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.filling.deliveries import Deliveries, reservation_of
 from keeper.network.runners.filling.early import EarlyFills
+from keeper.network.runners.filling.expired import ExpiredOrders
 from keeper.network.runners.filling.funds import (
     Place,
     read_filler_funds,
@@ -135,6 +136,7 @@ class Filler(PolicyLoop):
         self._rounds = FailedAttempts("read of the funds for orders")
         self._checks = FailedAttempts("check of an order's delivery")
         self._skips = RepeatedSkips("bid for an order")
+        self.expired = ExpiredOrders()
         self.deliveries = Deliveries(executor, watchers, account, metrics)
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
@@ -228,6 +230,7 @@ class Filler(PolicyLoop):
         if self._executor.mode is Mode.LIVE:
             destinations = {order: one.open.destination for order, one in candidates.items()}
             self._skips.record(outcome.decisions, destinations)
+            self.expired.record(outcome.decisions, destinations)
         for act in (decision for decision in outcome.decisions if isinstance(decision, api.Act)):
             # The order is removed, so a repeated decision has no effect.
             if (deliverable := candidates.pop(act.task, None)) is None:
@@ -271,6 +274,7 @@ class Filler(PolicyLoop):
             order.open.id: order for order in deliverable_orders(self._network, tables, orders)
         }
         self.deliveries.keep_only(self._open_orders)
+        self.expired.update(self._open_orders, lambda one: bool(book.get(one, OrderStage.EXPIRED)))
         self._refused = {k: reason for k, reason in self._refused.items() if k in self._open_orders}
 
     def _tasks(self, snapshot: Snapshot) -> dict[bytes, OrderTask]:

@@ -103,7 +103,9 @@ def holding(place: ChainAsset, funds: AssetInventory, own_change: int | None) ->
     )
 
 
-def quote_row(quoted: QuotedLane, capacity: int, finality_s: int = 0) -> api.BridgeQuote:
+def quote_row(
+    quoted: QuotedLane, capacity: int, finality_s: int = 0, expected_fee_ppm: int | None = None
+) -> api.BridgeQuote:
     """Return a lane's quote for the policy. `finality_s` is that of the lane's origin."""
     lane = quoted.lane
     return api.BridgeQuote(
@@ -119,6 +121,7 @@ def quote_row(quoted: QuotedLane, capacity: int, finality_s: int = 0) -> api.Bri
         _wide(capacity),
         min(quoted.native_cost or 0, _MAX_INT64),
         1000 * finality_s if isinstance(quoted.bridge, AttestedBridge) else 0,
+        None if expected_fee_ppm is None else min(expected_fee_ppm, lane.fee_ppm),
     )
 
 

@@ -49,6 +49,7 @@ from keeper.network.runners.auction.market_view import ExecutionCosts, market_vi
 from keeper.network.runners.context import NodeContext
 from keeper.network.runners.loop import Decider, PolicyLoop, configured_policy
 from keeper.network.runners.routing import inventory
+from keeper.network.runners.routing.expected_fees import ExpectedFees
 from keeper.network.runners.routing.shortfalls import shortfalls, without_lanes
 from keeper.network.runners.routing.tracker import PollResult, ShipmentTracker
 from keeper.network.runners.routing.unsent import dropped_transfers, waiting_transfers
@@ -139,6 +140,7 @@ class RoutingRunner(PolicyLoop):
                 (crossing.origin, crossing.destination), bridge.tokens(crossing), strict=True
             )
         }
+        self._fees = ExpectedFees(self._lanes)
         self._decimals = inventory.decimals_of(network, tokens)
         self.tracker = ShipmentTracker(
             executor, chains, bridges, account, limits, store, tokens, metrics
@@ -180,6 +182,7 @@ class RoutingRunner(PolicyLoop):
         if self._executor.mode is Mode.OFF:
             self._lane_problems, self._shortfalls = {}, []
             return
+        self._fees.refresh(nursery)
         snapshot = self._newest or snapshot  # a newer view may have stopped a lane meanwhile
         base_view = self._build_view(snapshot)
         prices = self._prices(base_view)
@@ -290,9 +293,12 @@ class RoutingRunner(PolicyLoop):
             ),
             bridges=tuple(
                 inventory.quote_row(
-                    lane, max_sendable(state, lane), self._finality_s.get(lane.crossing.origin, 0)
+                    lane,
+                    max_sendable(state, lane),
+                    self._finality_s.get(lane.crossing.origin, 0),
+                    self._fees.ppm_of(*key),
                 )
-                for _, lane in sorted(state.quotes.items(), key=lambda item: item[0])
+                for key, lane in sorted(state.quotes.items(), key=lambda item: item[0])
                 if lane.usable and not state.is_stopped(lane)
             ),
         )
