@@ -32,7 +32,7 @@ def judge(request: CompareRequest) -> PolicyComparison:
     notebook.check_accounts_apply(request.accounts, request.kind)
     settings = _settings_of(request)
     given, notes = read_crashes(request.prices, request.how, request.data)
-    drawn = CrashWorlds(settings, given, accounts_or_count(request.accounts, request.how.decimal))
+    drawn = CrashWorlds(settings, given, accounts_or_count(request.accounts, request.how))
     worlds, runs = [], list[Run]()
     with ExitStack() as stack:
         folder = request.keep or Path(stack.enter_context(TemporaryDirectory(prefix="flowkeeper-")))

@@ -90,7 +90,18 @@ class RunningRival:
         Raises:
             RivalFault: the policy crashed, timed out or gave an invalid answer.
         """
-        shown = self.feed.next(view)
+        return self._answer(self.feed.next(view))
+
+    def is_idle_on(self, view: api.MarketView) -> bool:
+        """Return whether the policy would neither act on a view nor change its state."""
+        state = self._state
+        try:
+            decisions = self._answer(self.feed.preview(view))
+        finally:
+            is_unchanged, self._state = self._state == state, state
+        return is_unchanged and not any(isinstance(one, api.Act) for one in decisions)
+
+    def _answer(self, shown: api.MarketView) -> tuple[api.Decision, ...]:
         if self._policy is not None:
             decisions, self._state = sandbox.decide(self._policy, shown, self._state)
             return decisions

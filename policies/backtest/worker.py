@@ -318,7 +318,9 @@ class Trial:
     def _open(self) -> tuple[Simulator, Iterator[RecordedMarket]]:
         job = self._job
         if job.settings.on_orders:
-            simulator = OrderSimulator(job.name, flow.load(job.record), job.settings, self._rivals)
+            simulator = OrderSimulator(
+                job.name, job.target, flow.load(job.record), job.settings, self._rivals
+            )
             return simulator, iter(())
         start, ticks = load_with_settings(job.record, job.settings)
         return simulator_for(job.name, start, job.settings, self._rivals), ticks

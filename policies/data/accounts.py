@@ -37,6 +37,7 @@ from policies.data.initial_state import (
     open_accounts,
     with_non_dollar_loans,
 )
+from policies.data.series import ReadOptions
 from policies.records.format import MAGIC, StartingBook, Viewed, entries_in
 
 MAX_ACCOUNTS = 200_000
@@ -52,13 +53,15 @@ class HoldingsFile:
     total_rows: Sequence[int] = ()
     """The numbers of the rows that were left out as a spreadsheet's totals."""
     incomplete_rows: Sequence[int] = ()
+    columns: str = ""
+    """Which of the file's columns was taken for what."""
 
     def __len__(self) -> int:
         return len({holding.account for holding in self.holdings})
 
 
-def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
-    """Return the accounts of a file. `decimal` is "point", "comma", or empty to detect it.
+def read_accounts(path: Path, how: ReadOptions | None = None) -> HoldingsFile:
+    """Return the accounts of a file. `how` gives its decimal mark and its columns.
 
     Raises:
         OSError: it cannot be read.
@@ -67,6 +70,7 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
     """
     total_rows: list[int] = []
     incomplete_rows: list[int] = []
+    columns: list[str] = []
     try:
         if path.is_dir():
             all_holdings = _recorded_holdings(path)
@@ -76,12 +80,20 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
             all_holdings = (
                 _recorded_holdings(path)
                 if magic == MAGIC
-                else read_holdings(path, decimal, total_rows.append, incomplete_rows.append)
+                else read_holdings(
+                    path,
+                    how or ReadOptions(),
+                    total_rows.append,
+                    incomplete_rows.append,
+                    columns.append,
+                )
             )
         holdings = [holding for holding in all_holdings if holding.size]
         if not holdings:
             raise ValueError("holds no account")
-        holdings_file = HoldingsFile(path.name, holdings, total_rows, incomplete_rows)
+        holdings_file = HoldingsFile(
+            path.name, holdings, total_rows, incomplete_rows, "".join(columns)
+        )
         if len(holdings_file) > MAX_ACCOUNTS:
             raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; use a subset")
     except ValueError as error:
@@ -148,6 +160,7 @@ def view_with_accounts(
     start = with_non_dollar_loans(start, sorted(owed))
     unhealthy = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
     remarks = (
+        ("read with", list(filter(None, [holdings_file.columns]))),
         ("left out as totals: row", [str(line) for line in holdings_file.total_rows]),
         (
             "left out, as its amount or asset is empty: the holding in row",

@@ -206,6 +206,7 @@ def merge_by_market(series: Sequence[Series]) -> list[Series]:
             rows,
             before.notes + market_series.notes,
             before.straight and market_series.straight,
+            "; ".join(dict.fromkeys((*before.columns.split("; "), market_series.columns))),
         )
     for market_series in merged.values():
         if len(market_series) < 2:
@@ -224,7 +225,8 @@ def _format_time(at_ms: int) -> str:
 
 def notes_of(series: Sequence[Series]) -> list[str]:
     """Return the corrections and warnings of the series, its long candles and its gaps."""
-    notes = []
+    columns = dict.fromkeys(one.columns for one in series if one.columns)
+    notes = [f"The prices were read with {text}." for text in columns]
     for market_series in series:
         intervals, lengths = (
             np.diff(market_series.rows[:, 0]),

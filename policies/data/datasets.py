@@ -6,7 +6,7 @@ Flowkeeper: the user downloads the day's file from `SOURCE`, compressed or not.
 
 import random
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from errno import ENOENT
 from itertools import pairwise
@@ -81,7 +81,7 @@ def series_of(name: str, data: Path | str = "") -> Series:
             path = Path(data) / (file + ending)
             if path.exists():
                 try:
-                    return read(path, ReadOptions(DEFAULT_MARKET))[0]
+                    return replace(read(path, ReadOptions(DEFAULT_MARKET))[0], columns="")
                 except ValueError as error:  # a published file needs no option
                     raise ValueError(without_advice(error)) from error
     message = f"{name} needs this file of {SOURCE}; save it, and name its folder with --data"

@@ -17,10 +17,12 @@ from keeper.common.files import parse_json, read_text
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
+from policies.data.columns import ACCOUNT_ROLES, PRICE_ROLES, ColumnChoices, taken_text
 from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.data.json_rows import MAX_JSON
 from policies.data.market_names import USD_ASSETS, base_of_pair, dollar_market, words_of
 from policies.data.parsing import DECIMAL_MARKS, decimal_mark, number
+from policies.data.series import ReadOptions
 from policies.data.table import TextTable, cell_text, cells_of, check_size
 
 MAX_AMOUNT = 10**15
@@ -145,28 +147,40 @@ def decimals_of(market: bytes) -> int:
 
 
 def read_holdings(
-    path: Path, decimal: str, on_total: Callable[[int], None], on_incomplete: Callable[[int], None]
+    path: Path,
+    how: ReadOptions,
+    on_total: Callable[[int], None],
+    on_incomplete: Callable[[int], None],
+    on_columns: Callable[[str], None],
 ) -> Iterator[AccountHolding]:
     """Yield the holdings that the rows of a table or a JSON file name.
 
     A spreadsheet's row of totals is left out, and `on_total` receives its number. `on_incomplete`
-    receives that of a row with a holding that lacks its amount or asset.
+    receives that of a row with a holding that lacks its amount or asset, and `on_columns` which
+    column was taken for what.
 
     Raises:
         OSError: it cannot be read.
         ValueError: a row is invalid or ambiguous.
     """
-    table = _json(path) or table_reader.read(path, _is_header, "assets and amounts")
-    names = [_normalized(title) for title in table.header]
-    if not _is_header(table.header, 0):
+    choices = ColumnChoices(how.columns, ACCOUNT_ROLES, PRICE_ROLES)
+
+    def is_header(cells: Sequence[str], line: int) -> bool:
+        return _is_header(choices.renamed(cells, ACCOUNT_ROLES), line)
+
+    table = _json(path) or table_reader.read(path, is_header, "assets and amounts")
+    choices.check(table.header)
+    names = [_normalized(title) for title in choices.renamed(table.header, ACCOUNT_ROLES)]
+    if not is_header(table.header, 0):
         raise ValueError(
             f"no columns of assets and amounts among {', '.join(table.header)}; name them `asset`"
             " and `amount`"
         )
+    on_columns(_columns_text(table.header, names))
     numeric_names = [*_AMOUNTS, *_ENTRY_PRICES, *_PRICES, *_MARGINS]
     numeric_names += [_columns_of(names, prefix)[1] for prefix in ("collateral", "debt")]
     numeric_columns = [index for index, name in enumerate(names) if name in numeric_names]
-    mark = DECIMAL_MARKS.get(decimal) or decimal_mark(
+    mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(
         (
             (line, row[column])
             for line, row in table.rows()
@@ -186,6 +200,21 @@ def read_holdings(
                     on_incomplete(line)
             except ValueError as error:
                 raise ValueError(f"row {line}: {error}") from None
+
+
+def _columns_text(header: Sequence[str], names: Sequence[str]) -> str:
+    """Return which column was taken for what, and what is assumed without one."""
+    lists = _ACCOUNTS, _ASSETS, _AMOUNTS, _KINDS, _SIDES, _ENTRY_PRICES, _PRICES, _MARGINS
+    spellings: dict[str, Sequence[str]] = dict(zip(ACCOUNT_ROLES, lists, strict=True))
+    for prefix in ("collateral", "debt"):
+        asset, amount = _columns_of(names, prefix)
+        spellings |= {f"{prefix} asset": [asset], f"{prefix} amount": [amount]}
+    found = {
+        role: [one for one in known if one and one in names] for role, known in spellings.items()
+    }
+    positions = {role: names.index(known[0]) for role, known in found.items() if known}
+    assumed = "" if "account" in positions else "; without a column `account`, it is one account"
+    return taken_text(header, positions) + assumed
 
 
 def _is_incomplete(row: Mapping[str, str], names: Sequence[str]) -> bool:

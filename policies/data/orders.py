@@ -1,7 +1,8 @@
-"""Cross-chain orders for a routing backtest: read from a file, or invented from a seed.
+"""Cross-chain orders for a backtest: read from a file, or invented from a seed.
 
 A row of a file has a time, an origin, a destination, an amount and a fee in dollars, and may have
-a deadline. With only two origins, the destination may be left out.
+a deadline. A payment, which is the amount and the fee, can stand for the fee. A missing value is
+assumed only if no unread column may hold it, and the notes say so.
 """
 
 import math
@@ -16,6 +17,7 @@ import msgspec
 from keeper.common.formatting import CHAINS, count
 from keeper.common.units import PPM
 from policies.data import table_reader
+from policies.data.columns import ABSENT, ORDER_ROLES, ColumnChoices, listed, normalized, taken_text
 from policies.data.market_names import USD_ASSETS
 from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
 from policies.data.series import ReadOptions
@@ -35,17 +37,30 @@ LIFE_MS, MAX_LIFE_MS = 3_600_000, 30 * DAY_MS
 FEE_PPM = 2_000
 """The fee of an order that names none."""
 
+_ORIGINS = "origin", "orig", "from", "source", "src", "von"
+_DESTINATIONS = "destination", "dest", "dst", "to", "target", "nach"
+_TIMES = (
+    "time", "timestamp", "blocktimestamp", "blocktime", "evtblocktime", "datetime", "date",
+    "opened", "created", "createdat", "zeit",
+)  # fmt: skip
+_CHAIN_ENDINGS = "chainid", "chain", "chainname", "network", "blockchain", ""
 _COLUMNS: Mapping[str, Sequence[str]] = {
-    "time": ("time", "timestamp", "date", "datetime", "opened", "created", "createdat", "zeit"),
-    "origin": ("origin", "originchain", "originchainid", "from", "fromchain", "source", "von"),
-    "destination": (
-        "destination", "destinationchain", "destinationchainid", "to", "tochain", "target", "nach",
-    ),
-    "amount": ("amount", "dollars", "usd", "value", "size", "betrag"),
-    "fee": ("fee", "fees", "gebühr"),
-    "token": ("token", "asset", "symbol", "currency", "coin"),
-    "deadline": ("deadline", "filldeadline", "expires", "expiry", "frist"),
-}  # fmt: skip
+    "time": [start + name for start in ("", *_ORIGINS, "deposit") for name in _TIMES],
+    "origin": [name + ending for ending in _CHAIN_ENDINGS for name in _ORIGINS],
+    "destination": [name + ending for ending in _CHAIN_ENDINGS for name in _DESTINATIONS],
+    "amount": ("amount", "outputamount", "amountout", "dollars", "usd", "value", "size", "betrag"),
+    "fee": ("fee", "fees", "relayerfee", "relayfee", "totalfee", "feeamount", "gebühr"),
+    "payment": ("payment", "inputamount", "amountin"),
+    "deadline": ("deadline", "filldeadline", "expires", "expiresat", "expiry", "frist"),
+}
+"""The names of each role's column, the preferred ones first."""
+_MAY_HOLD = {
+    "destination": re.compile(""),
+    "fee": re.compile("fee|gebühr|cost|commission|charge|spread|reward|tip|paid|received|profit"),
+    "deadline": re.compile("deadline|expir|until|valid|ttl|timeout|frist"),
+}
+"""The names of unread columns that may hold a value which would otherwise be assumed."""
+_TOKEN = re.compile("token|asset|symbol|currency|coin")
 _UNIT = re.compile(r"(?<=.)(?:in)?(?:usd[ct]?|utc|bps?|ppm|percent|pct)$")
 _SHARE = re.compile(r"%|(?:bps?|ppm|percent|pct)\W*$", re.IGNORECASE)
 _UNKNOWN_CHAINS = 1_000_001
@@ -78,7 +93,9 @@ class PastOrder(msgspec.Struct, frozen=True, array_like=True):
     deadline_ms: int
 
 
-def invent(seed: int, days: int, fee_ppm: int = FEE_PPM) -> list[PastOrder]:
+def invent(
+    seed: int, days: int, fee_ppm: int = FEE_PPM, chains: Sequence[int] = INVENTED_CHAINS
+) -> list[PastOrder]:
     """Return orders between two chains, whose number varies from day to day."""
     rng, orders, side = random.Random(f"orders {seed}"), [], 0
     for day in range(days):
@@ -91,7 +108,7 @@ def invent(seed: int, days: int, fee_ppm: int = FEE_PPM) -> list[PastOrder]:
             low, high = _SIZE_QUANTILES[int(step) : int(step) + 2]
             amount = round(low * (high / low) ** part) * USD
             at_ms = INVENTED_START_MS + int(moment * 86_400) * 1000
-            ends = INVENTED_CHAINS[side], INVENTED_CHAINS[1 - side]
+            ends = chains[side], chains[1 - side]
             orders.append(PastOrder(at_ms, *ends, amount, amount * fee_ppm // PPM, at_ms + LIFE_MS))
     return orders
 
@@ -115,51 +132,94 @@ def read(
         OSError: the file cannot be read.
         ValueError: it holds no orders, too many, or a bad row.
     """
+    how = how or ReadOptions()
+    choices = ColumnChoices(how.columns, ORDER_ROLES)
+
+    def is_header(cells: Sequence[str], _line: int) -> bool:
+        return len(_positions(cells, choices).keys() & {"time", "origin", "amount"}) > 1
+
     try:
-        table = table_reader.read(path, _is_header, "orders (time, origin, destination, amount)")
-        return _OrderTable(table, how or ReadOptions(), fee_ppm).read()
+        table = table_reader.read(path, is_header, "orders (time, origin, destination, amount)")
+        return _OrderTable(table, choices, how, fee_ppm).read()
     except ValueError as error:
         raise ValueError(f"{path.name}: {error}") from error
 
 
-def _normalized(name: str) -> str:
-    return re.sub(r"[\W_]", "", name.casefold())
-
-
-def _positions(header: Sequence[str]) -> dict[str, int]:
-    """Return the position of each known column. One whose name ends with USD comes first."""
-    names = [_UNIT.sub("", _normalized(cell)) for cell in header]
+def _positions(header: Sequence[str], choices: ColumnChoices) -> dict[str, int]:
+    """Return the position of each role's column. One whose name ends with USD comes first."""
+    chosen = choices.positions(header)
+    names = [_UNIT.sub("", normalized(cell)) for cell in header]
+    free: dict[str, list[int]] = {name: [] for name in names}
+    for at, name in enumerate(names):
+        if at not in chosen.values():
+            free[name].append(at)
+    tokens = sorted(filter(_TOKEN.search, free), key=lambda name: "symbol" not in name)
+    of_fee = [name for name in tokens if "fee" in name]
+    of_amount = [name for name in tokens if "fee" not in name]
     positions = {}
-    for column, spellings in _COLUMNS.items():
-        if column == "token":  # also `input_token` and `tokenSymbol`
-            spellings = [name for name in names if any(word in name for word in spellings)]
-        if found := [at for name in spellings for at, cell in enumerate(names) if cell == name]:
-            positions[column] = min(found, key=lambda at: not _names_dollars(header[at]))
+    for role, spellings in {**_COLUMNS, "token": of_amount, "fee_token": of_fee}.items():
+        found = [at for name in spellings for at in free.get(name, ())]
+        if role in chosen:
+            positions[role] = chosen[role]
+        elif found and role not in choices.names:
+            positions[role] = min(found, key=lambda at: not _names_dollars(header[at]))
     return positions
 
 
 def _names_dollars(name: str) -> bool:
-    return "$" in name or _normalized(name).endswith(("usd", "usdc", "usdt", "dollars"))
+    return "$" in name or normalized(name).endswith(("usd", "usdc", "usdt", "dollars"))
 
 
-def _is_header(cells: Sequence[str], _line: int) -> bool:
-    return {"time", "origin", "amount"} <= _positions(cells).keys()
+def _used_columns(header: Sequence[str], choices: ColumnChoices, has_fee: bool) -> dict[str, int]:
+    """Return the position of each column to read. With `has_fee`, the user has given the fee.
+
+    Raises:
+        ValueError: one is missing or not in dollars, or an unread one may hold an assumed value.
+    """
+    choices.check(header, may_lack=(*_MAY_HOLD, "payment", "token", "fee_token"))
+    positions = _positions(header, choices)
+    if has_fee:
+        positions.pop("fee", None)
+    if "amount" not in positions and "payment" in positions:
+        positions["amount"] = positions.pop("payment")
+    if has_fee or "fee" in positions:
+        positions.pop("payment", None)
+    unread = [cell for at, cell in enumerate(header) if cell and at not in positions.values()]
+    if role := next((one for one in ("time", "origin", "amount") if one not in positions), None):
+        raise ValueError(f"no {role} among {listed(header)}; name it with --column {role}=NAME")
+    known = {*positions, *choices.names, *(["fee"] if has_fee or "payment" in positions else [])}
+    for role, pattern in _MAY_HOLD.items():
+        candidates = [name for name in unread if pattern.search(normalized(name))]
+        if candidates and role not in known:
+            raise ValueError(
+                f"the {role} may be in {listed(candidates)}; name its column with --column"
+                f" {role}=NAME, or pass --column {role}={ABSENT}"
+            )
+    money = {
+        one: header[positions[one]] for one in ("amount", "fee", "payment") if one in positions
+    }
+    if share := next(filter(_SHARE.search, money.values()), None):
+        raise ValueError(f"the column {share!r} is not in dollars; convert it, or use --fee-ppm")
+    in_tokens = {role for role, name in money.items() if not _names_dollars(name)}
+    if "fee" not in in_tokens:
+        positions.pop("fee_token", None)
+    if not in_tokens - ({"fee"} if "fee_token" in positions else set()):
+        positions.pop("token", None)
+    return positions
 
 
 class _OrderTable:
     """The rows of a file of orders, with the formats of its columns."""
 
-    def __init__(self, table: TextTable, how: ReadOptions, fee_ppm: int | None) -> None:
-        self._how, self._notes = how, list[str]()
-        positions = _positions(table.header)
-        money = [table.header[positions[name]] for name in ("amount", "fee") if name in positions]
-        money = money if fee_ppm is None else money[:1]
-        if share := next(filter(_SHARE.search, money), None):
-            raise ValueError(
-                f"the column {share!r} is not in dollars; convert it, or use --fee-ppm"
-            )
-        if all(map(_names_dollars, money)):
-            positions.pop("token", None)
+    def __init__(
+        self, table: TextTable, choices: ColumnChoices, how: ReadOptions, fee_ppm: int | None
+    ) -> None:
+        positions = _used_columns(table.header, choices, has_fee=fee_ppm is not None)
+        unread = [name for at, name in enumerate(table.header) if at not in positions.values()]
+        note = f"The backtest reads {taken_text(table.header, positions)}."
+        if unread := list(filter(None, unread)):
+            note += f" It ignores {listed(unread)}."
+        self._how, self._notes = how, [note]
         self._rows: list[tuple[int, dict[str, str]]] = []
         for line, cells in table.rows():
             if len(self._rows) == MAX_ORDERS:
@@ -167,20 +227,24 @@ class _OrderTable:
             if not table_reader.is_total_row(cells):
                 padded = [*cells, *[""] * len(table.header)]
                 self._rows.append((line, {name: padded[at] for name, at in positions.items()}))
-        if fee_ppm is None and "fee" not in positions:
+        if fee_ppm is None and positions.keys().isdisjoint(("fee", "payment")):
             fee_ppm = FEE_PPM
             self._notes.append(f"The file has no fees, so each is {FEE_PPM / 10_000:g} %.")
         if "deadline" not in positions:
             self._notes.append("The file has no deadlines, so each order expires after an hour.")
         self._fee_ppm = fee_ppm
-        amounts = self._cells("amount", "fee")
+        amounts = self._cells("amount", "fee", "payment")
         self._mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(amounts, table.separator)
         self._is_day_first = (
             how.dates == "day-first" if how.dates else day_first(self._cells("time", "deadline"))
         )
         self._chains = self._chain_ids()
-        if "destination" not in positions and len(set(self._chains.values())) != 2:
-            raise ValueError("it needs a column `destination`, unless it has exactly two origins")
+        if "destination" not in positions:
+            if len(set(self._chains.values())) != 2:
+                raise ValueError(
+                    "it needs a column `destination`, unless it has exactly two origins"
+                )
+            self._notes.append("The file has no destinations, so each is the other origin.")
 
     def read(self) -> tuple[list[PastOrder], list[str]]:
         """Return the orders and the notes."""
@@ -205,7 +269,7 @@ class _OrderTable:
         """Return the id of each chain by its normalized name."""
         known = {"optimism": 10}
         for chain, (title, _) in CHAINS.items():
-            known |= {_normalized(title): chain, _normalized(title.split()[0]): chain}
+            known |= {normalized(title): chain, normalized(title.split()[0]): chain}
         names = {_chain_key(cell) for _, cell in self._cells("origin", "destination")} - {""}
         ids = {
             name: int(name) if name.isdecimal() and len(name) < 16 else known.get(name)
@@ -233,11 +297,19 @@ class _OrderTable:
             (destination,) = set(self._chains.values()) - {origin}
         if destination == origin:
             raise ValueError("the origin is also the destination")
-        if (token := row.get("token")) and _normalized(token).upper() not in USD_ASSETS:
-            raise ValueError(f"the amount is in {token[:20]}; name columns amount_usd and fee_usd")
+        for role, what in (("token", "amount"), ("fee_token", "fee")):
+            if (token := row.get(role)) and normalized(token).upper() not in USD_ASSETS:
+                raise ValueError(
+                    f"the {what} is in {token[:20]}; name a column of dollars {what}_usd"
+                )
         if not (amount := cell("amount", self._dollars)):
             raise ValueError("the amount is 0")
-        fee = cell("fee", self._dollars) if self._fee_ppm is None else amount * self._fee_ppm // PPM
+        if self._fee_ppm is not None:
+            fee = amount * self._fee_ppm // PPM
+        elif "fee" in row:
+            fee = cell("fee", self._dollars)
+        elif (fee := cell("payment", self._dollars) - amount) < 0:
+            raise ValueError("the payment is below the amount")
         deadline_ms = cell("deadline", self._time) if row.get("deadline") else at_ms + LIFE_MS
         if not at_ms < deadline_ms <= at_ms + MAX_LIFE_MS:
             raise ValueError("the deadline is not within 30 days after the time")
@@ -260,4 +332,4 @@ class _OrderTable:
 
 def _chain_key(text: str) -> str:
     """Return a chain's name or number without the format that a spreadsheet may have given it."""
-    return _normalized(re.sub(r"(?<=\d)[.,]0{1,2}$", "", text))
+    return normalized(re.sub(r"(?<=\d)[.,]0{1,2}$", "", text))

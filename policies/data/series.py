@@ -28,6 +28,7 @@ from typing import Any
 import numpy as np
 
 from policies.data import table_reader
+from policies.data.columns import ACCOUNT_ROLES, PRICE_ROLES, ColumnChoices, normalized, taken_text
 from policies.data.initial_state import PRICE_UNIT
 from policies.data.market_names import guess_market, is_market, market_of_row, normalize_market
 from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
@@ -113,12 +114,14 @@ class Series:
         rows: time, open, low, high and close of each.
         notes: the repairs made while reading.
         straight: the file has one price per row, so only a bar's open and close are known.
+        columns: which of the file's columns was taken for what.
     """
 
     market: str
     rows: Rows
     notes: tuple[str, ...] = ()
     straight: bool = False
+    columns: str = ""
 
     def __iter__(self) -> Iterator[Candle]:
         return (Candle(*row) for row in self.rows.tolist())
@@ -151,10 +154,6 @@ class ReadOptions:
 _DEFAULT_OPTIONS = ReadOptions()
 
 
-def _normalized(name: str) -> str:
-    return re.sub(r"[\W_]", "", name.casefold())
-
-
 def _is_data_row(cells: Sequence[str]) -> bool:
     """Return whether a first line is already data: a time and four prices or more."""
     if len(cells) < 5:
@@ -167,7 +166,7 @@ def _is_data_row(cells: Sequence[str]) -> bool:
 
 
 def _is_header(cells: Sequence[str], line: int, *, timed: bool) -> bool:
-    names = {_normalized(cell) for cell in cells}
+    names = {normalized(cell) for cell in cells}
     if timed and len(names - {""}) < 2:
         return False
     priced = any(not names.isdisjoint(known) for known in (_NAMES["close"], {"closetick"}))
@@ -201,7 +200,7 @@ class _Layout:
 def _layout(header: Sequence[str]) -> _Layout:
     if _is_data_row(header):
         return _Layout(0, None, None, (("", (1, 3, 2, 4)),))
-    folded = [_normalized(name) for name in header]
+    folded = [normalized(name) for name in header]
 
     def first(names: Sequence[str]) -> int | None:
         return next((folded.index(name) for name in names if name in folded), None)
@@ -269,8 +268,14 @@ def without_advice(error: Exception) -> str:
 
 
 def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
-    table = table_reader.read(path, partial(_is_header, timed=how.timed))
-    layout, header = _layout(table.header), table.header
+    choices = ColumnChoices(how.columns, PRICE_ROLES, ACCOUNT_ROLES)
+
+    def is_header(cells: Sequence[str], line: int) -> bool:
+        return _is_header(choices.renamed(cells, PRICE_ROLES), line, timed=how.timed)
+
+    table = table_reader.read(path, is_header)
+    choices.check(header := table.header)
+    layout = _layout(choices.renamed(header, PRICE_ROLES))
     if layout.time is None and how.timed:
         raise ValueError(f"no column of times among {', '.join(header)}; name one `timestamp`")
     headerless = _is_data_row(header)
@@ -322,7 +327,17 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
         notes,
         one_price_per_row=len(layout.prices[0][1]) == 1,
         headerless=headerless,
+        columns="" if headerless else taken_text(header, _roles_in(layout)),
     )
+
+
+def _roles_in(layout: _Layout) -> dict[str, int]:
+    """Return the position of each column that is read, by its role."""
+    roles = {"time": layout.time, "time of day": layout.time_of_day, "market": layout.market}
+    for market, columns in layout.prices:
+        names = _NAMES if len(columns) > 1 else (f"price of {market}" if market else "price",)
+        roles |= zip(names, columns, strict=True)
+    return {role: at for role, at in roles.items() if at is not None}
 
 
 def _time(row: Sequence[str], layout: _Layout, days_first: bool) -> int:
@@ -363,6 +378,7 @@ def _build_series(
     *,
     one_price_per_row: bool,
     headerless: bool,
+    columns: str,
 ) -> tuple[Series, ...]:
     """Return the series sorted by market, or only the requested market."""
     requested = normalize_market(how.market) if how.market else ""
@@ -387,6 +403,7 @@ def _build_series(
                 rows,
                 (*notes, *order_notes, *_wick_warnings(rows)),
                 straight=one_price_per_row,
+                columns=columns,
             )
         )
     return tuple(series)

@@ -70,7 +70,7 @@ def as_record(
         OSError: the source cannot be read.
         ValueError: it is not a record, a price file or a day, or `accounts` does not apply to it.
     """
-    custom_accounts = accounts_or_count(accounts, how.decimal if how else "")
+    custom_accounts = accounts_or_count(accounts, how)
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
     if day is None and (path.is_dir() or (path.exists() and is_record(path))):
@@ -112,10 +112,12 @@ def as_record(
         yield out
 
 
-def accounts_or_count(accounts: int | Path | str, decimal: str = "") -> int | HoldingsFile:
+def accounts_or_count(
+    accounts: int | Path | str, how: ReadOptions | None = None
+) -> int | HoldingsFile:
     """Return `accounts` as a number, or the accounts in the file that it names.
 
-    `decimal` is the file's decimal mark: "point", "comma", or empty to detect it.
+    `how` gives the file's decimal mark and its columns.
 
     Raises:
         OSError: there is no such file.
@@ -123,7 +125,7 @@ def accounts_or_count(accounts: int | Path | str, decimal: str = "") -> int | Ho
     """
     count = str(accounts).strip()
     if not count.removeprefix("-").isdecimal():
-        return read_accounts(Path(accounts), decimal)  # type: ignore[arg-type]
+        return read_accounts(Path(accounts), how)  # type: ignore[arg-type]
     if int(count) < 0:
         raise ValueError(f"the number of accounts must not be negative, but is {count}")
     return int(count)

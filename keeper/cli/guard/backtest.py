@@ -29,6 +29,7 @@ from keeper.cli.guard.options import (
 )
 from keeper.cli.policy.backtest import ScenarioOption, source_of
 from keeper.cli.policy.options import (
+    ColumnOption,
     DataOption,
     DatesOption,
     DecimalOption,
@@ -91,6 +92,7 @@ def backtest(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
     floor: Floor = DEFAULT_FLOOR,
     target: Target = DEFAULT_TARGET,
     daily_limit: DailyLimit = DEFAULT_DAILY_LIMIT,
@@ -139,7 +141,7 @@ def backtest(
             remedy="a pair is described by --leverage and --reserve" if pair else "add --pair",
         )
     if pair:
-        read_options = read_options_of(market, decimal, dates, skip_bad)
+        read_options = read_options_of(market, decimal, dates, skip_bad, columns)
         terms = pair_backtest.terms_of(leverage, reserve)
         # `Opening` defines the record of these prices: its number of accounts and its time step.
         opening = Opening(accounts=1, step_s=TICK_S)
@@ -162,7 +164,10 @@ def backtest(
             where="--health",
             remedy="choose a lower floor, or a health factor above it",
         )
-    read_options, rng = read_options_of(market, decimal, dates, skip_bad), random.Random(seed)
+    read_options, rng = (
+        read_options_of(market, decimal, dates, skip_bad, columns),
+        random.Random(seed),
+    )
     cases = [random_loan(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
     with user_errors(), _progress() as progress:
         task = progress.add_task("Reading the prices", total=None)

@@ -21,6 +21,7 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy import backtest, compare, control, convert, new, records, sweep
 from keeper.cli.policy.options import (
+    ColumnOption,
     ConfigFile,
     DataOption,
     DatesOption,
@@ -164,6 +165,7 @@ def check(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
     budget_ms: Annotated[int, typer.Option(help="Time budget; 0 uses the policy's own.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
@@ -174,7 +176,7 @@ def check(
     with user_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms)
         manifest = discovery.describe(spec.target)
-        read_options = read_options_of(market, decimal, dates, skip_bad)
+        read_options = read_options_of(market, decimal, dates, skip_bad, columns)
         views = views_for(manifest["kind"], record, data, read_options)
         isolation = discovery.isolation()
         report = with_progress(

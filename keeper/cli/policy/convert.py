@@ -9,6 +9,7 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.policy.options import (
     CandlePath,
+    ColumnOption,
     DatesOption,
     DecimalOption,
     MarketOption,
@@ -45,20 +46,21 @@ def convert(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Convert price series into a record for backtests.
 
     Rows may be unordered or duplicated, and gaps are removed. Every correction is reported.
     """
-    read_options = read_options_of(market, decimal, dates, skip_bad)
+    read_options = read_options_of(market, decimal, dates, skip_bad, columns)
     with user_errors():
         files = (series, *(also or ()))
         protect_inputs((out,), (*files, own))  # refuses to overwrite an input file
         merged = converter.merge_by_market(
             [series for file in files for series in read(file, read_options)]
         )
-        opening_accounts = accounts_or_count(own or accounts, read_options.decimal)
+        opening_accounts = accounts_or_count(own or accounts, read_options)
         if not opening_accounts:
             raise ValueError("a backtest needs at least one account")
         # `path` is how the price moves inside a candle: open, low, high, close, or at random.

@@ -1,4 +1,4 @@
-"""The options and the output of a backtest of routing policies on cross-chain orders."""
+"""The options and the output of a backtest of routing or filling policies on cross-chain orders."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,16 +21,19 @@ OrdersOption = Annotated[
     Path | None,
     typer.Option(
         "--orders",
-        help="For routing: rows of time, origin, destination, amount and fee; default: invented.",
+        help="For routing and filling: time, origin, destination, amount, fee; default: invented.",
     ),
 ]
 FillingOption = Annotated[
-    str, typer.Option("--filling", help="For routing: the policy that fills the orders.")
+    str,
+    typer.Option(
+        "--filling", help="For routing: the policy that fills; default: the home's, or filling."
+    ),
 ]
 FeeOption = Annotated[
     int | None,
     percent_option(
-        "For routing: each order's fee; default: the file's, or 0.2%.",
+        "For orders: each order's fee; default: the file's, or 0.2%.",
         "--fee-ppm",
         maximum=1_000_000,
         needs_sign=True,
@@ -46,7 +49,7 @@ HomeOption = Annotated[
 ]
 _ONLY_WITH_PRICES = (
     "record", "scenario", "data", "accounts", "market", "crash_gas_gwei", "path", "delay",
-    "rival_ppm", "rival_source", "against", "bond", "rival_bond", "no_show_ppm", "seeds", "venue",
+    "rival_ppm", "rival_source", "bond", "rival_bond", "no_show_ppm", "seeds", "venue",
 )  # fmt: skip
 
 
@@ -59,9 +62,7 @@ def is_given(context: typer.Context, name: str) -> bool:
 def runs_on_orders(
     context: typer.Context, options: RoutingOptions, specs: Sequence[PolicySpec]
 ) -> bool:
-    """Return whether a backtest runs on orders, as that of a routing policy without prices does.
-
-    So does that of a filling policy.
+    """Return whether a backtest runs on orders, as those of routing and filling policies do.
 
     Raises:
         ValueError: it does, and an option applies only to prices.
@@ -94,6 +95,7 @@ def backtest_on_orders(
             *(specs if is_given(context, "policy") else specs[1:]),
             orders=options,
             settings=settings,
+            against=given["against"] or (),
             how=how,
             start=given["start"],
             end=given["end"],

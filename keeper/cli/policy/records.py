@@ -25,6 +25,7 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.options import chain_option, duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy.options import (
+    ColumnOption,
     ConfigFile,
     DataOption,
     DatesOption,
@@ -462,6 +463,7 @@ def view(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    columns: ColumnOption = None,
     number: Annotated[
         int, typer.Option(min=0, help="The number of the view; 0: the first with a task.")
     ] = 0,
@@ -471,7 +473,7 @@ def view(
     as_json: JsonFlag = False,
 ) -> None:
     """Print one view (market state) as a policy receives it."""
-    read_options = read_options_of(market, decimal, dates, skip_bad)
+    read_options = read_options_of(market, decimal, dates, skip_bad, columns)
     with user_errors(), as_record(str(record), read_options, data=data) as path:
         views = views_in(path, DEFINITIONS[kind].label if kind else None)
         if number:

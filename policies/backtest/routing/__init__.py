@@ -1,10 +1,11 @@
-"""Backtest a routing policy together with a filling policy, on one keeper's funds.
+"""Backtest a keeper's routing and filling policies on orders, against rival fillers.
 
-    orders ─▶ flow.py (a file) ─▶ simulator.py with funds.py ─▶ results.py
+    orders, home.py ─▶ world.py ─▶ flow.py (a file) ─▶ simulator.py ─▶ results.py
 
-runs.py runs one flow for `backtest`, and many for `compare`.
+The simulator takes its times from rounds.py, its money from funds.py, and its winners from
+auctions.py. runs.py runs one flow for `backtest`, and weeks of orders for `compare` and `sweep`.
 
 Terms:
-    flow: the orders of one backtest, with the keeper's limits and its bridge's terms.
+    flow: the orders of one backtest, with the gas, the keeper's limits and its bridges' terms.
     round: one call of the routing policy. A node has one every five seconds.
 """

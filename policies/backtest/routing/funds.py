@@ -1,7 +1,7 @@
 """A simulated keeper's dollars on each chain, and its transfers within the node's limits.
 
 fill ── final, and attested ──▶ paid at the order's origin
-transfer ── final at its origin ──▶ arrives ── final again ──▶ no longer counts as open
+transfer ── over CCTP, final at its origin ──▶ arrives ── final ──▶ no longer counts as open
 """
 
 import heapq
@@ -12,13 +12,12 @@ from typing import NamedTuple
 from keeper.common.routing_limits import LimitUse, SendingRoom, sending_room
 from keeper.common.units import PPM, ppm_ceil
 from policies.api import Act, BridgeQuote, Holding, Wide
-from policies.backtest.routing.flow import OrderFlow
+from policies.backtest.routing.flow import OrderFlow, SimulatedBridge
 from policies.data.initial_state import USDC
+from policies.lib import sizing
 
-BRIDGE = b"\x0a" * 20
-"""The simulated bridge's address."""
-SECURITY = 3
-"""CCTP's class: one company signs."""
+FILL_GAS, SEND_GAS, DELIVERY_GAS = 135_000, 216_000, 237_000
+"""Measured gas; the first two include their approval."""
 HANDLING_MS = 30_000
 """From the finality of a fill or a transfer until a keeper has relayed it and it is mined."""
 
@@ -31,25 +30,38 @@ class _Incoming(NamedTuple):
     """The amount that a policy sees in flight; 0 for an order's payment."""
 
 
-class _Transfer(NamedTuple):
+class SentTransfer(NamedTuple):
+    """A transfer with its costs, which is open until `ends_ms`."""
+
     sent_ms: int
+    bridge: SimulatedBridge
     origin: int
+    destination: int
     amount: int
+    fee: int
+    gas: int
     ends_ms: int
 
 
 class SimulatedFunds:
     """The balances of one keeper. They change only by fills, payments and transfers."""
 
-    def __init__(self, flow: OrderFlow, total: int, finality_ms: int, send_gas: int) -> None:
-        self._flow, self._finality_ms, self._send_gas = flow, finality_ms, send_gas
+    def __init__(self, flow: OrderFlow, total: int, finality_ms: int) -> None:
+        self._flow, self._finality_ms = flow, finality_ms
+        self._gas = {row.chain: row for row in flow.gas}
+        self._lanes = {
+            (bytes([10 + at]) * 20, *ends): bridge
+            for at, bridge in enumerate(flow.bridges)
+            for ends in permutations(flow.chains, 2)
+            if set(ends) <= set(bridge.chains or ends)
+        }
         self.balances = dict.fromkeys(flow.chains, total // len(flow.chains))
         self.in_flight = dict.fromkeys(flow.chains, 0)
         self.unpaid = 0
         """The payments for delivered orders that have not arrived."""
         self._own = dict.fromkeys(flow.chains, 0)
         self._arrivals: list[_Incoming] = []
-        self._transfers = deque[_Transfer]()
+        self._transfers = deque[SentTransfer]()
         self._now_ms = 0
 
     @property
@@ -77,29 +89,35 @@ class SimulatedFunds:
         arrival = (one.at_ms for one in self._arrivals[:1])
         return min((at for at in (*ends, *arrival) if at > self._now_ms), default=None)
 
-    def _limit_ends(self, transfer: _Transfer) -> tuple[int, int]:
+    def _limit_ends(self, transfer: SentTransfer) -> tuple[int, int]:
         return transfer.ends_ms, transfer.sent_ms + self._flow.limits.window_s * 1000
 
-    def room(self) -> SendingRoom:
-        """Return what the node's limits allow now."""
+    def room(self, bridge: SimulatedBridge) -> SendingRoom:
+        """Return what the node's limits allow on a bridge now."""
         limits, since_ms = self._flow.limits, self._now_ms - self._flow.limits.window_s * 1000
-        if self._flow.bridge.p95_s > limits.deadline_s:
+        if bridge.p95_s > limits.deadline_s:
             return SendingRoom(0, "deadline_s", "the lane takes longer than deadline_s")
         recent = [one.amount for one in self._transfers if one.sent_ms > since_ms]
-        opened = [one.amount for one in self._transfers if one.ends_ms > self._now_ms]
-        return sending_room(limits, LimitUse(len(opened), len(recent), sum(recent), sum(opened)))
+        opened = [one for one in self._transfers if one.ends_ms > self._now_ms]
+        exposure = sum(one.amount for one in opened if one.bridge.name == bridge.name)
+        return sending_room(limits, LimitUse(len(opened), len(recent), sum(recent), exposure))
 
     def lanes(self) -> tuple[BridgeQuote, ...]:
         """Return the lanes as a policy sees them."""
-        terms, capacity = self._flow.bridge, Wide(self.room().value)
+        room = {bridge: Wide(self.room(bridge).value) for bridge in self._flow.bridges}
         return tuple(
             BridgeQuote(
-                BRIDGE, origin, destination, USDC, fee_ppm=terms.ceiling_ppm, fee_fixed=0,
-                p50_ms=terms.p95_s * 500, p95_ms=terms.p95_s * 1000, security=SECURITY,
-                capacity=capacity, coin_cost=self._send_gas, wait_ms=self._finality_ms,
+                address, origin, destination, USDC, bridge.ceiling_ppm, bridge.fee_fixed,
+                p50_ms=bridge.p95_s * 500, p95_ms=bridge.p95_s * 1000, security=bridge.security,
+                capacity=room[bridge], coin_cost=self.gas_cost(origin, SEND_GAS),
+                wait_ms=self._finality_ms * bridge.is_attested, expected_fee_ppm=bridge.fee_ppm,
             )
-            for origin, destination in permutations(self._flow.chains, 2)
+            for (address, origin, destination), bridge in self._lanes.items()
         )  # fmt: skip
+
+    def gas_cost(self, chain: int, units: int) -> int:
+        """Return the µUSD that gas costs on a chain."""
+        return sizing.gas_cost(units, self._gas[chain].price_wei, self._gas[chain].coin_price)
 
     def awaited_transfer(self, chain: int) -> bool:
         """Return whether a transfer to a chain is in flight, or has arrived only in this round."""
@@ -124,36 +142,42 @@ class SimulatedFunds:
         paid_ms = self._now_ms + self._finality_ms + HANDLING_MS
         heapq.heappush(self._arrivals, _Incoming(paid_ms, origin, payment, 0))
 
-    def send(self, act: Act) -> tuple[int, int] | str:
-        """Start a transfer, and return its amount and fee, or why a node would refuse it."""
+    def send(self, act: Act) -> SentTransfer | str:
+        """Start a transfer and return it, or return why a node would refuse it."""
         if len(act.steps) != 1 or act.steps[0].kind != "bridge":
             return "a transfer has exactly one step, of the kind `bridge`"
-        (step,), terms = act.steps, self._flow.bridge
+        (step,) = act.steps
         numbers = {name: int(value) for name, value in step.numbers}
         origin, destination = step.chain, numbers.get("destination", step.chain)
-        is_lane = origin != destination and {origin, destination} <= self.balances.keys()
-        if not is_lane or step.venue != BRIDGE or dict(step.blobs).get("asset") != USDC:
+        bridge = self._lanes.get((step.venue, origin, destination))
+        if bridge is None or dict(step.blobs).get("asset") != USDC:
             return "no bridge serves this route"
-        amount, room = numbers.get("amount", 0), self.room()
-        expected = amount - ppm_ceil(amount, terms.ceiling_ppm)
+        amount, room = numbers.get("amount", 0), self.room(bridge)
+        expected = amount - ppm_ceil(amount, bridge.ceiling_ppm) - bridge.fee_fixed
+        gas = self.gas_cost(origin, SEND_GAS)
         if not 0 < amount <= self.balances[origin]:
             return "the amount is not within the balance"
         if amount > room.value:
             return f"the amount is above what {room.setting} leaves"
         if any((one.sent_ms, one.origin) == (self._now_ms, origin) for one in self._transfers):
             return "another transfer is being sent on its origin"
-        if terms.p95_s * 1000 > act.ttl_ms:
+        if bridge.p95_s * 1000 > act.ttl_ms:
             return "the lane takes longer than the act's ttl_ms"
-        if (amount - expected + self._send_gas) * PPM > amount * self._flow.limits.cost_ppm:
+        if (amount - expected + gas) * PPM > amount * self._flow.limits.cost_ppm:
             return "the transfer costs more than cost_ppm"
         if not 0 < numbers.get("least_out", 0) <= expected:
             return "least_out is not between 1 and the amount after the lane's fee"
-        fee = ppm_ceil(amount, terms.fee_ppm)
+        fee = ppm_ceil(amount, bridge.fee_ppm) + bridge.fee_fixed
         self.balances[origin] -= amount
         self._own[origin] -= amount
         self.in_flight[destination] += expected
-        arrives_ms = self._now_ms + self._finality_ms + HANDLING_MS
+        takes_ms = bridge.p95_s * 500
+        if bridge.is_attested:
+            takes_ms = max(takes_ms, self._finality_ms + HANDLING_MS)
+            gas += self.gas_cost(destination, DELIVERY_GAS)
+        arrives_ms = self._now_ms + takes_ms
         heapq.heappush(self._arrivals, _Incoming(arrives_ms, destination, amount - fee, expected))
         ends_ms = arrives_ms + self._finality_ms
-        self._transfers.append(_Transfer(self._now_ms, origin, amount, ends_ms))
-        return amount, fee
+        sent = SentTransfer(self._now_ms, bridge, origin, destination, amount, fee, gas, ends_ms)
+        self._transfers.append(sent)
+        return sent

@@ -1,4 +1,4 @@
-"""Present a routing backtest as a table, as JSON or as one HTML page."""
+"""Present a backtest on orders as a table, as JSON or as one HTML page."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,9 +11,8 @@ from keeper.common.units import PPM
 from policies.api import USD
 from policies.backtest import report
 from policies.backtest.charts import Chart, Trace, html_of
-from policies.backtest.costs import CHAINS, GWEI
 from policies.backtest.routing.flow import OrderFlow
-from policies.backtest.routing.simulator import DEFAULT_CHAIN, FILLED, TOO_LARGE, TRANSFERS
+from policies.backtest.routing.simulator import FILLED, TOO_LARGE, TRANSFERS
 from policies.backtest.score import MarketScore, Score
 from policies.backtest.trial import Settings
 from policies.data import export
@@ -26,27 +25,28 @@ NO_ROUTING = "no routing"
 
 @dataclass(frozen=True, slots=True)
 class RoutingResults:
-    """The scores of the tested policies, then those of the built-in policy and of no routing."""
+    """The scores of the tested policies, of the built-in one, and for routing of no routing."""
 
     source: str
     flow: OrderFlow
     settings: Settings
     scores: tuple[Score, ...]
     assumptions: tuple[str, ...]
+    world: str
+    """The words that name the keeper and its rivals."""
 
     @property
     def title(self) -> str:
-        """The heading of the table."""
+        """The line above the table, which names the world."""
         orders = self.flow.orders
         days = count((orders[-1].at_ms - orders[0].at_ms) // DAY_MS + 1, "day")
-        return f"{self.source}: {count(len(orders), 'order')} in {days}; money in USD"
+        return f"{self.source}: {count(len(orders), 'order')} in {days}; {self.world}; money in USD"
 
     @property
     def remarks(self) -> tuple[str, ...]:
         """The sentences that follow the table. The last names the policy that earned most."""
         caveats = dict.fromkeys(text for score in self.scores for text in score.caveats)
-        routed = (score for score in self.scores if TRANSFERS in score.places)
-        best = max((self.scores[-1], *routed), key=lambda score: score.net)
+        best = max(reversed(self.scores), key=lambda score: score.net)  # a tie goes to a baseline
         result = f"{best.policy} earns most on these orders."
         if best.policy == NO_ROUTING:
             result = "Doing nothing is best on these orders: no policy earns more by its transfers."
@@ -67,6 +67,7 @@ class RoutingResults:
             row("", lambda score: score.policy),
             row("net profit", lambda score: report.format_usd(score.net)),
             row("fees earned", lambda score: report.format_usd(score.gross)),
+            row("rebates paid", lambda score: report.format_usd(score.rebates)),
             row("bridge fees", lambda score: report.format_usd(score.paid)),
             row("gas", lambda score: report.format_usd(score.gas)),
             row("transfers (value)", group(TRANSFERS)),
@@ -85,6 +86,7 @@ class RoutingResults:
         """Return all totals as plain data; money in µUSD."""
         return {
             "source": self.source,
+            "world": self.title,
             "orders": len(self.flow.orders),
             "funds": self.settings.funds,
             "policies": [self._json_of(score) for score in self.scores],
@@ -97,6 +99,7 @@ class RoutingResults:
             "policy": score.policy,
             "net": score.net,
             "fees": score.gross,
+            "rebates": score.rebates,
             "bridge_fees": score.paid,
             "gas": score.gas,
             "transfers": transfers.tasks,
@@ -133,7 +136,12 @@ class RoutingResults:
         if (path := Path(path)).suffix == ".html":
             path.write_text(self.page(), encoding="utf-8")
         else:
-            export.save(export.closes_of(self.scores), path)
+            columns = export.closes_of(self.scores)
+            ends = [lane.split() for lane in columns.pop("account")]
+            columns["origin"] = [int(origin) for origin, _ in ends]
+            columns["destination"] = [int(destination) for _, destination in ends]
+            columns["reason"] = columns.pop("why")
+            export.save(columns, path)
 
     def __str__(self) -> str:
         return "\n".join((self.title, report.text_table(self.rows()), *self.remarks))
@@ -148,20 +156,3 @@ def _missed(score: Score) -> dict[str, MarketScore]:
 
 def _number_and_value(group: MarketScore) -> str:
     return f"{group.tasks:,} ({group.volume // USD:,})"
-
-
-def assumptions_of(flow: OrderFlow, settings: Settings) -> tuple[str, ...]:
-    """Return what a routing backtest assumes, in sentences."""
-    limits, bridge = flow.limits, flow.bridge
-    costs = settings.costs() or CHAINS[DEFAULT_CHAIN]
-    return (
-        f"The keeper starts with {settings.funds // USD:,} USD, split evenly over the chains"
-        f" {', '.join(map(str, flow.chains))}, and fills with `{settings.against[0].name}`. No"
-        " rival bids, so it keeps every fee, and no order is filled before it is final.",
-        f"Finality takes {settings.finality_s:,} s, and gas costs {costs.calm_wei / GWEI:g} gwei."
-        f" CCTP never fails, and takes {bridge.fee_ppm / 10_000:g} %; policies see its ceiling of"
-        f" {bridge.ceiling_ppm / 10_000:g} %.",
-        f"The limits are {limits.transfer_usd:,} USD a transfer, {limits.window_usd:,} USD in"
-        f" {limits.window_s:,} s, and {limits.transfers} open transfers of"
-        f" {limits.exposure_usd:,} USD in all. --limits takes those of a keeper.toml.",
-    )

@@ -1,4 +1,4 @@
-"""Run routing policies on one flow of orders beside two baselines, or on many for a verdict."""
+"""Run routing or filling policies on one flow of orders beside baselines, or on many weeks."""
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
@@ -11,17 +11,16 @@ from typing import Any
 from msgspec.structs import replace
 
 from keeper.common.formatting import count, utc_time
-from keeper.common.routing_limits import RoutingLimits
-from policies.api import USD, Kind
+from policies.api import Kind
 from policies.backtest import notebook
 from policies.backtest.assumptions import too_slow
 from policies.backtest.comparison import PolicyComparison
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.judge import CompareRequest, run_all
 from policies.backtest.parallel import Run, run_local
-from policies.backtest.rival_policies import RivalPolicy
-from policies.backtest.routing.flow import OrderFlow, RoutingOptions, SimulatedBridge, read_limits
-from policies.backtest.routing.results import BUILT_IN, NO_ROUTING, RoutingResults, assumptions_of
+from policies.backtest.routing.flow import OrderFlow, RoutingOptions
+from policies.backtest.routing.results import BUILT_IN, NO_ROUTING, RoutingResults
+from policies.backtest.routing.world import OrderSetUp
 from policies.backtest.score import Score
 from policies.backtest.time_range import Moment, range_ms
 from policies.backtest.trial import Settings
@@ -29,17 +28,21 @@ from policies.backtest.verdict import Outcomes, World
 from policies.data import orders as order_data
 from policies.data.orders import DAY_MS, PastOrder
 from policies.data.series import ReadOptions
-from policies.sandbox.discovery import describe, spec_of
+from policies.sandbox.discovery import spec_of
 from policies.sandbox.process import PolicyFault, PolicySpec
 from policies.sandbox.session import run_blocking
 
-FUNDS = 100_000 * USD
 DAYS = 30
 """The length of an invented flow in a backtest."""
 WEEK_MS = 7 * DAY_MS
-ROUNDS_PER_ORDER = 10
+ROUNDS_PER_ORDER = 50
 """An estimate, for the progress and the charts' resolution."""
+_KINDS = Kind.ROUTING, Kind.FILLING
 _WEEKS = "Each world is a week of one run, so a policy keeps its balances."
+_IDLE = (
+    "The column without routing has a policy that never acts, so its filler also prices the way"
+    " back at the bridge's fee."
+)
 _INVENTED = "The orders are invented, with the number, sizes and directions of a bridge in 2022."
 
 
@@ -47,22 +50,24 @@ def backtest_routing(
     *policies: str | PolicySpec | type[Any],
     orders: RoutingOptions | None = None,
     settings: Settings | None = None,
+    against: Sequence[str] | str = (),
     how: ReadOptions | None = None,
     start: Moment = None,
     end: Moment = None,
     in_process: bool = False,
     progress: Callable[[str, int, int], None] = lambda _name, _done, _all: None,
 ) -> RoutingResults:
-    """Run routing policies on a flow of orders, beside no routing and the built-in policy.
+    """Run routing or filling policies on orders, beside the built-in one and no routing.
 
     Args:
-        policies: as for `policies.run`.
-        orders: the file, the filling policy and the limits; by default invented orders.
-        settings: the seed, the funds, the finality and the chain whose gas price applies.
+        policies: as for `policies.run`; none: the home's routing policy, or else its filler.
+        orders: the file, the filling policy and the home; by default invented orders.
+        settings: the seed, the funds, the finality, and the gas of chains that have none built in.
+        against: the rival fillers, or "none"; by default three that run `filling`.
         how: resolves ambiguities of the file.
         start: the time of the first order to play.
         end: orders from this time on are left out.
-        in_process: run the routing policies in this process, without the sandbox.
+        in_process: run the tested policies in this process, without the sandbox.
         progress: receives (policy, rounds done, estimated rounds).
 
     Raises:
@@ -72,32 +77,45 @@ def backtest_routing(
         ValueError: a file or a setting is invalid, or a policy is of another kind.
     """
     options, local = orders or RoutingOptions(), LocalPolicies()
-    settings = _with_filler(settings or Settings(), options)
+    set_up = OrderSetUp(options, settings or Settings(), against)
+    if not policies and options.limits is not None:
+        own = set_up.keeper.policies
+        policies = tuple(own[kind] for kind in _KINDS if kind in own)[:1]
     specs = notebook.distinct(
         [notebook.resolve_policy(policy, local, in_process, "") for policy in policies]
     )
-    for spec in specs:
-        if (kind := notebook.description_of(spec, local)["kind"]) != Kind.ROUTING:
-            advice = "; name it with --filling" if kind == Kind.FILLING else ""
-            raise ValueError(f"{spec.name} is a {kind} policy, and not one for routing{advice}")
+    kinds = [notebook.description_of(spec, local)["kind"] for spec in specs]
+    kind = Kind.ROUTING if set(kinds) <= {Kind.OBSERVER} else notebook.kind_of(kinds)
+    if kind not in _KINDS:
+        raise ValueError(f"orders judge routing and filling policies, and not {kind} policies")
     if options.file is None:
-        past, notes = _invented(settings.seed, DAYS, options), [_INVENTED]
+        past, notes = set_up.invent(set_up.settings.seed, DAYS), [_INVENTED]
     else:
         past, notes = order_data.read(Path(options.file), how, options.fee_ppm)
-    flow = _flow_of(_within(past, start, end), past, options)
-    built_in = spec_of(BUILT_IN)
-    tested = (
-        replace_fields(spec, name=f"{BUILT_IN} with --config") if spec.name == BUILT_IN else spec
-        for spec in specs
-        if spec != built_in
-    )
-    runs = [Run(spec, settings) for spec in (*tested, built_in)]
-    idle = replace_fields(spec_of("observer"), name=NO_ROUTING)
-    runs.append(Run(idle, replace(settings, kind=Kind.OBSERVER)))
+    flow = set_up.flow(_within(past, start, end), past)
+    runs = _with_baselines([set_up.run(spec, kind) for spec in specs], set_up, kind)
     scores = _scores_of(runs, flow, local, progress)
     source = "invented orders" if options.file is None else Path(options.file).name
-    remarks = (*notes, *assumptions_of(flow, settings), *too_slow(scores))
-    return RoutingResults(source, flow, settings, scores, remarks)
+    notes += [_IDLE] if kind is Kind.ROUTING else []
+    remarks = (*notes, *set_up.assumptions(flow), *too_slow(scores))
+    return RoutingResults(
+        source, flow, runs[0].settings, scores, remarks, set_up.headline(flow, kind)
+    )
+
+
+def _with_baselines(tested: Sequence[Run], set_up: OrderSetUp, kind: Kind) -> list[Run]:
+    """Return the runs, then that of the built-in policy, and for routing one without transfers."""
+    built_in = spec_of(BUILT_IN if kind is Kind.ROUTING else kind.value)
+    settings = set_up.run(built_in, kind).settings
+    specs = [
+        replace_fields(spec, name=f"{spec.name} with your settings")
+        if spec.name == built_in.name
+        else spec
+        for spec in (run.policy for run in tested)
+        if spec != built_in
+    ]
+    idle = [replace_fields(spec_of("observer"), name=NO_ROUTING)] if kind is Kind.ROUTING else []
+    return [Run(spec, settings) for spec in (*specs, built_in, *idle)]
 
 
 def _scores_of(
@@ -152,18 +170,22 @@ class OrderWorlds:
         how: ReadOptions | None = None,
         against: Sequence[str] | str = (),
     ) -> None:
-        self._settings = _with_filler(replace(settings or Settings(), seed=seeds[0]), options)
-        self._weeks, notes = _weeks(options, seeds, how)
+        self._set_up = OrderSetUp(options, replace(settings or Settings(), seed=seeds[0]), against)
+        if options.file is None:
+            self._weeks, notes = _invented_weeks(self._set_up, seeds), [f"{_WEEKS} {_INVENTED}"]
+        else:
+            self._weeks, notes = _weeks_of(options, seeds, how)
         played = [order for week in self._weeks.values() for order in week]
-        self._flow = _flow_of(played, played, options)
+        self._flow = self._set_up.flow(played, played)
         self.worlds = tuple(World(at, _about(week, options)) for at, week in self._weeks.items())
-        self.headline = "Weeks of orders."
-        self.remarks = (*notes, *assumptions_of(self._flow, self._settings))
+        source = "invented orders" if options.file is None else Path(options.file).name
+        self.headline = f"Weeks of {source}; {self._set_up.headline(self._flow)}"
+        self.remarks = (*notes, *self._set_up.assumptions(self._flow))
 
     def runs(self, specs: Sequence[PolicySpec], kind: Kind, folder: Path) -> list[Run]:
         """Return one run for each policy of a kind, and write their record into a folder."""
-        self._flow.save(path := folder / f"orders-{self._settings.seed}")
-        return [Run(spec, replace(self._settings, kind=kind), str(path)) for spec in specs]
+        self._flow.save(path := folder / f"orders-{self._set_up.settings.seed}")
+        return [self._set_up.run(spec, kind, str(path)) for spec in specs]
 
     def outcomes(self, name: str, result: Score | PolicyFault) -> Outcomes:
         """Return a run's net profit in each world, or its fault."""
@@ -191,23 +213,25 @@ def judge(request: CompareRequest) -> PolicyComparison:
 
 def count_weeks(options: RoutingOptions, how: ReadOptions | None = None) -> int | None:
     """Return the number of a file's last week, or None for invented orders, which never end."""
-    return None if options.file is None else max(_weeks(options, range(1, 1 << 62), how)[0])
+    return None if options.file is None else max(_weeks_of(options, range(1, 1 << 62), how)[0])
 
 
-def _weeks(
+def _invented_weeks(set_up: OrderSetUp, seeds: range) -> dict[int, list[PastOrder]]:
+    return {
+        seed: [
+            replace(one, at_ms=one.at_ms + at * WEEK_MS, deadline_ms=one.deadline_ms + at * WEEK_MS)
+            for one in set_up.invent(seed, WEEK_MS // DAY_MS)
+        ]
+        for at, seed in enumerate(seeds)
+    }
+
+
+def _weeks_of(
     options: RoutingOptions, seeds: range, how: ReadOptions | None
 ) -> tuple[dict[int, list[PastOrder]], list[str]]:
-    """Return each world's orders by its seed, and notes. A file's first week has the seed 1."""
+    """Return the orders of a file's weeks by their numbers, from 1, and notes."""
+    assert options.file is not None
     weeks = dict[int, list[PastOrder]]()
-    if options.file is None:
-        for at, seed in enumerate(seeds):
-            weeks[seed] = [
-                replace(
-                    one, at_ms=one.at_ms + at * WEEK_MS, deadline_ms=one.deadline_ms + at * WEEK_MS
-                )
-                for one in _invented(seed, WEEK_MS // DAY_MS, options)
-            ]
-        return weeks, [f"{_WEEKS} {_INVENTED}"]
     past, notes = order_data.read(Path(options.file), how, options.fee_ppm)
     for order in past:
         weeks.setdefault(1 + (order.at_ms - past[0].at_ms) // WEEK_MS, []).append(order)
@@ -239,36 +263,9 @@ def _about(week: Sequence[PastOrder], options: RoutingOptions) -> str:
     return count(len(week), "order") + since
 
 
-def _invented(seed: int, days: int, options: RoutingOptions) -> list[PastOrder]:
-    fee_ppm = order_data.FEE_PPM if options.fee_ppm is None else options.fee_ppm
-    return order_data.invent(seed, days, fee_ppm)
-
-
 def _within(orders: Sequence[PastOrder], start: Moment, end: Moment) -> list[PastOrder]:
     since, until = range_ms(start, end)
     if not (chosen := [order for order in orders if since <= order.at_ms < until]):
         first, last = (utc_time(orders[at].at_ms // 1000) for at in (0, -1))
         raise ValueError(f"the range holds no orders; they run from {first} to {last}")
     return chosen
-
-
-def _flow_of(
-    orders: Sequence[PastOrder], everything: Sequence[PastOrder], options: RoutingOptions
-) -> OrderFlow:
-    """Return the flow of some orders. The keeper has funds on the chains of all of them."""
-    chains = sorted({chain for one in everything for chain in (one.origin, one.destination)})
-    limits, bridge = RoutingLimits(), SimulatedBridge()
-    if options.limits is not None:
-        limits, bridge = read_limits(Path(options.limits))
-    return OrderFlow(tuple(orders), tuple(chains), limits, bridge)
-
-
-def _with_filler(settings: Settings, options: RoutingOptions) -> Settings:
-    """Return the settings that select the simulator of orders."""
-    settings.costs()  # refuses an unknown chain
-    spec = spec_of(options.filling or "filling")
-    if (kind := describe(spec.target)["kind"]) != Kind.FILLING:
-        raise ValueError(f"--filling takes a filling policy, and {spec.name} is a {kind} policy")
-    filler = RivalPolicy(spec.name, spec.target, dict(spec.config), role="filling policy")
-    funds = settings.funds or FUNDS
-    return replace(settings, kind=Kind.ROUTING, on_orders=True, against=(filler,) * 2, funds=funds)
