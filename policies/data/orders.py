@@ -220,6 +220,8 @@ class _OrderTable:
         if unread := list(filter(None, unread)):
             note += f" It ignores {listed(unread)}."
         self._how, self._notes = how, [note]
+        is_in_dollars = _names_dollars(table.header[positions["amount"]])
+        self._units = ("token", "fee" if is_in_dollars else "amount"), ("fee_token", "fee")
         self._rows: list[tuple[int, dict[str, str]]] = []
         for line, cells in table.rows():
             if len(self._rows) == MAX_ORDERS:
@@ -297,7 +299,7 @@ class _OrderTable:
             (destination,) = set(self._chains.values()) - {origin}
         if destination == origin:
             raise ValueError("the origin is also the destination")
-        for role, what in (("token", "amount"), ("fee_token", "fee")):
+        for role, what in self._units:
             if (token := row.get(role)) and normalized(token).upper() not in USD_ASSETS:
                 raise ValueError(
                     f"the {what} is in {token[:20]}; name a column of dollars {what}_usd"

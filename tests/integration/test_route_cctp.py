@@ -90,12 +90,13 @@ async def test_a_transfer_is_attested_and_delivered_once_across_a_restart(anvil_
                         await anvil.mine()
                     await trio.sleep(0.1)
                 nursery.cancel_scope.cancel()
+            return runner.quotes
 
         async with playground.run_bridge(cluster), trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
             with fail_after(40):
                 await run_until(ShipmentState.SENT)
-                await run_until(ShipmentState.ARRIVED)
+                quotes = await run_until(ShipmentState.ARRIVED)
             nursery.cancel_scope.cancel()
         balances = []
         for one in spec.chains:
@@ -104,7 +105,8 @@ async def test_a_transfer_is_attested_and_delivered_once_across_a_restart(anvil_
             balances.append(int.from_bytes(raw, "big"))
             await chains[one.id].aclose()
         assert balances[0] == 90_000 * USD
-        assert balances[1] == 109_999 * USD, "the bridge charges half of the maximum fee"
+        assert balances[1] == 109_999 * USD, "the bridge charges its fee, and not the ceiling"
+        assert {(lane.fee_ppm, lane.expected_fee_ppm) for lane in quotes} == {(1_400, 100)}
         events = EventLog(store)
         RoutingHistory(book, events).poll()
         assert events.income.net() == -USD

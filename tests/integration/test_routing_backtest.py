@@ -1,5 +1,6 @@
-"""`keeper policy backtest` and `compare` judge routing policies on orders."""
+"""`keeper policy backtest` and `compare` judge routing and filling policies on orders."""
 
+import csv
 import json
 
 import pytest
@@ -49,7 +50,9 @@ def test_a_policy_runs_beside_the_built_in_one_and_no_routing(tmp_path):
     assert (mine["filled"], round(mine["filled_ppm"], -3)) == (3, 500_000)
     assert idle["missed"]["funds lay on another chain"]["orders"] == 6
     assert "moves earns most" in (tmp_path / "r.html").read_text()
-    assert "transfers" in (tmp_path / "r.csv").read_text()
+    rows = list(csv.DictReader((tmp_path / "r.csv").read_text().splitlines()))
+    assert {(row["origin"], row["destination"]) for row in rows} == {("8453", "1")}
+    assert all(row["reason"] for row in rows)
 
 
 def test_doing_nothing_is_named_where_transfers_cost_more_than_fees():
@@ -60,14 +63,40 @@ def test_doing_nothing_is_named_where_transfers_cost_more_than_fees():
 
 
 def test_a_routing_policy_without_prices_runs_on_invented_orders():
-    assert "invented orders" in keeper("backtest --policy mine.py:Moves --to 2024-01-02")
+    output = keeper("backtest --policy mine.py:Moves --to 2024-01-02")
+    assert output.startswith("invented orders")
+    assert "3 rivals" in output.splitlines()[0]
+    assert " --" not in output
+
+
+def test_filling_policies_are_compared_against_rivals():
+    result = json.loads(
+        keeper("compare filling filling@return_ppm=300 mine.py:Any --worlds 2 --json")
+    )
+    usual, keen, lazy = (sum(one["by_world"]) for one in result["policies"])
+    assert keen > usual > 0
+    assert keen > lazy
+
+
+def test_a_home_is_judged_with_its_own_policies(tmp_path):
+    (home := tmp_path / "home").mkdir()
+    (home / "own.py").write_text(POLICIES)
+    (home / "keeper.toml").write_text(
+        "[policies]\nrouting = 'own.py:Moves'\nfilling = 'own.py:Any'\n"
+        "[bridges.usdc]\nkind = 'cctp'\nchains = { 1 = {}, 8453 = {} }\n"
+    )
+    result = json.loads(keeper("backtest --home home --to 2024-01-02 --json"))
+    assert result["policies"][0]["policy"] == "moves"
+    assert "on Ethereum, Base; filling with `any`; CCTP" in result["world"]
 
 
 @pytest.mark.parametrize(
     ("line", "message"),
     [
         ("backtest --orders orders.csv --bond 1", "takes no --bond"),
-        ("backtest --orders orders.csv --policy mine.py:Any", "name it with --filling"),
+        ("backtest --orders orders.csv --policy mine.py:Any --filling filling", "omit it"),
+        ("backtest --policy filling --scenario sample", "is judged on orders"),
+        ("backtest --policy filling --against closer", "takes a filling policy"),
         ("backtest --orders orders.csv --filling closer", "takes a filling policy"),
         ("backtest --orders orders.csv --filling mine.py:Broken", "filling policy broken failed"),
         ("backtest --orders orders.csv --export orders.csv", "would overwrite an input"),
@@ -79,7 +108,7 @@ def test_what_cannot_apply_is_refused(line, message):
 
 
 def test_a_comparison_carries_the_balances_over_from_week_to_week(tmp_path):
-    rows = (f"{1_713_000_000 + day * 86_400},base,ethereum,{5_000 + day}\n" for day in range(112))
+    rows = (f"{1_713_000_000 + day * 86_400},base,arbitrum,{5_000 + day}\n" for day in range(112))
     (tmp_path / "orders.csv").write_text("time,from,to,amount\n" + "".join(rows))
     result = json.loads(keeper("compare observer mine.py:Moves --orders orders.csv --json"))
     mine, _, idle = json.loads(

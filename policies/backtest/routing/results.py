@@ -48,6 +48,8 @@ class RoutingResults:
         caveats = dict.fromkeys(text for score in self.scores for text in score.caveats)
         best = max(reversed(self.scores), key=lambda score: score.net)  # a tie goes to a baseline
         result = f"{best.policy} earns most on these orders."
+        if len(level := [score.policy for score in self.scores if score.net == best.net]) > 1:
+            result = f"{' and '.join(level)} earn the same on these orders."
         if best.policy == NO_ROUTING:
             result = "Doing nothing is best on these orders: no policy earns more by its transfers."
         advice = "`keeper policy compare` tells whether that is more than luck."

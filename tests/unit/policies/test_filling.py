@@ -86,14 +86,14 @@ def test_every_cost_reduces_the_profit_of_a_fill(config: dict[str, int], profit:
     assert (type(act), act.profit) == (Act, profit)
 
 
-def test_the_cheapest_lane_with_enough_capacity_returns_the_funds() -> None:
-    def lane(fee_ppm: int, capacity: int, origin: int = 1) -> BridgeQuote:
-        ends = (origin, 3 - origin)
-        return BridgeQuote(b"\1" * 20, *ends, USDC, fee_ppm, 0, 1, 1, 0, Wide(capacity))
+@pytest.mark.parametrize("capacity", [0, 10**12])
+def test_the_lowest_expected_fee_returns_the_funds_whatever_the_capacity(capacity) -> None:
+    def lane(fee_ppm: int, expected: int | None = None, origin: int = 1) -> BridgeQuote:
+        terms = origin, 3 - origin, USDC, fee_ppm, 0, 1, 1, 0, Wide(capacity)
+        return BridgeQuote(b"\1" * 20, *terms, expected_fee_ppm=expected)
 
-    lanes = (lane(100, 99 * USD), lane(2_000, 100 * USD), lane(3_000, 10**12), lane(1, 10**12, 2))
-    (act,) = decide(view(order(), bridges=lanes))
-    assert act.profit == 500_000 - 200_000
+    (act,) = decide(view(order(), bridges=(lane(1_400, 100), lane(300), lane(1, origin=2))))
+    assert act.profit == 500_000 - 10_000
 
 
 @pytest.mark.parametrize(

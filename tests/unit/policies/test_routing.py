@@ -3,15 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-import policies
 from keeper.common.units import PPM, symbol
 from policies.api import Act, Breaker, Holding, MarketView, Order, Price, Skip, Wide
 from policies.backtest.simulators.protection import LANES, OTHER_CHAIN, USD
 from policies.data.initial_state import CHAIN
-from policies.data.sources import Opening
 from policies.routing import IN_USE_MS, Routing, RoutingConfig
 from policies.testing import make_duty
-from tests.support import even_split
 
 SLOW, FAST = LANES
 
@@ -43,16 +40,6 @@ def test_a_place_that_is_not_in_use_gets_nothing():
 def test_the_cheap_lane_is_used_unless_the_place_would_run_empty_first():
     assert moves((0, 90_001, 310_000), (10, 90_000, 310_000)) == [(SLOW.bridge, 110_000)]
     assert moves((0, 100_000, 310_000), (10, 90_000, 310_000)) == [(FAST.bridge, 110_000)]
-
-
-@pytest.mark.slow
-def test_the_policy_beats_an_even_split_and_misses_nothing_on_the_sample_day():
-    baseline = f"{even_split.__file__}:EvenSplit"
-    (routing,), (simple,) = policies.run(
-        "sample", "routing", baseline, opening=Opening(1, 1, 20)
-    ).scores
-    assert routing.lost == 0
-    assert routing.net > simple.net > 0
 
 
 def first_decision(**fields):

@@ -31,7 +31,10 @@ CCTP = {
         for domain, chain in enumerate(ENDS)
     },
 }
-ROUTING = {"policies": {"routing": "routing"}, "bridges": {"usdc_cctp": CCTP}}
+ROUTING = {
+    "policies": {"routing": "routing", "protection": "protection"},
+    "bridges": {"usdc_cctp": CCTP},
+}
 TRUSTED = {"policy": {"routing": {"max_security": 3}}}
 
 
@@ -54,6 +57,7 @@ def failures(settings, status=None, network=NETWORK):
     [
         (ROUTING, "usdc_cctp needs max_security = 3 in [policy.routing]"),
         ({"policies": {"routing": "routing"}}, "has no bridge"),
+        (ROUTING | TRUSTED | {"policies": {"routing": "routing"}}, "no live filling or protection"),
         (ROUTING | TRUSTED | {"routing": {"deadline_s": 20}}, "needs deadline_s = 30"),
         ({"policies": {"deleverage": "deleverage"}}, "names none of this keeper's accounts"),
     ],
@@ -70,7 +74,7 @@ def test_policies_that_can_act_pass(tmp_path):
         "class Mine(RoutingPolicy):\n    max_security = 3\n    def targets(self, view): return {}\n"
     )
     own = {"deleverage": {"accounts": [NETWORK.account(KEYS.address, 1).hex()]}}
-    policies = {"routing": f"{policy}:Mine", "deleverage": "deleverage"}
+    policies = {"routing": f"{policy}:Mine", "protection": "protection", "deleverage": "deleverage"}
     assert not failures(settings_of(tmp_path, ROUTING | {"policies": policies, "policy": own}))
 
 

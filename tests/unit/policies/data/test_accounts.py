@@ -162,7 +162,10 @@ def test_holdings_with_prices_keep_their_value(tmp_path: Path) -> None:
     )
     (account,) = start.accounts
     assert [leg.size for leg in legs_of(account)] == [10 * COIN * 3 // 2, 15_000 * 10**6]
-    assert not notes
+    assert notes == [
+        "me.csv: read with `asset` as asset, `amount` as amount, `kind` as kind, `price` as mark;"
+        " without a column `account`, it is one account"
+    ]
     assert MarketSimulator(start).margin(MarketSimulator(start).accounts[0]).worth == 15_000 * 10**6
 
     (tmp_path / "me.csv").write_text(text)
@@ -257,4 +260,17 @@ def test_a_holding_without_an_amount_gets_a_note(tmp_path: Path, text: str) -> N
     path = tmp_path / "mine.csv"
     path.write_text(text)
     _, notes = view_with_accounts(read_accounts(path), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
-    assert notes == ["mine.csv: left out, as its amount or asset is empty: the holding in row 3"]
+    assert notes[1:] == [
+        "mine.csv: left out, as its amount or asset is empty: the holding in row 3"
+    ]
+
+
+def test_a_user_names_the_columns_of_accounts(tmp_path: Path) -> None:
+    (path := tmp_path / "it.csv").write_text(
+        "who,asset,kind,amount,net\na,ETH,deposit,9,1\nb,ETH,deposit,9,2"
+    )
+    how = ReadOptions(columns=("account=Who", "amount=net", "close=px"))
+    assert [(name_of(one.account), one.size) for one in read_accounts(path, how).holdings] == [
+        ("a", COIN),
+        ("b", 2 * COIN),
+    ]

@@ -47,8 +47,10 @@ def test_what_a_file_lacks_is_assumed_and_named(tmp_path):
         (1_000_001, 1, 40_000),
     ]
     assert " ".join(notes) == (
-        "The file has no fees, so each is 0.2 %. The file has no deadlines, so each order expires"
-        " after an hour. Policies see moon as chain 1000001."
+        "The backtest reads `time` as time, `origin` as origin, `dollars` as amount. The file has"
+        " no fees, so each is 0.2 %. The file has no deadlines, so each order expires after an"
+        " hour. Policies see moon as chain 1000001. The file has no destinations, so each is the"
+        " other origin."
     )
 
 
@@ -102,6 +104,8 @@ def test_a_column_in_dollars_is_preferred_to_one_in_tokens(tmp_path):
     [
         ("token,amount", "WETH,2.5", "row 2: the amount is in WETH"),
         ("input_token,amount", "WETH,2.5", "row 2: the amount is in WETH"),
+        ("token,amount,fee,fee_token", "USDC,4000,400,ARB", "row 2: the fee is in ARB"),
+        ("token,amount_usd,fee", "ARB,4000,400", "row 2: the fee is in ARB"),
         ("amount,fee (%)", "6000,0.2", "the column 'fee \\(%\\)' is not in dollars"),
         ("amount,fee_bps", "6000,20", "the column 'fee_bps' is not in dollars"),
     ],
@@ -109,3 +113,38 @@ def test_a_column_in_dollars_is_preferred_to_one_in_tokens(tmp_path):
 def test_figures_in_another_unit_are_refused(tmp_path, columns, cells, message):
     with pytest.raises(ValueError, match=message):
         read(tmp_path, f"time,from,to,{columns}\n1713000600,1,10,{cells}\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "block_timestamp,source_chain,dest,amount,relayer_fee\n1713000600,ethereum,base,1500.5,3",
+        "depositBlockTimestamp,originChainId,destinationChainId,inputAmount,outputAmount\n"
+        "1713000600,1,8453,1503.5,1500.5",
+        "dst_timestamp,orig_timestamp,orig_chain_id,dst_chain_id,dst_token,amount,value_usd,fee_usd\n"
+        "1713009999,1713000600,1,8453,0xc02a,1915131000000000000,1500.5,3",
+    ],
+)
+def test_common_exports_read_like_a_clean_file(tmp_path, text):
+    assert read(tmp_path, text)[0] == [ORDER]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "role"),
+    [("destination", "exit", "destination"), ("fee", "lp_cost", "fee"), ("amount", "n", "amount")],
+)
+def test_no_value_is_assumed_while_an_unread_column_may_hold_it(tmp_path, old, new, role):
+    with pytest.raises(ValueError, match=f"`{new}`.*--column {role}=NAME"):
+        read(tmp_path, CLEAN.replace(old, new))
+    how = ReadOptions(columns=(f"{role}={new}",))
+    found, notes = read(tmp_path, CLEAN.replace(old, new), how=how)
+    assert found == [ORDER]
+    assert f"`{new}` as {role}" in notes[0]
+
+
+def test_a_user_can_say_that_no_column_has_a_role(tmp_path):
+    found, notes = read(tmp_path, CLEAN, how=ReadOptions(columns=("fee=none",)))
+    assert found[0].fee == 3_001_000
+    assert "It ignores `fee`" in notes[0]
+    with pytest.raises(ValueError, match="ROLE=NAME"):
+        read(tmp_path, CLEAN, how=ReadOptions(columns=("price=fee",)))

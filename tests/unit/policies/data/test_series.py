@@ -265,7 +265,17 @@ def test_a_gap_is_cut_out_and_reported(tmp_path: Path) -> None:
     (tmp_path / "it").write_text(CLEAN + "-,1700864000,1,1,1,1\n-,1700864060,1,1,1,1\n" * 1)
     merged = merge_by_market(read(tmp_path / "it"))
     assert len(list(path_of(merged[0], 10_000))) == 5 * 6
-    assert "1 gaps cut out, the longest from 2023-11-14 22:15" in notes_of(merged)[0]
+    assert "1 gaps cut out, the longest from 2023-11-14 22:15" in notes_of(merged)[1]
+
+
+def test_the_columns_that_were_read_are_named_and_a_user_can_choose_others(tmp_path: Path) -> None:
+    path = tmp_path / "eth.csv"
+    path.write_text("time,value,px\n1700000000,7,2000\n1700000060,8,2001\n")
+    assert "`time` as time, `value` as price" in notes_of(read(path))[0]
+    (series,) = read(path, ReadOptions(columns=("price=px",)))
+    assert (series.rows[-1, 4], series.columns) == (2_001 * 10**8, "`time` as time, `px` as price")
+    with pytest.raises(ValueError, match="no column 'last'"):
+        read(path, ReadOptions(columns=("close=last",)))
 
 
 def test_a_gap_in_one_market_is_removed_from_all_markets(tmp_path: Path) -> None:
