@@ -314,7 +314,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
         "test_settings": '{"accounts": [one.account.hex() for one in views[-1].accounts]}'
         if kind is Kind.DELEVERAGE
         else "{}",
-        "source": "" if kind is Kind.ROUTING else "--scenario sample ",
+        "source": "" if kind in (Kind.ROUTING, Kind.FILLING) else "--scenario sample ",
         "rival": _RIVALS.get(kind, f"--vs {kind.value}"),
         "method": "decide",
     }

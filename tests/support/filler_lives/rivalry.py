@@ -10,6 +10,7 @@ from unittest.mock import patch
 import trio
 
 from keeper.common.abi import word
+from keeper.common.units import ChainId
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.devnet import cctp_attester, playground
 from keeper.devnet.cluster import Cluster
@@ -89,12 +90,14 @@ async def _worth(cluster: Cluster) -> list[int]:
 
 
 def _open(cluster: Cluster, order: PastOrder) -> None:
-    origin, destination = map(cluster.spec.chain, (order.origin, order.destination))
+    origin, destination = (
+        cluster.spec.chain(ChainId(at)) for at in (order.origin, order.destination)
+    )
     node, sender = AnvilClient(cluster.chains[origin.id].port), "0x" + USER.hex()
-    settler, token = origin.contract("Intents"), origin.tokens[0].address
+    settler, token = origin.contract("Intents") or b"", origin.tokens[0].address
     terms = OrderTerms(
         token, order.amount + order.fee, word(destination.tokens[0].address), order.amount,
-        word(USER), bytes(32), destination.id, word(destination.contract("Intents")),
+        word(USER), bytes(32), destination.id, word(destination.contract("Intents") or b""),
     )  # fmt: skip
     now_s = int(node.call("eth_getBlockByNumber", "latest", False)["timestamp"], 16)
     opened = OnchainOrder(now_s + (order.deadline_ms - order.at_ms) // 1000, terms.encode())
@@ -106,5 +109,5 @@ def _open(cluster: Cluster, order: PastOrder) -> None:
         transaction("DevToken", token, "approve", settler, terms.input_amount),
         transaction("Intents", settler, "open", fields),
     ):
-        fields_of_call = {"to": "0x" + call.to.hex(), "data": "0x" + call.data.hex()}
+        fields_of_call = {"to": "0x" + (call.to or b"").hex(), "data": "0x" + call.data.hex()}
         node.call("eth_sendTransaction", {"from": sender, "gas": hex(10**6), **fields_of_call})

@@ -53,3 +53,9 @@ def test_a_joiner_uses_the_devnets_light_clients(run_join, tmp_path):
     (tmp_path / launch.LIGHT_CLIENTS).write_text(sections)
     assert run_join() is None
     assert config.load(tmp_path / "joiner").light_client == {1: client}
+
+
+def test_a_routing_policy_gets_the_filler_of_its_backtest(run_join, tmp_path):
+    assert run_join("--policy", "routing") is None
+    joiner = config.load(tmp_path / "joiner")
+    assert (joiner.policies["filling"], joiner.mode_of("filling")) == ("filling", "live")
