@@ -89,11 +89,9 @@ def test_a_tasks_reserve_never_rises(before, after):
     assert (task.view, task.reserve) == (old.view, usd(after))
 
 
-@pytest.mark.parametrize(("rule_set", "busy", "age"), [(5, 0, 4), (5, 1, 4), (5, 2, 3), (2, 0, 3)])
-def test_a_task_ages_unless_more_than_f_members_are_at_their_limit(rule_set, busy, age):
-    context = view_of(
-        perp(900), parameters=changed("competition", open_awards=1), rule_set=rule_set
-    )
+@pytest.mark.parametrize(("busy", "age"), [(0, 4), (1, 4), (2, 3)])
+def test_a_task_ages_unless_more_than_f_members_are_at_their_limit(busy, age):
+    context = view_of(perp(900), parameters=changed("competition", open_awards=1))
     awards = tuple(award_of(task_of(1, A), ranks=(member,)) for member in MEMBERS[:busy])
     assert tasks(context, tasks=(task_of(1, age=3),), awards=awards)[0].age == age
 
@@ -125,7 +123,6 @@ SLOW = {B: {(ETH, RestrictedAction.LIQUIDATE): BreakerLevel.SLOW}}
         (WINDOW, 1_200, {}, []),
         (WINDOW, 300, {"now": NOW + 29}, [701]),
         (WINDOW, 300, {"now": NOW + 30, "cut": NOW}, [1_001]),
-        (WINDOW, 300, {"now": NOW + 30, "cut": NOW, "rule_set": 2}, [701]),
         (WINDOW + 1, 300, {}, [1_001]),
         (WINDOW, 100, {"tripped": SLOW}, [150]),  # a quarter of the limit
     ],
@@ -146,21 +143,20 @@ def test_awards_add_up_within_one_window(window, total):
 
 
 @pytest.mark.parametrize(
-    ("rule_set", "awarded_at", "seen", "size", "counted"),
+    ("awarded_at", "seen", "size", "counted"),
     [
-        (5, NOW, 100, 70, 572),  # 30 of 70 were counted: 1,000 − 428
-        (5, NOW + 29, 100, 70, 572),
-        (5, NOW, 80, 70, 858),  # 10 of 70
-        (5, NOW, 100, 1, 0),
-        (5, NOW, 101, 70, 1_000),
-        (5, NOW - 1, 100, 70, 1_000),
-        (5, NOW + 30, 100, 70, 1_000),
-        (4, NOW, 100, 70, 1_000),
+        (NOW, 100, 70, 572),  # 30 of 70 were counted: 1,000 − 428
+        (NOW + 29, 100, 70, 572),
+        (NOW, 80, 70, 858),  # 10 of 70
+        (NOW, 100, 1, 0),
+        (NOW, 101, 70, 1_000),
+        (NOW - 1, 100, 70, 1_000),
+        (NOW + 30, 100, 70, 1_000),
     ],
 )
-def test_a_repeated_award_uses_the_window_once(rule_set, awarded_at, seen, size, counted):
+def test_a_repeated_award_uses_the_window_once(awarded_at, seen, size, counted):
     earlier = award_of(task_of(0, size=30, seen_size=-100), start=awarded_at + 2)
-    sizer = TaskSizer(view_of(now=NOW + 29, rule_set=rule_set), AwardState(awards=(earlier,)))
+    sizer = TaskSizer(view_of(now=NOW + 29), AwardState(awards=(earlier,)))
     sizer.add_to_window(task_of(0.001, size=size, seen_size=-seen))
     assert sizer.window_usage == {(B, ETH): (WINDOW, counted)}
 
@@ -174,7 +170,6 @@ def test_a_repeated_award_uses_the_window_once(rule_set, awarded_at, seen, size,
         ({}, 3, None),
         ({"faults": 3}, 4, 5),
         ({"faults": 3}, 5, None),
-        ({"rule_set": 2}, 0, None),
     ],
 )
 def test_a_task_outlasts_f_plus_two_stale_views(fields, before, after):
@@ -195,7 +190,6 @@ HEDGE = perp(0.000001), perp(-0.000001, A)
         (HEDGE, 3_000, [task_of(1)], {}, 3_000),
         (HEDGE, 20_000, [task_of(1)], {}, 10_000),
         (HEDGE, None, [task_of(1, pool=B)], {}, None),
-        (HEDGE, None, [task_of(1)], {"rule_set": 2}, None),
         (HEDGE, None, [task_of(1)], {"network": FIRST_NETWORK}, None),
         ([perp(900), perp(0, A)], None, [task_of(1)], {}, None),
         ([cash(1), perp(-900), perp(0, A)], None, [task_of(1)], {}, None),
