@@ -201,8 +201,8 @@ def backtest(
         others = {"fixed_threshold": _outcomes_json(fixed), "fee_spikes": _outcomes_json(spiking)}
         print_json(_outcomes_json(guarded) | others | {"notes": notes})
         return
-    columns = zip(*map(_rows, (guarded, spiking, fixed)), strict=True)
-    rows = [(cells[0][0], *(value for _, value in cells)) for cells in columns]
+    lines = zip(*map(_rows, (guarded, spiking, fixed)), strict=True)
+    rows = [(cells[0][0], *(value for _, value in cells)) for cells in lines]
     headings = ("", "guard", "guard, with fee spikes", "fixed: 1.10 to 1.20")
     print_table(headings, rows, Path(source).name)
     console().print(

@@ -30,7 +30,7 @@ class _BridgeSection(msgspec.Struct, frozen=True):
     chains: dict[int, Any] = {}
 
 
-class _File(msgspec.Struct, frozen=True):
+class _KeeperToml(msgspec.Struct, frozen=True):
     policies: dict[str, str] | None = None
     policy: dict[str, Any] = {}
     routing: dict[str, Any] | None = None
@@ -77,8 +77,8 @@ def read_keeper(home: Path | str | None) -> JudgedKeeper:
         return JudgedKeeper({Kind.FILLING: spec_of("filling")})
     path = Path(home, "keeper.toml") if Path(home).is_dir() else Path(home)
     try:
-        file = msgspec.convert(parse_toml(read_text(path)), _File, str_keys=True)
-        if file == _File():
+        file = msgspec.convert(parse_toml(read_text(path)), _KeeperToml, str_keys=True)
+        if file == _KeeperToml():
             raise ValueError("it has no policies, no bridges and no section [routing]")
         names = {"filling": "filling"} if file.policies is None else file.policies
         policies = {

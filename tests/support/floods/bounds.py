@@ -141,6 +141,7 @@ NOT_FLOODED = {
         "keeper.snapshot.archive MAX_REQUESTED",
     ),
     "What is left out is a detail of a display, or a peer's history.": _names(
+        f"{_RUNNERS}.filling.expired MAX_COUNTED",
         f"{_RUNNERS}.filling.undelivered MAX_ORDERS",
         "keeper.network.status.snapshots MAX_SEARCHED",
         "keeper.snapshot.outcomes MAX_REMEMBERED",
