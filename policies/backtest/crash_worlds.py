@@ -121,7 +121,7 @@ class CrashWorlds:
     ) -> None:
         self._options = options
         self._given, notes = read_crashes(prices, options.how, options.data)
-        self._accounts = accounts_or_count(options.accounts, options.how.decimal)
+        self._accounts = accounts_or_count(options.accounts, options.how)
         folder.mkdir(parents=True, exist_ok=True)
         self._records = {seed: folder / f"world-{seed}.fkrec" for seed in seeds}
         first, abouts = self._records[seeds[0]], [self._write(seeds[0])]

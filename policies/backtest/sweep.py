@@ -160,7 +160,7 @@ def sweep(
             search.run(guided, runs.profits_of)
         else:
             runs.profits_of(configs)
-        result = _result_of(runs, searched, ranges, spec, path)
+        result = _result_of(runs, searched, ranges, spec, kind, path)
         kept = {name: value for name, value in spec.config.items() if name not in result.names}
         untuned = replace(spec, config=kept)
         if others is not None:
@@ -221,6 +221,7 @@ def _result_of(
     source: SweepSource,
     ranges: Sequence[SettingRange],
     spec: PolicySpec,
+    kind: Kind,
     out: Path | None,
 ) -> Sweep:
     """Write the rows, and return them with the policy that has the best settings."""
@@ -232,7 +233,7 @@ def _result_of(
         headline=source.headline,
         remarks=(*source.remarks, *too_slow(list(runs.slow.values()))),
         goal=source.goal,
-        kind=source.cases[0][1].settings.kind,
+        kind=kind,
     )
     if not (ranking := result.best()):
         runs.close()
