@@ -2,6 +2,7 @@
 
 from policies.api import LiquidationPolicy, MarketView, TaskQuote, setting
 from policies.backtest.sweep import sweep
+from policies.backtest.world import WorldOptions
 from policies.data.sources import Opening
 from scripts.benches._figure import at_least
 
@@ -21,10 +22,13 @@ class Share(LiquidationPolicy):
 
 def _profits(rivals: int) -> dict[int, int]:
     """Return each setting's profit with rewards against a number of `closer`s."""
-    day, against = Opening(accounts=200, step_s=60), ["closer"] * rivals
-    found = sweep(
-        "sample", Share, {"percent": PERCENTS}, against=against, rivals="crowd", opening=day
+    world = WorldOptions(
+        against=["closer"] * rivals,
+        rivals="crowd",
+        unlimited_bond=True,
+        opening=Opening(accounts=200, step_s=60),
     )
+    found = sweep("sample", Share, {"percent": PERCENTS}, test_worlds=0, world=world)
     return {row["percent"]: row["total"] for row in found.best()}
 
 

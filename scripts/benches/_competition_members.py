@@ -8,14 +8,22 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
+import policies
 from keeper.common.rewards import gas_refund, pool_shares
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD
 from keeper.devnet.cluster import Strategy
 from keeper.devnet.scenarios.trader_prices import STEP_S, crash_steps
 from keeper.settings.parameters import Parameters
-from policies.api import USD
+from policies.api import COLLATERAL, PERP, USD
+from policies.backtest.network_terms import bond_value
+from policies.backtest.trial import Settings
+from policies.backtest.world import STANDALONE_RIVALS
+from policies.data.accounts import HoldingsFile
+from policies.data.convert import write_ticks
+from policies.data.holdings import AccountHolding
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC
 from policies.records.auction import AuctionRules
-from scripts.benches._bond_backtests import backtest_of
+from policies.records.format import RecordedMarket
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.shared_data import shared_path
 from tests.support.virtual_devnet.competition import CRASH_S, CrashPlan, CrashResult, run_crash
@@ -59,7 +67,8 @@ class Crashes:
                 own = Strategy("closer", f"\n[policy.liquidation]\n{setting}\n")
                 result = self._result(str(bid), (own, CLOSER, CLOSER), bond)
                 live[bid] = members_profit(result, 0)
-                tested[bid] = _backtest_profit(result, f"closer@{setting}", bond)
+                settings = Settings(bond=bond_value(bond), against=STANDALONE_RIVALS)
+                tested[bid] = backtest_profit(result, f"closer@{setting}", CRASH_S, settings)
                 figure(f"{bond} ETH, a bid of {bid} %: member", live[bid] // USD, "USD")
                 figure(f"{bond} ETH, a bid of {bid} %: backtest", tested[bid] // USD, "USD")
             swapped = sum(live[a] < live[b] and tested[a] >= tested[b] for a in live for b in live)
@@ -104,11 +113,24 @@ def members_profit(result: CrashResult, keeper: int) -> int:
     return profit + pool_shares(pool, executed).get(bytes([keeper]), 0)
 
 
-def _backtest_profit(result: CrashResult, policy: str, bond: int) -> int:
-    accounts = [(long.collateral, long.size * WEI_PER_SIZE_UNIT) for long in result.longs]
-    held = result.prices[-1:] * (CRASH_S // STEP_S - len(result.prices))
-    ticks = [(1000 * STEP_S * step, price) for step, price in enumerate(result.prices + held)]
-    return backtest_of(accounts, ticks, policy, bond).total
+def backtest_profit(
+    result: CrashResult, policy: str, seconds: int, settings: Settings | None = None
+) -> int:
+    """Return a policy's µUSD in a backtest of a crash's accounts and prices."""
+    holdings = []
+    for number, long in enumerate(result.longs):
+        account = number.to_bytes(32, "big")
+        holdings.append(AccountHolding(account, USDC, COLLATERAL, long.collateral))
+        holdings.append(AccountHolding(account, ETH, PERP, long.size * WEI_PER_SIZE_UNIT))
+    held = result.prices[-1:] * (seconds // STEP_S - len(result.prices))
+    ticks = (
+        RecordedMarket(1000 * STEP_S * step, ((ETH, price), (USDC, PRICE_UNIT)))
+        for step, price in enumerate(result.prices + held)
+    )
+    with TemporaryDirectory() as folder:
+        record = Path(folder, "crash.fkrec")
+        write_ticks(ticks, record, HoldingsFile("traders", holdings), {"seed": 1})
+        return policies.run(record, policy, settings=settings, in_process=True).scores[0][0].total
 
 
 def _bad_debt_usd(result: CrashResult) -> float:

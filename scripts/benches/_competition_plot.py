@@ -7,10 +7,9 @@ import sys
 from collections.abc import Iterator, Sequence
 
 from policies.api import USD
-from policies.data.sources import as_record
-from policies.pacing import Pacing
-from scripts.benches._competition_pacing import BIDS_PERCENT, BONDS_ETHER, FixedBid, score_of
+from scripts.benches._competition_pacing import BONDS_ETHER, score_of
 
+BIDS_PERCENT = (10, 30, 50, 70, 90, 99)
 PANEL_WIDTH = 240
 AXIS_WIDTH = 200
 LEFT = 65
@@ -53,11 +52,10 @@ def plot() -> Iterator[str]:
     """Yield the lines of the SVG file."""
     fixed = {}
     paced = {}
-    with as_record("sample") as record:
-        for bond in BONDS_ETHER:
-            scores = (score_of(record, FixedBid, bond, percent=bid) for bid in BIDS_PERCENT)
-            fixed[bond] = [score.total // USD for score in scores]
-            paced[bond] = score_of(record, Pacing, bond).total // USD
+    bidders = [f"closer@min_profit=0,bid_share_ppm={percent * 10_000}" for percent in BIDS_PERCENT]
+    for bond in BONDS_ETHER:
+        fixed[bond] = [score_of("sample", bidder, bond).total // USD for bidder in bidders]
+        paced[bond] = score_of("sample", "pacing", bond).total // USD
     highest = max(max(paced[bond], *fixed[bond]) for bond in BONDS_ETHER)
     top_usd = (highest // GRID_USD + 1) * GRID_USD
     width = LEFT + PANEL_WIDTH * len(BONDS_ETHER)
@@ -66,7 +64,9 @@ def plot() -> Iterator[str]:
         ' font-family="sans-serif" font-size="12">'
     )
     yield '<rect width="100%" height="100%" fill="#fff"/>'
-    yield _text(width / 2, 20, "Profit with rewards on the day sample, against two closers")
+    yield _text(
+        width / 2, 20, "Profit with rewards on the day sample, against two keepers with pacing"
+    )
     for at, bond in enumerate(BONDS_ETHER):
         yield from _panel(LEFT + at * PANEL_WIDTH, bond, fixed[bond], paced[bond], top_usd)
     yield "</svg>"

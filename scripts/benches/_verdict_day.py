@@ -1,6 +1,8 @@
-"""The day of `scripts/bench policy`, for a process of today's code or of a release's."""
+"""The day of `scripts/bench policy`, and a comparison, on today's code or on a release's."""
 
 import hashlib
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -34,3 +36,9 @@ class Day:
         awards = [(one.at_ms, one.task, one.result, one.price, one.profit) for one in score.closes]
         results = repr([awards, *(getattr(score, name) for name in RESULTS)])
         return cpu_s, hashlib.sha256(results.encode()).hexdigest()
+
+    def compare(self, options: str) -> float:
+        """Return the CPU seconds of `keeper policy compare` with two built-in policies."""
+        words, before = f"policy compare pacing closer {options}".split(), children_cpu()
+        subprocess.run([sys.executable, "-m", "keeper", *words], check=True, stdout=sys.stderr)
+        return children_cpu() - before

@@ -1,4 +1,4 @@
-"""Check the verdict of `keeper policy compare`, and fixed bids, among whole keepers.
+"""Check the default backtest, the verdict of `compare`, and fixed bids, among whole keepers.
 
 Each run plays a crash on virtual time, and takes about two CPU minutes. A world of `compare` is
 far too large for that. A live world therefore has only the two steepest minutes of its crash, one
@@ -16,13 +16,14 @@ import msgspec
 
 from keeper.devnet.cluster import Strategy
 from keeper.devnet.scenarios.trader_prices import STEP_S, crash_steps, price_steps, worst_fall
-from policies.api import USD
+from policies.api import USD, Kind
 from policies.backtest.compare import compare
 from policies.backtest.crash_worlds import CrashWorlds
-from policies.backtest.trial import Settings
+from policies.backtest.network_terms import bond_value
+from policies.backtest.world import BOND, MEMBER_POLICY, MIXED, WorldOptions
 from policies.data.crashes import invented
-from policies.sandbox.discovery import split_settings
-from scripts.benches._competition_members import DAY, members_profit
+from policies.sandbox.discovery import spec_of, split_settings
+from scripts.benches._competition_members import DAY, backtest_profit, members_profit
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.shared_data import shared_path
 from tests.support.virtual_devnet.competition import CrashPlan, CrashResult, run_crash
@@ -38,6 +39,9 @@ WORLDS, FIRST_SEED = 3, 10_001
 MINUTES, MIN_FALL_PPM = 2, 50_000
 """Worlds with a smaller fall in that time are passed over, because it liquidates few traders."""
 TRADERS, BOND_ETHER = 12, 0.1
+README_POLICY = "closer@bid_share_ppm=990000,min_profit=0"
+"""It bids as the README's policy does."""
+FIRST_DEFAULT_SEED = 20_001
 
 
 def _played(plan: CrashPlan, path: Path) -> CrashResult:
@@ -66,8 +70,10 @@ def _steepest_minutes(seed: int) -> tuple[int, ...]:
 def play_world(seed: int, runs: Path) -> CrashResult:
     """Let the two policies and a world's first rival compete in its steepest minutes."""
     with TemporaryDirectory() as folder:
-        _, settings = CrashWorlds(Settings(), accounts=1).write(seed, Path(folder, "world"))
-    strategies = tuple(map(_strategy, (*PAIR, settings.against[0].name)))
+        options, seeds = WorldOptions(rivals=MIXED, accounts=20), range(seed, seed + 1)
+        world = CrashWorlds(options, Kind.LIQUIDATION, seeds, (), Path(folder))
+        (run,) = world.runs_of(spec_of(PAIR[0]), {"kind": Kind.LIQUIDATION})
+    strategies = tuple(map(_strategy, (*PAIR, run.settings.against[0].name)))
     prices = _steepest_minutes(seed)
     plan = CrashPlan(strategies, BOND_ETHER, prices, TRADERS, seed, _seconds_of(prices))
     return _played(plan, runs / f"world-{seed}.json")
@@ -86,12 +92,31 @@ def same_order(runs: Path) -> None:
             profit = members_profit(result, keeper)
             figure(f"whole keepers, world {seed}: {policy}", profit / USD, "USD")
             totals[policy] += profit
-    (lead,) = compare(*PAIR).leads
+    (lead,) = compare(*PAIR, rivals=MIXED).leads
     name = f"lead of {lead.ahead} over {lead.behind}"
     least = lead.interval[0] if lead.interval else 0
     figure(f"compare: the least {name}", least / USD, "USD", "> 0", lead.is_clear)
     live = totals[lead.ahead] - totals[lead.behind]
     figure(f"whole keepers on three new worlds: the {name}", live / USD, "USD", "> 0", live > 0)
+
+
+def default_world(runs: Path | None = None) -> None:
+    """Print the default backtest's error for the README's policy among two default members."""
+    strategies = tuple(map(_strategy, (README_POLICY, MEMBER_POLICY, MEMBER_POLICY)))
+    live_total = tested_total = 0
+    for seed in islice(filter(_steepest_minutes, count(FIRST_DEFAULT_SEED)), WORLDS):
+        prices = _steepest_minutes(seed)
+        seconds = _seconds_of(prices)
+        plan = CrashPlan(strategies, BOND / bond_value(1), prices, seed=seed, seconds=seconds)
+        with TemporaryDirectory() as temporary:
+            result = _played(plan, (runs or Path(temporary)) / f"default-{seed}.json")
+        live, tested = members_profit(result, 0), backtest_profit(result, README_POLICY, seconds)
+        figure(f"default members, world {seed}: whole keeper", live / USD, "USD", "> 0", live > 0)
+        figure(f"default members, world {seed}: backtest", tested / USD, "USD")
+        live_total += live
+        tested_total += tested
+    error = 100 * abs(tested_total - live_total) / live_total
+    at_most("verdict_default_backtest_against_a_whole_keeper", error, "% apart", 25)
 
 
 def fixed_bids(runs: Path) -> None:

@@ -58,7 +58,7 @@ def run_comparison(number: int, first_seed: int) -> PolicyVerdict:
     """Return the outcomes of the three policies in the worlds of one comparison."""
     return compare(
         RandomBid, OtherRandomBid, HalfAbsent, worlds=WORLDS, seed=first_seed + number * WORLDS,
-        settings=SMALL, accounts=ACCOUNTS,
+        settings=SMALL, accounts=ACCOUNTS, rivals="mixed",
     )  # fmt: skip
 
 

@@ -3,18 +3,22 @@
 Both use the default world, and the tuner and the comparison that users have.
 """
 
-from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from statistics import fmean
 from tempfile import TemporaryDirectory
+from typing import Any
 
-from policies.api import USD, LiquidationPolicy, MarketView, TaskQuote, setting
+from policies.api import PPM, USD
+from policies.backtest.commands import name_of
 from policies.backtest.compare import compare
 from policies.backtest.crash_worlds import read_crashes
 from policies.backtest.setting_ranges import parse_range
 from policies.backtest.sweep import UNSEEN_SEED, sweep
+from policies.backtest.sweep_results import Sweep
 from policies.backtest.trial import Settings
+from policies.backtest.verdict import PolicyVerdict
 from policies.data.initial_state import PRICE_UNIT
 from policies.data.series import ReadOptions
 from scripts.benches._figure import at_least, figure
@@ -28,22 +32,13 @@ TUNING_DAYS = {
     "2026-01-31": "kraken",
 }
 HALF_YEAR = "data/coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"
-FIXED_BID = f"{__file__}:FixedBid"
+FIXED_BID = "closer@min_profit=0"
+"""It bids `bid_share_ppm` of the profit."""
 PERCENTS = (10, 30, 50, 70, 90, 96, 99)
 DAY_WORLDS = 60
 RANGES = ("bid_share_ppm=500000..1000000", "forecast_ppm=0..400000", "step_ppm=0..2000000")
 GUIDED_TRIALS, RANDOM_TRIALS = 40, 120
 SEARCH_WORLDS, UNSEEN_WORLDS = 10, 60
-
-
-class FixedBid(LiquidationPolicy):
-    """The baseline."""
-
-    percent = setting(99, "Share of the profit to bid.")
-
-    def bid(self, quote: TaskQuote, view: MarketView) -> int:
-        """Return a fixed share of the profit."""
-        return quote.profit * self.percent // 100
 
 
 def tuning_days() -> list[Path]:
@@ -54,7 +49,7 @@ def tuning_days() -> list[Path]:
 
 def unseen_days(folder: Path) -> list[Path]:
     """Write each crash of a half year that touches no tuning day, and return the files."""
-    files = []
+    files: list[Path] = []
     for crash in read_crashes([shared_path(HALF_YEAR)], ReadOptions(), "")[0]:
         candles = list(crash.series)
         dates = {f"{datetime.fromtimestamp(one.at_ms / 1000, UTC):%F}" for one in candles}
@@ -68,51 +63,38 @@ def unseen_days(folder: Path) -> list[Path]:
     return files
 
 
-def _means(policies: Sequence[str], **options: object) -> list[float]:
-    verdict = compare(*policies, **options)  # type: ignore[arg-type]
+def _means(verdict: PolicyVerdict) -> list[float]:
     return [fmean(one.profits) / USD for one in verdict.outcomes]
+
+
+def _with_best_settings(found: Sweep) -> str:
+    assert found.policy is not None
+    return name_of(found.policy)
 
 
 def pacing() -> None:
     """Print the profit of `pacing` on unseen days, against the fixed bid that tuned best."""
-    found = sweep(
-        None,
-        FIXED_BID,
-        {"percent": PERCENTS},
-        prices=tuning_days(),
-        worlds=DAY_WORLDS,
-        test_worlds=0,
-    )
-    percent = found.best()[0]["percent"]
-    figure("verdict_best_fixed_bid_on_the_tuning_days", percent, "%")
+    shares = {"bid_share_ppm": [percent * PPM // 100 for percent in PERCENTS]}
+    found = sweep(None, FIXED_BID, shares, prices=tuning_days(), worlds=DAY_WORLDS, test_worlds=0)
+    best_percent = found.best()[0]["bid_share_ppm"] * 100 / PPM
+    figure("verdict_best_fixed_bid_on_the_tuning_days", best_percent, "%")
     with TemporaryDirectory() as folder:
-        days = unseen_days(Path(folder))
-        pair = "pacing", f"{FIXED_BID}@percent={percent}"
-        paced, fixed = _means(pair, prices=days, worlds=DAY_WORLDS, seed=UNSEEN_SEED)
+        days, pair = unseen_days(Path(folder)), ("pacing", _with_best_settings(found))
+        paced, fixed = _means(compare(*pair, prices=days, worlds=DAY_WORLDS, seed=UNSEEN_SEED))
     figure("verdict_unseen_crashes", len(days), "crashes")
     figure("verdict_fixed_bid_on_unseen_days", fixed, "USD a world")
-    at_least("verdict_pacing_on_unseen_days", paced, "USD a world", round(fixed, 2))
+    at_least("verdict_pacing_on_unseen_days", paced / fixed, "of the fixed bid", 1)
 
 
 def guided(seed: int) -> None:
     """Print what the best settings of a guided and of a random search earn in unseen worlds."""
-    ranges, bests = [parse_range(text) for text in RANGES], []
-    for trials in ({"guided": GUIDED_TRIALS}, {"draw": RANDOM_TRIALS}):
-        found = sweep(
-            None,
-            "pacing",
-            ranges,
-            worlds=SEARCH_WORLDS,
-            test_worlds=0,
-            settings=Settings(seed=seed),
-            **trials,
-        )
-        values = found.settings_of(found.best()[0]).items()
-        bests.append("pacing@" + ",".join(f"{name}={value}" for name, value in values))
-    by_guide, by_chance, untuned = _means(
-        (*bests, "pacing"), worlds=UNSEEN_WORLDS, seed=UNSEEN_SEED + seed
-    )
+    ranges = [parse_range(text) for text in RANGES]
+    options: dict[str, Any] = {"worlds": SEARCH_WORLDS, "settings": Settings(seed=seed)}
+    search = partial(sweep, None, "pacing", ranges, test_worlds=0, **options)
+    bests = map(_with_best_settings, (search(guided=GUIDED_TRIALS), search(draw=RANDOM_TRIALS)))
+    verdict = compare(*bests, "pacing", worlds=UNSEEN_WORLDS, seed=UNSEEN_SEED + seed)
+    by_guide, by_chance, untuned = _means(verdict)
     figure("verdict_untuned", untuned, "USD a world")
     figure(f"verdict_random_search_of_{RANDOM_TRIALS}", by_chance, "USD a world")
-    goal = round(by_chance, 2)
-    at_least(f"verdict_guided_search_of_{GUIDED_TRIALS}", by_guide, "USD a world", goal)
+    name = f"verdict_guided_search_of_{GUIDED_TRIALS}"
+    at_least(name, by_guide / by_chance, "of the random search", 1)

@@ -2,7 +2,7 @@
 
     joiner      the auctions with the bid of a keeper without a seat, 100 ms away
     backtest    a backtest's profit against that of whole members
-    pacing      the policy `pacing` against the best fixed bid, in backtests
+    pacing      the bonuses that the network collects with `pacing`, in backtests
     safety      bad debt and the time to liquidate when all members run `pacing`
 
 All but `pacing` run whole keepers on virtual time, for about five CPU minutes each.
@@ -10,7 +10,6 @@ All but `pacing` run whole keepers on virtual time, for about five CPU minutes e
 
 import argparse
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -27,14 +26,13 @@ def main() -> None:
     )
     parser.add_argument("--part", action="extend", nargs="+", choices=PARTS)
     parser.add_argument("--runs", type=Path, help="keep the members' crashes here, and reuse them")
-    parser.add_argument("--days", type=Path, help="data/coinbase of syncsoftco/tickr, for `pacing`")
     arguments = parser.parse_args()
     with TemporaryDirectory() as temporary:
         crashes = Crashes(arguments.runs or Path(temporary))
         parts: dict[str, Callable[[], object]] = {
             "joiner": _competition_joiner.figures,
             "backtest": crashes.compare_backtests,
-            "pacing": partial(_competition_pacing.run, arguments.days),
+            "pacing": _competition_pacing.run,
             "safety": crashes.compare_pacing,
         }
         for part in arguments.part or PARTS:

@@ -17,6 +17,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 import trio
 from coincurve import PrivateKey, PublicKey
@@ -237,7 +238,8 @@ def sweep(record: Path, runs: int, at_once: int) -> float:
     """Run so many settings, and return the CPU seconds that they took."""
     before = children_cpu()
     choices = {"min_profit": [10**3 * number for number in range(runs)]}
-    results = policies.sweep(record, "closer", choices, at_once=at_once, settings=EVENING)
+    world: dict[str, Any] = {"settings": EVENING, "rivals": "one", "unlimited_bond": True}
+    results = policies.sweep(record, "closer", choices, test_worlds=0, at_once=at_once, **world)
     assert len({row["min_profit"] for row in results.rows}) == runs
     return children_cpu() - before
 
