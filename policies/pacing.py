@@ -33,10 +33,10 @@ from policies.lib.view_index import bonuses_of
 class Pacing(LiquidationPolicy):
     """Bids nearly its profit while bonds are ample, and less as they run out."""
 
-    bid_share_ppm = setting(950_000, "Share of the profit above min_profit to bid.", ge=0, le=PPM)
+    bid_share_ppm = setting(980_000, "Share of the profit above min_profit to bid.", ge=0, le=PPM)
     min_profit = setting(USD, "Minimum profit after the bid, µUSD.", ge=0)
-    forecast_ppm = setting(120_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
-    step_ppm = setting(150_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
+    forecast_ppm = setting(80_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
+    step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Compute μ once, and return one decision per open task."""

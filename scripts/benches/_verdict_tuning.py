@@ -34,7 +34,7 @@ TUNING_DAYS = {
 HALF_YEAR = "data/coinbase_ETH_USD_2024-03_to_2024-08.jsonl.xz"
 FIXED_BID = "closer@min_profit=0"
 """It bids `bid_share_ppm` of the profit."""
-PERCENTS = (10, 30, 50, 70, 90, 96, 99)
+PERCENTS = (10, 30, 50, 70, 90, 99, 100)
 DAY_WORLDS = 60
 RANGES = ("bid_share_ppm=500000..1000000", "forecast_ppm=0..400000", "step_ppm=0..2000000")
 GUIDED_TRIALS, RANDOM_TRIALS = 40, 120

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 import policies
 from keeper.cli.policy.app import app
 from policies.api import Kind
-from policies.backtest import sweep
+from policies.backtest import sweep_runs
 from policies.backtest.notebook import kind_of
 from policies.backtest.setting_ranges import SettingRange, combinations, parse_range
 from policies.data.datasets import DAYS, save_day, series_of
@@ -56,7 +56,7 @@ def test_a_resumed_sweep_writes_the_same_bytes_as_an_uninterrupted_one(
         choices = {"min_profit": [0, 10**9]}
         results = policies.sweep(
             series, "closer", choices, stretches=2, opening=SMALL, out=tmp_path / out,
-            at_once=at_once,
+            at_once=at_once, test_worlds=0,
         )  # fmt: skip
         assert len(results.rows) == 4
         assert results.best()[0]["net"] > results.best()[-1]["net"]
@@ -65,16 +65,16 @@ def test_a_resumed_sweep_writes_the_same_bytes_as_an_uninterrupted_one(
 
     uninterrupted = swept("whole.csv", 2)
     calls = 0
-    add = sweep._SavedRows.add
+    add = sweep_runs._SavedRows.add
 
-    def interrupted(self: Any, at: int, row: dict[str, Any]) -> None:
+    def interrupted(self: Any, row: dict[str, Any]) -> None:
         nonlocal calls
         calls += 1
         if calls == 2:
             raise KeyboardInterrupt
-        add(self, at, row)
+        add(self, row)
 
-    monkeypatch.setattr(sweep._SavedRows, "add", interrupted)
+    monkeypatch.setattr(sweep_runs._SavedRows, "add", interrupted)
     with pytest.raises(BaseException):  # noqa: B017  alone, or in the group of its nursery
         swept("again.csv", 1)
     assert (tmp_path / "again.csv.part").exists()

@@ -23,6 +23,7 @@ for out, on in (("here.csv", ""), ("there.csv", "ray")):
         opening=Opening(accounts=30, step_s=60),
         out=Path(out),
         on=on,
+        test_worlds=0,
     )
     compared = policies.compare("mine/mine.py:Mine", "pacing", worlds=3, accounts=100, on=on)
     compared.save(f"worlds-{out}")

@@ -12,9 +12,10 @@ from typer.testing import CliRunner
 import policies
 from keeper.cli.main import app
 from keeper.devnet.scenarios.arena_market import STRATEGIES
-from policies.api import LiquidationPolicy
+from policies.api import Kind, LiquidationPolicy
 from policies.backtest.crash_worlds import ARENA_RIVALS, CrashWorlds
-from policies.backtest.trial import Settings, load
+from policies.backtest.trial import load
+from policies.backtest.world import WorldOptions
 from policies.data.datasets import save_day
 from policies.sandbox.discovery import spec_of
 from policies.sandbox.process import PolicyFault
@@ -64,6 +65,8 @@ def test_a_fault_is_shown_and_the_printed_command_repeats_a_world(tmp_path: Path
         "--keep",
         str(tmp_path),
         "--json",
+        "--rivals",
+        "mixed",
     )
     page = ("--html", str(tmp_path / "verdict.html"))
     failing = json.loads(
@@ -86,11 +89,11 @@ def test_a_fault_is_shown_and_the_printed_command_repeats_a_world(tmp_path: Path
 
 
 def test_each_world_has_its_own_prices_accounts_and_rivals(tmp_path: Path) -> None:
-    worlds, drawn = CrashWorlds(Settings(bond=10**9), accounts=5), []
-    for seed in range(12):
-        _, settings = worlds.write(seed, tmp_path / "world")
-        start, ticks = load(tmp_path / "world")
-        names = tuple(rival.name for rival in settings.against)
+    options, drawn = WorldOptions(rivals="mixed", accounts=20), []
+    worlds = CrashWorlds(options, Kind.LIQUIDATION, range(12), (), tmp_path)
+    for run in worlds.runs_of(spec_of("pacing"), {"kind": Kind.LIQUIDATION}):
+        start, ticks = load(run.record)
+        names = tuple(rival.name for rival in run.settings.against)
         drawn.append((start.accounts, min(tick.prices for tick in ticks), names))
     accounts, lows, rivals = map(set, zip(*drawn, strict=True))
     assert len(accounts) == len(lows) == 12
@@ -131,4 +134,4 @@ def test_bad_input_is_refused(names, options, message) -> None:
 
 def test_a_misspelt_setting_ends_the_comparison() -> None:
     with pytest.raises(PolicyFault, match=r"closer@shar=1: .*shar"):
-        policies.compare("closer@shar=1", "pacing", worlds=3, accounts=5)
+        policies.compare("closer@shar=1", "pacing", worlds=3, accounts=20)

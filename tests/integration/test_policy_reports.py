@@ -39,24 +39,18 @@ def keeper(*words: str) -> str:
     return result.stdout
 
 
-@pytest.mark.parametrize(("parities", "within_noise"), [([0, 1], True), ([0, -1], False)])
-def test_a_sweep_says_whether_its_best_setting_is_within_the_noise(parities, within_noise) -> None:
-    found = policies.sweep("sample", Choosy, {"parity": parities}, noise_draws=8, **CRASH)
-    assert found.noise.within_noise is within_noise
-    assert ("is within the noise" in found.page()) is within_noise
-
-
-def test_a_sweep_names_a_tie_and_says_that_it_did_not_test_the_noise() -> None:
-    found = policies.sweep("sample", Choosy, {"parity": [0, -1, 2]}, **CRASH)
-    assert found.noise.sentence.startswith("The first 2 rows earned exactly the same.")
-    assert "not tested against noise" in found.noise.sentence
+def test_a_sweep_names_a_tie_and_says_that_it_has_no_verdict() -> None:
+    found = policies.sweep("sample", Choosy, {"parity": [0, -1, 2]}, test_worlds=0, **CRASH)
+    tie, verdict = found.conclusion
+    assert tie == "The first 2 rows earned exactly the same."
+    assert "not judged in other worlds" in verdict
 
 
 @pytest.mark.parametrize(
     ("options", "rivals"),
     [
-        ("--path random --seed 3 --chain base", "3 rivals: quick"),
-        ("--bond 0.1 --finality 5m --against closer@min_profit=0", "against closer@min_profit=0"),
+        ("--path fixed --seed 3 --rivals crowd --unlimited-bond", "against quick"),
+        ("--bond 0.1 --finality 5m --against closer@min_profit=0", "1 keeper with closer@min"),
     ],
 )
 def test_a_sweep_ends_with_the_command_that_repeats_its_best_row(options, rivals) -> None:
@@ -68,7 +62,7 @@ def test_a_sweep_ends_with_the_command_that_repeats_its_best_row(options, rivals
     best = found["best"][0]
     (repeated,) = json.loads(keeper(*shlex.split(found["command"])[1:], "--json"))["policies"]
     assert repeated["total"] == best["total"] > 0
-    assert found["rivals"].startswith(rivals)
+    assert rivals in found["world"]
     settings = {"min_profit": 1, "bid_share_ppm": best["bid_share_ppm"]}
     assert tomllib.loads(found["toml"]) == {"policy": {"liquidation": settings}}
 
@@ -95,4 +89,4 @@ def test_the_report_plots_every_free_bond_and_the_bids() -> None:
     page = results.page()
     assert "<figcaption>Free bonds in the run of choosy" in page
     assert page.count("<circle") >= len(score.bids) > 0
-    assert "Free bonds" not in policies.run("sample", Choosy, **CRASH).page()
+    assert "Free bonds" not in policies.run("sample", Choosy, unlimited_bond=True, **CRASH).page()

@@ -77,9 +77,9 @@ def test_a_range_of_time_starts_with_a_full_history(prices, monkeypatch):
 
 def test_a_sweep_scores_its_best_settings_on_other_prices(prices):
     choices, end = {"bid_share_ppm": [1_000, 990_000]}, "2023-11-14T22:30"
-    result = policies.sweep(prices, Plotting, choices, opening=OPENING, end=end)
+    result = policies.sweep(prices, Plotting, choices, opening=OPENING, end=end, test_worlds=0)
     best = {"bid_share_ppm": result.best()[0]["bid_share_ppm"]}
-    rest = policies.run(prices, Plotting, Closer, config=best, opening=OPENING, start=end)
+    rest = policies.run(prices, Plotting, "pacing", config=best, opening=OPENING, start=end)
     (row,) = result.held_out
     assert [row["net"], row["built_in_net"]] == rest.table["net"]
     assert row["net"] > 0

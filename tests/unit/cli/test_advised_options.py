@@ -23,7 +23,6 @@ NOT_ADVISED = {
     r".*: keeper.chain.http.* --http$": "It is an option of geth.",
     r".*: (keeper.node.systemd.TEMPLATE|policies.authoring.scaffold)": "It is a generated file.",
     r".*: keeper.guard.setup.advice.* --stop-loss": "The text is followed by `keeper guard add`.",
-    r".*: policies.backtest.notebook.check_bond": "It says to omit options that were given.",
     r"(devnet up|policy days): policies.data.(market_names|parsing|series)": (
         "`without_advice` removes that clause."
     ),

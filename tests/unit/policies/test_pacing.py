@@ -10,6 +10,10 @@ TOTAL = 100_000 * USD
 TASK = replace(make_task("ETH-USD", 5), reserve=USD)
 
 
+def usual_bid(act):
+    return (act.profit - USD) * 98 // 100
+
+
 def act_with(free, *idle, own_free=TOTAL, **settings):
     past = PastAuction(b"task", 1, USD, USD, won=False, rival_bids=((b"rival", USD),))
     view = make_view(
@@ -24,8 +28,8 @@ def act_with(free, *idle, own_free=TOTAL, **settings):
 
 def test_the_bid_falls_from_the_profit_to_the_reserve():
     ample = act_with(free=TOTAL)
-    assert ample.price == ample.profit
-    assert act_with(free=0).price == ample.profit * 10 // 11
+    assert ample.price == usual_bid(ample)
+    assert act_with(free=0).price == (ample.profit - USD) * 98 // 110
     assert 19 * USD < act_with(free=0, own_free=20 * USD).price <= 20 * USD
     assert act_with(free=0, own_free=0).price == TASK.reserve
 
@@ -37,16 +41,16 @@ def test_the_margin_that_accounts_lack_lowers_the_bid_before_the_bonds_run_out()
     for health_ppm, is_paced in ((990_000, False), (950_000, True)):
         large = Account(b"large", health_ppm * USD, 0, 0, PPM * USD, health_ppm)
         (act,) = decide(Pacing, replace(view, accounts=(*view.accounts, large)))
-        assert (act.price < act.profit) == is_paced
+        assert (act.price < usual_bid(act)) == is_paced
 
 
 def test_the_bond_of_a_keeper_that_never_bids_does_not_count():
     assert act_with(0, Bond(b"idle", 100 * TOTAL, 100 * TOTAL)) == act_with(0)
 
 
-def test_without_bonds_it_bids_its_profit():
+def test_without_bonds_it_bids_nearly_its_profit():
     (act,) = decide(Pacing, make_view({"ETH-USD": 2_000}, tasks=[TASK]))
-    assert act.price == act.profit
+    assert act.price == usual_bid(act)
 
 
 def test_the_rivals_bond_decides_and_bids_in_advance_are_no_demand():
@@ -54,7 +58,7 @@ def test_the_rivals_bond_decides_and_bids_in_advance_are_no_demand():
     rival = Bond(b"rival", 100 * USD, 100 * USD)
     view = make_view({"ETH-USD": 2_000}, tasks=[TASK], bond=own, rival_bonds=(rival,))
     (act,) = decide(Pacing, view)
-    assert act.price < act.profit
+    assert act.price < usual_bid(act)
     healthy = replace(view.accounts[0], health_ppm=1_010_000)
     (act,) = decide(Pacing, replace(view, accounts=(healthy,)))
-    assert act.price == act.profit
+    assert act.price == usual_bid(act)

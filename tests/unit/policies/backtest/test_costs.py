@@ -118,18 +118,22 @@ def test_the_report_states_its_assumptions_and_charges_real_gas(tmp_path):
             "--policy",
             "closer",
             "--json",
+            "--unlimited-bond",
             *options,
         ]
         found = json.loads(CliRunner().invoke(app, arguments).stdout)
         (score,) = found["policies"]
-        return " ".join(found["assumptions"]), score["gas"] / score["executed"] / 1e6
+        return " ".join((found["world"], *found["assumptions"])), score["gas"] / score[
+            "executed"
+        ] / 1e6
 
-    assumed, usd = report()
+    assumed, usd = report("--chain", "none", "--path", "fixed")
+    assert "reveals each candle's low" in assumed
     assert "constant at 30 gwei of a token worth 1 USD" in assumed
     assert usd < 0.02
-    assumed, usd = report("--chain", "ethereum", "--crash-gas-gwei", "100", "--path", "random")
+    assumed, usd = report("--chain", "ethereum", "--crash-gas-gwei", "100")
     assert "10 gwei when calm, rising to 100 gwei" in assumed
-    assert "random walk (seed 1)" in assumed
+    assert "a random path" in assumed
     assert 20 < usd < 90
 
 

@@ -284,10 +284,10 @@ def test_a_sweep_tunes_a_rebate_on_a_nodes_record(tmp_path: Path) -> None:
             record.append(Viewed(view, ORDERS))
             record.append(RecordedBid(view.view, order.order, rival_usd * USD, RIVAL))
             record.append(Awarded(view.view + 1, order.order, (RIVAL,), 0, ORDERS))
-    found = sweep(tmp_path, Rebating, {"usd": [10, 30, 70]}, stretches=2)
+    found = sweep(tmp_path, Rebating, {"usd": [10, 30, 70]}, stretches=2, test_worlds=0)
     assert [row["usd"] for row in found.best()] == [30, 70, 10]
     assert [row["paid"] // USD for row in found.rows] == [0, 0, 20, 0, 20, 60]
-    assert "early fill" in found.limits[0]
+    assert "early fill" in found.remarks[0]
     with pytest.raises(ValueError, match="omit --on and --seeds"):
         sweep(tmp_path, Rebating, {"usd": [10]}, seeds=2)
 

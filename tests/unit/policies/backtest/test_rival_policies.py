@@ -10,12 +10,12 @@ from typer.testing import CliRunner
 import policies
 from keeper.cli.policy.app import app
 from policies.api import LiquidationPolicy
-from policies.backtest.assumptions import ONE_RIVAL
 from policies.closer import Closer
 from policies.data.sources import Opening
 from policies.sandbox.process import PolicyFault
 
-SHORT = {"opening": Opening(accounts=60, step_s=300)}
+SHORT = {"opening": Opening(accounts=60, step_s=300), "unlimited_bond": True}
+SEARCH = {**SHORT, "test_worlds": 0}
 MINE = """
 import os
 from policies.closer import Closer
@@ -43,14 +43,14 @@ def mine(tmp_path: Path) -> str:
 
 @pytest.mark.slow
 def test_a_policy_earns_far_less_against_the_built_in_one_and_is_told_so() -> None:
-    alone = policies.run("sample", Closer, **SHORT)
+    alone = policies.run("sample", Closer, rivals="one", **SHORT)
     contested = policies.run("sample", Closer, against="closer", **SHORT)
     ((easy,),), ((hard,),) = alone.scores, contested.scores
     assert 0 < 5 * hard.net < easy.net
     assert "rival closer" in contested.closes["by"]
     assert 0 < hard.rewards == hard.total - hard.net
     assert "weaker than a real network's" in str(alone)
-    assert (alone.as_json()["caveats"], contested.caveats) == ([alone.caveats[0]], (ONE_RIVAL,))
+    assert (alone.as_json()["caveats"], contested.caveats) == ([alone.caveats[0]], ())
 
 
 @pytest.mark.slow
@@ -86,9 +86,9 @@ def test_a_failing_rival_is_named(mine, rival, error, message) -> None:
 @pytest.mark.slow
 def test_a_sweep_against_a_policy_is_not_flat_and_ranks_with_rewards() -> None:
     shares = {"bid_share_ppm": [800_000, 950_000, 990_000]}
-    easy = policies.sweep("sample", Closer, shares, **SHORT)
+    easy = policies.sweep("sample", Closer, shares, rivals="one", **SEARCH)
     assert (len({row["net"] for row in easy.rows}), easy.goal) == (1, "net")
-    hard = policies.sweep("sample", Closer, shares, against=["closer"], **SHORT)
+    hard = policies.sweep("sample", Closer, shares, against=["closer"], **SEARCH)
     totals = [row["total"] for row in hard.best()]
     assert totals == sorted(set(totals), reverse=True)
     assert hard.best()[-1]["bid_share_ppm"] == 800_000
@@ -100,7 +100,7 @@ def test_failing_settings_are_rows_of_a_sweep(mine, tmp_path: Path) -> None:
     runner, prices = CliRunner(), str(tmp_path / "prices.csv")
     runner.invoke(app, ["days", "--save", "sample", "--out", prices])
     runner.invoke(app, ["convert", prices, record, "--accounts", "30", "--step-s", "300"])
-    command = ["sweep", record, "--policy", mine, "--jobs", "1", "--set"]
+    command = ["sweep", record, "--policy", mine, "--test-worlds", "0", "--set"]
     done = runner.invoke(
         app, [*command, "min_profit=7,8,x,0", "--out", out, "--html", page, "--json"]
     )
@@ -128,7 +128,7 @@ def test_an_exception_of_a_class_is_a_row_and_leaves_the_walk_forward_test() -> 
                 raise KeyError("fragile")
             return super().decide(view, state)
 
-    found = policies.sweep("sample", Fragile, {"min_profit": [7, 0]}, stretches=3, **SHORT)
+    found = policies.sweep("sample", Fragile, {"min_profit": [7, 0]}, stretches=3, **SEARCH)
     assert [(row["min_profit"], row["fault"]) for row in found.failed()] == [
         (7, "exception: KeyError: 'fragile'")
     ]
@@ -139,10 +139,9 @@ def test_an_exception_of_a_class_is_a_row_and_leaves_the_walk_forward_test() -> 
 @pytest.mark.parametrize("rivals", [1, 2])
 def test_a_bid_just_below_the_rivals_does_not_pay(rivals) -> None:
     shares = {"bid_share_ppm": [910_000, 990_000]}
-    day = Opening(accounts=200, step_s=300)
-    found = policies.sweep("sample", Closer, shares, against=["closer"] * rivals, opening=day)
+    options = SEARCH | {"opening": Opening(accounts=200, step_s=300)}
+    found = policies.sweep("sample", Closer, shares, against=["closer"] * rivals, **options)
     assert found.best()[0]["bid_share_ppm"] == 990_000
-    assert (ONE_RIVAL in found.caveats) == (rivals == 1)
 
 
 @pytest.mark.slow

@@ -42,7 +42,7 @@ def test_a_small_steady_gain_is_found_among_worlds_that_differ_widely() -> None:
 def test_one_lucky_world_names_no_winner_and_the_worst_world_is_shown() -> None:
     result = comparison(lucky=[0, 0, 9_000, 0, 0, 0, 0, 0], steady=[9, 9, 9, 9, 50, 9, 9, 9])
     assert result.winner is None
-    assert result.sentence == "8 worlds cannot tell whether lucky is better than steady."
+    assert result.sentence.startswith("8 worlds cannot tell whether lucky is better than steady (")
     assert result.details() == ["lucky does worst against steady in world 14 (day 4)."]
     assert result.as_json()["differences"][0]["worst"] == -50 * USD
 
@@ -84,3 +84,13 @@ def test_a_policy_that_fails_in_a_world_is_shown_and_not_ranked() -> None:
     alone = comparison(bold=["exit"] * 8, a=[5] * 8)
     assert alone.winner is None
     assert "bold failed in 8 of 8 worlds" in alone.page()
+
+
+def test_as_many_worlds_as_an_undecided_verdict_names_decide_it() -> None:
+    gains = [30, -20, 25, -22, 10, -5, 14, -8]
+    few = comparison(new=gains, old=[0] * 8)
+    needed = few.leads[0].worlds_needed
+    assert few.sentence.endswith(f"(about {needed} would).")
+    for repeats, winner in ((needed // 8, "new"), (needed // 32, None)):
+        assert comparison(new=gains * repeats, old=[0] * 8 * repeats).winner == winner
+    assert "nor would 5,000" in comparison(new=[9, -9] * 4, old=[0] * 8).sentence

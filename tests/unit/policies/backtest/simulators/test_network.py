@@ -48,7 +48,7 @@ def crash(tmp_path):
     return record_of(tmp_path / "crash.fkrec", 30, [2_000, 1_820, *[1_650] * 60])
 
 
-def scores_of(record, *names, ether=1, against=(), **settings):
+def scores_of(record, *names, ether=1, against=("closer", "closer"), **settings):
     settings = Settings(bond=bond_value(ether), **settings)
     results = policies.run(record, *names, settings=settings, against=against, in_process=True)
     return [score for (score,) in results.scores]
@@ -167,7 +167,8 @@ def test_tasks_wait_no_longer_when_every_keeper_paces(crash):
 @pytest.mark.parametrize(
     ("options", "policies_against", "simulated"),
     [
-        ("", 0, 0),
+        ("", 2, 0),
+        ("--unlimited-bond --rivals one", 0, 1),
         ("--bond 1", 2, 0),
         ("--bond 1 --rivals crowd", 0, 3),
         ("--bond 0.5 --finality 2m --rival-ppm 80%", 0, 1),
@@ -178,14 +179,14 @@ def test_with_a_bond_only_named_rivals_are_simulated(crash, options, policies_ag
     report = json.loads(CliRunner().invoke(app, line).stdout)
     assert len(report["settings"]["against"]) == policies_against
     assert len(report["settings"]["rivals"]) == simulated
-    assert (UNLIMITED_BOND in report["limits"]) == (not options)
+    assert (UNLIMITED_BOND in report["limits"]) == ("unlimited" in options)
 
 
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ("--finality 16m", "add --bond"),
-        ("--bond 1 --policy filling", "not for filling policies"),
+        ("--finality 5m --unlimited-bond", "need a bond"),
+        ("--bond 1 --policy protection", "not for protection policies"),
         ("--bond 1 --delay 5", "omit --funds and --delay"),
     ],
 )
@@ -196,6 +197,7 @@ def test_an_option_without_effect_is_refused(crash, options, message):
 
 @pytest.mark.slow
 def test_a_sweep_takes_the_bond_and_the_rivals_of_a_backtest(crash):
-    line = f"sweep {crash} --bond 1 --set bid_share_ppm=990000,100000 --jobs 1 --json"
+    line = f"sweep {crash} --policy closer --set bid_share_ppm=990000,100000 --test-worlds 0 --json"
     best = json.loads(CliRunner().invoke(app, line.split()).stdout)["best"]
-    assert [row["total"] for row in best] == [one.total for one in scores_of(crash, LOW, HIGH)]
+    scores = scores_of(crash, LOW, HIGH, against=())
+    assert [row["total"] for row in best] == [one.total for one in scores]
