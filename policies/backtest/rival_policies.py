@@ -85,9 +85,10 @@ class RunningRival:
             raise RivalFault(rival, str(error)) from error
         self.feed = ViewFeed(sandbox.ready_of(policy_class.manifest))
 
-    def needs(self, view: api.MarketView) -> bool:
-        """Return whether a node would call the policy. A built-in one gets only views with work."""
-        return self._policy is None or bool(view.tasks)
+    @property
+    def is_sandboxed(self) -> bool:
+        """Whether the policy has a process of its own. Any other needs only the views with work."""
+        return self._policy is None
 
     def decide(self, view: api.MarketView) -> tuple[api.Decision, ...]:
         """Return the decisions on the next view.
@@ -108,7 +109,10 @@ class RunningRival:
 
     def _answer(self, shown: api.MarketView) -> tuple[api.Decision, ...]:
         if self._policy is not None:
+            plotted = dict(api.plotted)  # the charts show only the tested policy's values
             decisions, self._state = sandbox.decide(self._policy, shown, self._state)
+            api.plotted.clear()
+            api.plotted.update(plotted)
             return decisions
         body = self._encode(api.Request(shown, self._state))
         with suppress(BrokenPipeError):  # its last frame, or the lack of one, gives the cause

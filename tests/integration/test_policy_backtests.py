@@ -56,7 +56,7 @@ def test_a_resumed_sweep_writes_the_same_bytes_as_an_uninterrupted_one(
         choices = {"min_profit": [0, 10**9]}
         results = policies.sweep(
             series, "closer", choices, stretches=2, opening=SMALL, out=tmp_path / out,
-            at_once=at_once, test_worlds=0,
+            at_once=at_once, test_worlds=0, unlimited_bond=True,
         )  # fmt: skip
         assert len(results.rows) == 4
         assert results.best()[0]["net"] > results.best()[-1]["net"]

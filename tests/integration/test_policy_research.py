@@ -83,7 +83,7 @@ def test_a_sweep_scores_its_best_settings_on_other_prices(prices):
     (row,) = result.held_out
     assert [row["net"], row["built_in_net"]] == rest.table["net"]
     assert row["net"] > 0
-    assert "Net profit in USD over bid_share_ppm" in result.page()
+    assert "Net profit with rewards in USD over bid_share_ppm" in result.page()
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ def test_a_users_loans_are_judged_without_a_bond(tmp_path) -> None:
 
 def test_a_backtest_takes_a_homes_policy_and_settings(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("KEEPER_PASSWORD", "test")
-    keeper(f"init --standalone --home {tmp_path}")
+    keeper(f"init --standalone {tmp_path}")
     settings = {"bid_share_ppm": 990_000, "max_volume": 20_000_000_000}
     change_settings(tmp_path, {"policy": {"liquidation": settings}})
     assert config.load(tmp_path).policies["liquidation"] == "closer"

@@ -28,6 +28,16 @@ from policies.data import datasets
 from policies.data import export as tabular
 from policies.sandbox.discovery import spec_of
 
+
+def source_of(record: Path | None, scenario: str) -> Path | str:
+    """Return the named day if there is one, and otherwise the file."""
+    if scenario:
+        return scenario
+    if record is None:
+        raise typer.BadParameter("give a file, or a named day such as --scenario sample")
+    return record
+
+
 ScenarioOption = Annotated[
     str,
     typer.Option(
@@ -101,15 +111,13 @@ def backtest(
         outputs = (html, export, export and _decisions_path(export))
         protect_inputs(outputs, (record, config, *inputs_of(world)))
         check_page(html)
-        source = scenario or record
         specs = [spec_of(policy or MEMBER_POLICY, read_config(config)), *map(spec_of, versus or ())]
-        if source or policy:  # a home alone is judged on orders
+        if record or scenario or policy:  # a home alone is judged on orders
             world, specs = at_home(world, specs, takes_policy=not policy)
         if runs_on_orders(context, world.orders, specs):
             backtest_on_orders(context, specs, world.orders, world.settings, world.how)
             return
-        if source is None:
-            raise typer.BadParameter("give a file, or a named day such as --scenario sample")
+        source = source_of(record, scenario)
         result = with_progress(
             None,
             as_json or in_process,  # a progress bar would draw over a debugger

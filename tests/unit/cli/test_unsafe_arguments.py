@@ -62,12 +62,12 @@ def test_a_result_does_not_overwrite_an_input(command):
 def test_copies_of_a_policy_are_named_by_their_files():
     for name in "ab":
         Path(f"{name}.py").write_text(
-            "from policies.routing import Routing\n"
-            "class It(Routing):\n"
+            "from policies.closer import Closer\n"
+            "class It(Closer):\n"
             "    def decide(self, view, state):\n"
             "        return [], state\n"
         )
     arguments = ["policy", "backtest", "p.csv", "--policy", "a.py:It", "--vs", "b.py:It"]
     output = CliRunner().invoke(app, arguments).output
-    assert "a.py:it moved no funds" in output
+    assert "a.py:it decided" in output
     assert "b.py:it decided" in output

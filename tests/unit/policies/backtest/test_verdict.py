@@ -70,7 +70,9 @@ def test_among_many_equal_policies_a_difference_is_rarely_called_clear() -> None
 def test_a_policy_that_beats_only_some_is_no_winner() -> None:
     result = comparison(a=[9, 12] * 4, b=[11, 9] * 4, c=[-90, -91] * 4)
     assert result.winner is None
-    assert result.sentence.endswith("whether a is better than b, but a is better than c.")
+    assert result.sentence.endswith(
+        "whether a is better than b (about 560 would), but a is better than c."
+    )
 
 
 def test_a_policy_that_fails_in_a_world_is_shown_and_not_ranked() -> None:

@@ -9,8 +9,9 @@ import pytest
 from policies.api import Fault, Kind
 from policies.authoring import scaffold
 from policies.authoring.check import nondeterministic_calls
-from policies.backtest import sweep
+from policies.backtest import sweep_runs
 from policies.backtest.parallel import Run
+from policies.backtest.sweep_sources import SweepSource
 from policies.backtest.worker import PolicyCaller
 from policies.sandbox.audit import AuditHook
 from policies.sandbox.discovery import describe, source_of, spec_of
@@ -60,12 +61,12 @@ def test_a_sweep_restarts_if_the_code_has_changed(tmp_path: Path) -> None:
     record, policy, beside = (tmp_path / name for name in ("a.fkrec", "it.py", "beside.py"))
     for file in (record, policy, beside):
         file.write_text("1")
-    target = f"{policy}:It"
-    plans = [({}, Run(PolicySpec("it", target)))]
-    digests = {sweep._digest(record, target, plans)}
+    run = Run(PolicySpec("it", f"{policy}:It"), record=str(record))
+    source = SweepSource([(0, run)], print, "a day", (), None)
+    digests = {sweep_runs._digest(source)}
     for file in (record, policy, beside):
         file.write_text("2")
-        digests.add(sweep._digest(record, target, plans))
+        digests.add(sweep_runs._digest(source))
     assert len(digests) == 4
 
 

@@ -49,7 +49,7 @@ def crash(tmp_path):
 
 
 def scores_of(record, *names, ether=1, against=("closer", "closer"), **settings):
-    settings = Settings(bond=bond_value(ether), **settings)
+    settings = Settings(bond=bond_value(ether), chain="none", **settings)
     results = policies.run(record, *names, settings=settings, against=against, in_process=True)
     return [score for (score,) in results.scores]
 
@@ -197,7 +197,7 @@ def test_an_option_without_effect_is_refused(crash, options, message):
 
 @pytest.mark.slow
 def test_a_sweep_takes_the_bond_and_the_rivals_of_a_backtest(crash):
-    line = f"sweep {crash} --policy closer --set bid_share_ppm=990000,100000 --test-worlds 0 --json"
-    best = json.loads(CliRunner().invoke(app, line.split()).stdout)["best"]
-    scores = scores_of(crash, LOW, HIGH, against=())
+    line = f"sweep {crash} --policy closer --set bid_share_ppm=990000,100000 --test-worlds 0"
+    best = json.loads(CliRunner().invoke(app, f"{line} --chain none --json").stdout)["best"]
+    scores = scores_of(crash, HIGH, LOW, against=())
     assert [row["total"] for row in best] == [one.total for one in scores]
