@@ -84,6 +84,6 @@ def test_the_documented_backtest_examples_run(tmp_path: Path) -> None:
         timeout=240,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    assert (tmp_path / "sweep.csv").read_text().count("\n") == 5
+    assert (tmp_path / "sweep.csv").read_text().count("\n") == 1 + 4 * 4
     assert set(shown.splitlines()) <= set(done.stdout.splitlines())
     assert (tmp_path / "report.html").exists()
