@@ -11,7 +11,8 @@ tasks sell at the reserve. This policy therefore divides its bid by 1 + μ, as i
 A liquidated account stays in the view until finality, so that margin measures the whole fall.
 The step is small, because a high losing bid raises the price that locks a rival's bond.
 The share that it never bids is its profit when all keepers bid alike. It takes every setting of
-`closer`, so a keeper can change between the two.
+`closer`, so a keeper can change between the two. Its `min_profit` is lower, because a bid made in
+advance grows with its task, and so does everything that was held back from it.
 """
 
 from collections.abc import Sequence
@@ -34,7 +35,7 @@ class Pacing(LiquidationPolicy):
     """Bids nearly its profit while bonds are ample, and less as they run out."""
 
     bid_share_ppm = setting(980_000, "Share of the profit above min_profit to bid.", ge=0, le=PPM)
-    min_profit = setting(USD, "Minimum profit after the bid, µUSD.", ge=0)
+    min_profit = setting(USD // 10, "Minimum profit after the bid, µUSD.", ge=0)
     forecast_ppm = setting(80_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
     step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 

@@ -41,7 +41,7 @@ MINUTES, MIN_FALL_PPM = 2, 50_000
 TRADERS, BOND_ETHER = 12, 0.1
 README_POLICY = "closer@bid_share_ppm=990000,min_profit=0"
 """It bids as the README's policy does."""
-FIRST_DEFAULT_SEED = 20_001
+FIRST_DEFAULT_SEED = 20_101
 
 
 def _played(plan: CrashPlan, path: Path) -> CrashResult:

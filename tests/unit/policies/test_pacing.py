@@ -11,7 +11,7 @@ TASK = replace(make_task("ETH-USD", 5), reserve=USD)
 
 
 def usual_bid(act):
-    return (act.profit - USD) * 98 // 100
+    return (act.profit - USD // 10) * 98 // 100
 
 
 def act_with(free, *idle, own_free=TOTAL, **settings):
@@ -29,7 +29,7 @@ def act_with(free, *idle, own_free=TOTAL, **settings):
 def test_the_bid_falls_from_the_profit_to_the_reserve():
     ample = act_with(free=TOTAL)
     assert ample.price == usual_bid(ample)
-    assert act_with(free=0).price == (ample.profit - USD) * 98 // 110
+    assert act_with(free=0).price == (ample.profit - USD // 10) * 98 // 110
     assert 19 * USD < act_with(free=0, own_free=20 * USD).price <= 20 * USD
     assert act_with(free=0, own_free=0).price == TASK.reserve
 
