@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from eth_account import Account
@@ -12,7 +12,6 @@ from keeper.common.hashing import keccak
 from keeper.contracts.order import GaslessOrder, OnchainOrder, OrderTerms, ResolvedOrder, resolve
 from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
-from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from tests.support.contracts import NETWORK, ContractEnv, Reverted
 from tests.support.flow_net import DAY_S, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
@@ -282,17 +281,6 @@ def test_many_orders_are_attested_over_several_views(net: Net) -> None:
     assert len({decision.key for decision in net.decided}) == count
 
 
-def test_before_rule_set_3_unsubmitted_attestations_do_not_starve_others(
-    net: Net, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(cast(dict[str, int], MAX_IN_FLIGHT), "Unfilled", 1)
-    for nonce in range(3):
-        open_order(net, order_terms(net), nonce=nonce)
-    for _ in range(20):
-        net.mine(LAG + 1, LIFE_S + 60)
-        net.mine(LAG + 1)
-        assert len(net.view()) <= 1
-    assert len({decision.key for decision in net.decided}) == 3
 
 
 def test_orders_are_read_back_as_they_were_opened(net: Net) -> None:

@@ -10,13 +10,8 @@ from tests.contracts.test_clearing_exit import ExitNet
 from tests.support.contracts import E8, USD, account_id, close, set_price, trade
 
 
-def network():
-    net = ExitNet()
-    return net
-
-
 def test_a_gain_in_the_queue_counts_for_the_winner():
-    net = network()  # transfers above 100,000 dollars an hour are queued
+    net = ExitNet()  # transfers above 100,000 dollars an hour are queued
     env, alice = net.env, account_id(net.env.actor("alice"))
     fund(net, alice, 220_000 * USD)
     fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
@@ -38,7 +33,7 @@ def test_a_gain_in_the_queue_counts_for_the_winner():
 
 @pytest.mark.parametrize("dollars", [50_000, 200_000], ids=["at once", "queued"])
 def test_a_forged_transfer_never_lowers_the_victims_equity(dollars):
-    net = network()
+    net = ExitNet()
     env, alice = net.env, account_id(net.env.actor("alice"))
     thief = account_id(env.actor("thief"))
     fund(net, alice, 200_000 * USD)
@@ -48,5 +43,5 @@ def test_a_forged_transfer_never_lowers_the_victims_equity(dollars):
     sealed = env.seal(leaf)
     net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move)
     margins = net.view().margins
-    assert not (alice in margins and margins[alice].equity == before)
-    assert False or thief not in margins
+    assert margins[alice].equity == before
+    assert thief not in margins

@@ -14,16 +14,11 @@ from keeper.common.hashing import abi_hash
 from keeper.contracts.leaves import COMMITTEE_CHANGE, FLOW_OUTCOME
 from keeper.contracts.records.bonds import BOND_TOPIC, PEER_TOPIC
 from keeper.contracts.records.committee import (
-    committee_of,
     last_valid_time,
-    registered_committee,
     registered_epoch,
-    rule_set_of,
 )
 from keeper.network.deploy.contracts import Delays
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.settings.rules import RULE_SET
-from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.rotation import (
     NO_EXPIRY,
@@ -37,7 +32,7 @@ from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
 from tests.support.contracts import EPOCH, ContractEnv, Reverted, hexed, make_seal, voted
-from tests.support.flow_net import BREAKER, FIRST, LAG, Net, rolled_back, small_env
+from tests.support.flow_net import FIRST, LAG, Net, rolled_back, small_env
 
 BONDS = b"\xb0" * 20
 NEWCOMER = bytes([200]) * 20
@@ -77,18 +72,6 @@ class RotationNet(Net):
 
     def next_committee(self) -> Committee:
         return self.rotation.next_committee(self.spec)
-
-    def announce(self, due: int) -> None:
-        """Announce rules on the hub, as `keeper network parameters announce` does."""
-        chains = list(self.spec.chains)
-        contracts = dict(chains[0].contracts) | {"Breaker": BREAKER}
-        chains[0] = replace(chains[0], contracts=tuple(sorted(contracts.items())))
-        self.spec = replace(self.spec, chains=tuple(chains))
-        data = encode(("uint64", "bytes"), (self.now, governance.announcement(rule_set, due)))
-        self.tables[0] = self.tables[0].apply(
-            [IndexedLog(BREAKER, (governance.PROPOSED_TOPIC,), data)]
-        )
-        self.settle_down()
 
     @property
     def now(self) -> int:
@@ -360,71 +343,7 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(absent, barred) 
     assert b"".join(absent_keepers).decode() == barred
 
 
-def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
-    network: RotationNet,
-) -> None:
-    network.announce(RULE_SET, due=network.now)
-    notice = governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
-    news = governance.decode(network.snapshot.state.rules[governance.STATE_KEY])
-    assert (news.rule_set, news.adopted, news.why) == (RULE_SET, b"", "")
-    assert notice - 10 < news.due - network.now <= notice, "no earlier than operators can follow"
-    network.releases = dict.fromkeys(network.members, RULE_SET)
-    network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
-    network.settle_down()
-    assert network.rotation.selected == (), "not before its date"
-    network.tick += 2 * notice
-    network.settle_down(1)
-    network.tick += ROTATION.settle_ticks
-    network.settle_down(1)
-    assert [member.address for member in network.rotation.selected] == list(network.members)
-    assert rule_set_of(network.spec, network.next_committee()) == RULE_SET
-    network.hand_over()
-    tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
-    epoch = registered_epoch(network.spec, tables, EPOCH + 1)
-    assert epoch is not None
-    assert (
-        registered_committee(network.spec, epoch, network.rotation.selected)
-        == network.next_committee()
-    )
-    old = committee_of(network.spec, EPOCH + 1, network.rotation.selected, 1)
-    assert old.config != epoch.config, "who votes by other rules votes for another committee"
-    network.epoch, network.named = EPOCH + 1, None
-    network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
-    network.settle_down()
-    assert network.rotation.selected == (), "they are in force now"
 
 
-def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
-    network: RotationNet,
-) -> None:
-    network.announce(RULE_SET, due=network.now)
-    network.tick += 2 * governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
-    old, *others = network.members
-    network.releases = dict.fromkeys(others, RULE_SET)
-    network.settle_down()
-    network.tick += ROTATION.settle_ticks
-    network.settle_down()
-    assert network.rotation.selected == (), "three are no committee of four: the rules stay"
-    network.bonds(bond(NEWCOMER))
-    network.settle_down()
-    network.tick += ROTATION.settle_ticks
-    network.settle_down(1)
-    assert [member.address for member in network.rotation.selected] == sorted((*others, NEWCOMER))
-    assert rule_set_of(network.spec, network.next_committee()) == RULE_SET
-    network.releases[old] = RULE_SET  # it was upgraded in time
-    network.tick += ROTATION.ceremony_ticks
-    network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
-    network.settle_down()
-    network.tick += ROTATION.settle_ticks
-    network.settle_down(1)
-    assert [member.address for member in network.rotation.selected] == list(network.members)
 
 
-def test_a_rule_set_that_skips_a_version_never_activates(network: RotationNet) -> None:
-    network.announce(3, due=network.now)
-    network.tick += 2 * governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
-    network.releases = dict.fromkeys(network.members, 3)
-    network.settle_down()
-    network.tick += ROTATION.settle_ticks
-    network.settle_down()
-    assert network.rotation.selected == ()

@@ -30,7 +30,7 @@ class Net(Economy):
 
     def __init__(self, **options):
         self.noted = DecidedFlows()
-        super().__init__(rule_set, **options)
+        super().__init__(**options)
         self.lend(LARGE, "lender", POOL)
         self.settle()
 
@@ -98,7 +98,7 @@ funded = played_once(Net)
 @pytest.mark.parametrize(("notional", "paused"), [(4_000_000, False), (10_000, True)])
 def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(notional, paused):
     outcome = ABORT
-    net = funded(rule_set)
+    net = funded()
     net.prepare(owner=notional)
     flow = net.opening("owner", notional)
     if paused:
@@ -112,7 +112,7 @@ def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(n
 
 def test_openings_share_the_pools_limit_and_a_small_one_does_not_wait():
     net, sizes = (
-        funded(4),
+        funded(),
         {"ann": 1_000_000, "bob": 1_000_000, "short": -1_000_000, "small": 50_000},
     )
     net.prepare(**sizes)
@@ -129,7 +129,7 @@ def test_openings_share_the_pools_limit_and_a_small_one_does_not_wait():
 
 @pytest.mark.parametrize("periods", [1, 2])
 def test_an_order_that_keepers_do_not_see_yet_cannot_take_the_same_room(periods):
-    net = funded(4)
+    net = funded()
     net.prepare(owner=1_700_000, other=1_700_000)
     net.opening("owner", 1_700_000)
     net.wait(periods)
@@ -140,7 +140,7 @@ def test_an_order_that_keepers_do_not_see_yet_cannot_take_the_same_room(periods)
 
 
 def test_the_margin_of_a_locked_opening_cannot_be_withdrawn():
-    net = funded(rule_set)
+    net = funded()
     net.prepare(owner=200_000)
     net.open(LARGE, "owner", 100_000)
     net.let_pass(5)
@@ -157,7 +157,7 @@ def test_flows_that_close_one_position_count_once_against_the_limit():
             parameters, liquidation=replace(parameters.liquidation, window_value=200_000 * USD)
         )
 
-    net = funded(rule_set, govern=govern)
+    net = funded(govern=govern)
     net.enter((LARGE, "owner", 100_000), (LARGE, "other", 100_000))
     people = ["owner"] * 4 + ["other"]
     flows = [net.lock((who, net.trade_leg(LARGE, who, 50 * E8, opens=False))) for who in people]
@@ -169,7 +169,7 @@ def test_flows_that_close_one_position_count_once_against_the_limit():
     ("event", "refund"), [("pause", 100), ("liquidation", 100), ("own close", 0)]
 )
 def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(event, refund):
-    net = funded(rule_set, final_s=FAST_S)
+    net = funded(final_s=FAST_S)
     net.enter((LARGE, "owner", 100_000))
     trade = replace(
         net.trade_leg(LARGE, "owner", 50 * E8, opens=event == "pause"), deposit=100 * USD
@@ -191,7 +191,7 @@ def test_a_payer_that_the_venue_keeps_from_locking_keeps_its_deposit(event, refu
 
 
 def test_members_pay_out_only_what_is_worth_the_gas_and_call_no_foreign_contract():
-    net = funded(3)
+    net = funded()
     legs = [
         net.payment("payer", 500, deposit=20 * USD),
         net.payment("payer", 0.001),
@@ -207,7 +207,7 @@ def test_members_pay_out_only_what_is_worth_the_gas_and_call_no_foreign_contract
 
 
 async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojump_clock):
-    net = funded(3)
+    net = funded()
     net.prepare(owner=100_000)
     logs = net.escrow(("owner", net.trade_leg(LARGE, "owner", 50 * E8), "prepare"))
     net.wait(3)
@@ -237,7 +237,7 @@ async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojum
 
 
 def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
-    net = funded(3)
+    net = funded()
     net.prepare(owner=POOL)
     net.let_pass(net.read(LARGE, "credit", net.id("owner"))[2] - net.now - 129)
     for _ in range(7):
@@ -249,7 +249,7 @@ def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
 
 
 def test_members_record_the_funding_of_a_market_without_trades():
-    net = funded(3, final_s=FAST_S)
+    net = funded(final_s=FAST_S)
     net.enter((LARGE, "owner", POOL))
     net.wait()
     equity = net.margin("owner").equity

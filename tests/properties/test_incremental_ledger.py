@@ -1,6 +1,5 @@
 """The incrementally kept ledger gives the same bytes and decisions as one computed from scratch."""
 
-from hashlib import blake2b
 from random import Random
 
 import msgspec
@@ -8,7 +7,6 @@ import pytest
 
 from keeper.common import rows
 from keeper.common.chunks import split
-from keeper.common.hashing import keccak
 from keeper.contracts.records import ledger as ledger_module
 from keeper.contracts.records import perps
 from keeper.contracts.records.large_results import large_results
@@ -84,7 +82,7 @@ def restarted(snapshot):
 
 
 def test_views_equal_those_of_a_restarted_keeper_that_reads_everything(monkeypatch):
-    random, env, history = Random(rule_set), ClearingEnv(), []
+    random, env, history = Random(4), ClearingEnv(), []
     for chain in (A, B):
         env.deposit(pool_account(NETWORK, chain), A, 1_000 * USD)
         env.chains[chain].set_position(trader(0), ETH, 0, 0)  # the venue has a market
@@ -112,13 +110,11 @@ def test_views_equal_those_of_a_restarted_keeper_that_reads_everything(monkeypat
         assert again(restarted(parent), child, observed)[0] == child
 
 
-def test_a_peers_state_is_checked_against_the_hash_of_its_rule_set():
+def test_a_peers_state_is_checked_against_its_hash():
     env = ClearingEnv()
     snapshot, keeper = env.view(), SnapshotApplication(env.setting, env)
     raw = snapshot.state.encode()
-    newer = {3: blake2b(raw, digest_size=32).digest(), 4: split(raw).id}
-    expected = newer.get(rule_set, keccak(raw))
-    assert snapshot.header.book_hash == expected
+    assert snapshot.header.book_hash == split(raw).id
     block = MissingState(snapshot.header, snapshot.decisions)
     assert keeper.restore_missing(block, env.view().state.encode() + b"\0") is None
     assert keeper.restore_missing(block, raw).state.hash() == snapshot.header.book_hash

@@ -35,26 +35,16 @@ def pass_shortfall(net: Economy) -> None:
     net.settle()
 
 
-@played_once
-def oversized_hedge(small: int, notional: int, final_s: int) -> Economy:
-    """Return an owner without net exposure at the large pool, and with a long at its own pool.
-
-    Rule set 3 lets a flow open that long beyond the pool's limit.
-    """
-    net = funded(small, final_s)
+def hedged(small: int, notional: int) -> Economy:
+    """Return an owner without net exposure at the large pool, and with a long at its own pool."""
+    net = funded(small, SLOW_S)
     for at, who in ((SMALL, "hedge"), (LARGE, "hedge"), (LARGE, "winner")):
         net.put(who, net.ratio * notional)
         net.credit(at, who, notional)
     net.wait(2)
     net.open(LARGE, "hedge", -notional)
     net.open(LARGE, "winner", notional)
-    if notional < 1.8 * small:
-        net.open(SMALL, "hedge", notional)
-    else:
-        leg = net.trade_leg(SMALL, "hedge", net.units(notional))
-        flow = net.lock(("hedge", leg))
-        net.wait(2)
-        net.pay(flow, "hedge", leg)
+    net.open(SMALL, "hedge", notional)
     net.settle()
     assert net.position(SMALL, "hedge") == -net.position(LARGE, "hedge") > 0
     net.withdraw_most("hedge", halvings=4)
@@ -73,19 +63,9 @@ def wind_up(net: Economy) -> tuple[float, float]:
     return net.cash_out("first"), net.cash_out("last")
 
 
-@pytest.mark.parametrize(
-    ("small", "notional", "final_s", "price"),
-    [
-        (200, 1_000_000, SLOW_S, 3_200),
-        (200, 400_000, SLOW_S, 3_200),
-        (200, 1_000_000, FAST_S, 2_600),
-        (280_000, 500_000, SLOW_S, 4_400),
-        (200, 1_000_000, SLOW_S, 1_800),
-    ],
-)
-def test_a_hedge_at_the_owners_small_pool_leaves_no_bad_debt(small, notional, final_s, price):
-    net = oversized_hedge(small, notional, final_s)
-    net.adopt(4)
+def test_a_hedge_at_the_owners_small_pool_leaves_no_bad_debt():
+    small, price = 280_000, 4_400
+    net = hedged(small, 500_000)
     net.wait(2)
     assert not liquidations(net)
     while net.price != price:
@@ -103,62 +83,14 @@ def test_a_hedge_at_the_owners_small_pool_leaves_no_bad_debt(small, notional, fi
         assert cover(net, at).value / USD == pytest.approx(net.pool(at), abs=5)
 
 
-def test_under_rule_set_3_the_last_lender_of_the_other_pool_pays():
-    net = oversized_hedge(200, 1_000_000, FAST_S)
-    net.move_to(2_600)
-    first, last = wind_up(net)
-    assert (net.awards, first > 0, last < -150_000) == ([], True, True)
 
 
-def test_a_claim_that_rule_set_3_took_over_costs_both_lenders_the_same():
-    net = oversized_hedge(200, 1_000_000, FAST_S)
-    net.move_to(2_600)
-    for at in (SMALL, LARGE):
-        net.close(at, "hedge")
-    net.settle()
-    net.adopt(4)
-    net.wait()
-    assert cover(net, LARGE).value < 850_000 * USD
-    first, last = wind_up(net)
-    assert last == pytest.approx(first, abs=1)
 
 
-def test_an_unpayable_claim_delays_a_liquidation_only_for_the_notice():
-    net = oversized_hedge(200, 1_000_000, FAST_S)
-    net.move_to(2_100)
-    net.close(SMALL, "hedge")
-    net.wait(2)
-    assert net.margin("hedge").healthy
-    net.adopt(4)
-    net.wait(2)
-    assert (net.margin("hedge").healthy, net.awards) == (False, [])
-    net.let_pass(NOTICE_S)
-    net.wait(2)
-    assert liquidations(net)
-    assert net.margin("hedge").healthy
 
 
-def test_a_debtors_unpayable_claim_is_not_taken_over_and_insurance_pays():
-    net = oversized_hedge(200, 1_000_000, FAST_S)
-    net.move_to(2_300)
-    owed = 150_000 - net.tokens(net.id("hedge"))
-    for at in (SMALL, LARGE):
-        net.close(at, "hedge")
-    net.adopt(4)
-    first, last = wind_up(net)
-    assert 0 < first == pytest.approx(last, abs=1)
-    assert 100_000 - net.tokens(net.insurance) == pytest.approx(owed, abs=1_000)
 
 
-def test_the_short_is_closed_in_time_although_nobody_can_close_the_long():
-    net = oversized_hedge(200, 1_000_000, FAST_S)
-    net.must(SMALL, "Breaker", "pause", bytes(32), sender="deployer")
-    net.wait()
-    net.adopt(4)
-    net.move_to(2_600)
-    assert (net.position(SMALL, "hedge") > 0, net.position(LARGE, "hedge")) == (True, 0)
-    assert net.tokens(net.id("hedge")) > 0
-    assert net.tokens(net.insurance) >= 100_000
 
 
 @pytest.mark.parametrize(("side", "final_s"), [(1, FAST_S), (1, SLOW_S), (-1, FAST_S)])

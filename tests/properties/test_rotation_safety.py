@@ -51,7 +51,6 @@ def context(
         bonded: The bonds of members and of other keepers.
         peer_owners: Maps a keeper to the keeper whose peer id it registered.
         seats: The maximum committee size.
-        rule_set: The active rule set.
     """
     logs = []
     for keeper, (amount, status) in bonded.items():
@@ -138,8 +137,7 @@ def test_members_that_leave_together_are_replaced_over_several_epochs(
         return tuple(member.address for member in next_members(view, frozenset()))
 
     old = everyone[:size]
-    assert not selection(old, 2)
-    while seats := selection(old, 3):
+    while seats := selection(old):
         assert len({*seats} & {*old}) >= quorum(len(old))
         assert not ({*old} - {*seats}).isdisjoint(everyone[:leaving])
         assert len({*seats} - {*old}) <= faults(len(seats))

@@ -1,4 +1,4 @@
-"""Bitcoin payments under both rule sets: change, deposit depth, fee reserves and fee increases."""
+"""Bitcoin payments: change, deposit depth, fee reserves and fee increases."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -22,8 +22,7 @@ ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 
 
 def opened(deposit=200 * COIN):
-    env = clearing.opened(deposit)
-    return env
+    return clearing.opened(deposit)
 
 
 def mined(env, payments):
@@ -55,7 +54,7 @@ def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full():
     env.block(*mined(env, env.view()))
     still.block()
     assert env.balance(0) // COIN == 56
-    for _ in range(650 * (False)):
+    for _ in range(650):
         assert abs(still.balance(0) - 100_000 - env.balance(0)) < 30_000
         env.block()
         still.block()
@@ -213,7 +212,8 @@ def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account():
     env.decide(b"\1" * 32, "Transfer", 0, COIN // 2, b"\2" * 32)
     for _ in range(3):
         env.block(*mined(env, [one for one in env.view() if one.coins[0].committee != KEYS[0]]))
-    assert bool(env.decisions) == bool(env.view()) == (False)
+    assert not env.decisions
+    assert not env.view()
 
 
 def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():

@@ -214,14 +214,9 @@ def rotate_during_payments(run):
             run.let_pass(HOUR // 2)
 
 
-@pytest.mark.parametrize(
-    ("attack", "invariant"),
-    [(buy_seats, "seats"), (dust_a_debtor, "debt"), (rotate_during_payments, "ownership")],
-)
-def test_an_attack_violates_its_invariant_under_rule_set_1_only(attack, invariant) -> None:
-    attack(Campaign(1, attacks=["coins"]))
-    with pytest.raises(Violation, match=f"^{invariant}"):
-        attack(Campaign(1, attacks=["coins"]))
+@pytest.mark.parametrize("attack", [buy_seats, dust_a_debtor, rotate_during_payments])
+def test_an_attack_violates_no_invariant(attack) -> None:
+    attack(Campaign(1, attacks=["coins"]))  # a violation raises
 
 
 def test_control_a_vault_that_releases_too_much_is_found() -> None:

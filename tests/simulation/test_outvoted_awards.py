@@ -17,8 +17,6 @@ def liquidated(*, is_frozen):
     return net
 
 
-def test_the_owner_gains_under_rule_set_5():
-    assert owner_gain(hedged(NOTIONAL), -0.1, is_frozen=True) > 10_000
 
 
 @pytest.mark.parametrize(

@@ -35,10 +35,7 @@ def assert_is_safe(outcome):
     ],
     ids=["lent dollars back a credit", "forged dollars are lent", "moved dollars are lent again"],
 )
-def test_rule_set_6_ends_a_fault_of_lending(world, case):
-    before = check(WORLDS[world], [case])
-    assert before.violations == {case: pytest.approx(8_000, abs=25)}
-    assert before.insurance_usd > 7_000
+def test_a_loan_commits_no_dollar_twice(world, case):
     after = check(WORLDS[world], [case])
     assert_is_safe(after)
     assert after.served == {case[0].action: 1}
@@ -47,7 +44,6 @@ def test_rule_set_6_ends_a_fault_of_lending(world, case):
 def test_an_exit_on_the_venues_chain_does_not_hide_a_loss_from_a_withdrawal():
     world = WORLDS["venue-exit"]
     cases = [(Move("stop A", view), Move("withdraw during exit A", view + 1)) for view in (0, 1)]
-    assert check(world, cases).insurance_usd > 7_000
     outcome = check(world, cases)
     assert_is_safe(outcome)
     assert outcome.served == {"stop A": 2}

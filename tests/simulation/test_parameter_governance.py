@@ -179,8 +179,7 @@ def test_parameter_changes_are_deterministic() -> None:
 
 
 @pytest.mark.parametrize(("dollars", "why"), [(20, ""), (101, "a step from 0")])
-def test_an_optional_parameter_is_set_only_under_rule_set_2(dollars, why) -> None:
-    """Releases without rule set 2 cannot decode it, and all members must refuse it alike."""
+def test_an_optional_parameter_is_set_within_its_first_step(dollars, why) -> None:
     first, second = MARGIN.chains
     wanted = changed(chains=(replace(first, transfer_minimum=dollars * USD), second))
     net = ClearingEnv(parameters=BASE)
@@ -191,12 +190,12 @@ def test_an_optional_parameter_is_set_only_under_rule_set_2(dollars, why) -> Non
     assert in_force(net) == (BASE if why else wanted)
 
 
-def test_the_delay_can_be_shortened_only_before_rule_set_3() -> None:
+def test_the_delay_cannot_be_shortened() -> None:
     wanted = replace(BASE, breakers=replace(BASE.breakers, step_delay_s=DELAY - 1))
     net = ClearingEnv(parameters=BASE)
     propose(net, wanted.encode())
     wait(net, DELAY)
-    assert in_force(net) == (BASE)
+    assert in_force(net) == BASE
 
 
 def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
@@ -206,13 +205,13 @@ def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
     assert parse(written).encode() == BASE.encode()
 
 
-def test_the_rates_of_the_queues_can_change_only_from_rule_set_4_on() -> None:
+def test_the_rates_of_the_queues_can_change() -> None:
     wanted = replace(BASE, clearing=replace(BASE.clearing, credits_per_hour=23_000))
     net = ClearingEnv(parameters=BASE)
     propose(net, wanted.encode())
     wait(net, DELAY)
-    assert in_force(net) == (BASE)
-    assert state(net).why == ("parameters do not decode")
+    assert in_force(net) == wanted
+    assert state(net).why == ""
 
 
 def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
@@ -222,9 +221,9 @@ def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
     assert "a step from 72000 to 1" in state(net).why
 
 
-def test_governance_can_list_the_admitted_keepers_only_from_rule_set_4_on() -> None:
+def test_governance_can_list_the_admitted_keepers() -> None:
     net = ClearingEnv(parameters=BASE)
     wanted = replace(BASE, rotation=replace(BASE.rotation, admitted=net.addresses))
     propose(net, wanted.encode())
     wait(net, DELAY)
-    assert in_force(net) == (BASE)
+    assert in_force(net) == wanted

@@ -103,16 +103,12 @@ def test_four_credits_of_an_account_are_in_flight_and_each_is_decided_once():
     assert net.read(LARGE, "credit", net.id(ANN))[:2] == (104 * USD, 5)
 
 
-@pytest.mark.parametrize("older", ["rules", "contracts"])
-def test_credit_waits_for_finality_on_an_older_network(older):
+def test_credit_waits_for_finality_on_older_contracts():
     net = with_collateral()
     net.request(LARGE, ANN, 1_000)
     report = net.report(0)
-    if older == "rules":
-        net.adopt(4)
-    else:
-        chains = tuple(replace(spec, version=4) for spec in net.network.chains)
-        net.setting = replace(net.setting, network=replace(net.network, chains=chains))
+    chains = tuple(replace(spec, version=4) for spec in net.network.chains)
+    net.setting = replace(net.setting, network=replace(net.network, chains=chains))
     assert report
     assert not net.report(0)
     net.members = dict.fromkeys(range(4), lambda: report)

@@ -109,14 +109,6 @@ def test_a_leader_that_omits_a_price_gets_no_deposit_refunded():
     assert shares(net, "newcomer")
 
 
-def test_a_lender_who_waits_under_rule_set_6_gets_the_token_after_the_change():
-    net = with_stale_token()
-    net.leave(LARGE, "leaver")
-    net.wait(2)
-    assert shares(net, "leaver")
-    net.adopt(7)
-    net.wait(4)
-    assert coins(net, "leaver") == pytest.approx(POOL_COINS / 2, rel=1e-6)
 
 
 def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():

@@ -38,8 +38,7 @@ def venues_with_tasks(net):
     return sorted({task.target.chain - 1 for task in net.auctions.tasks})
 
 
-def test_one_feed_liquidates_healthy_accounts_under_rule_set_4_only():
-    assert FeedRun(2).play()
+def test_one_feed_liquidates_no_healthy_account():
     runs = [FeedRun(seed) for seed in range(6)]
     assert not any(run.play() for run in runs)
     assert any(run.liquidated for run in runs)

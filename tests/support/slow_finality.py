@@ -156,7 +156,7 @@ class SlowNetwork(model.ClearingEnv):
         self, count: int, at_risk: int, chain: ChainId = B, first: int = 0, scale: int = 1
     ) -> set[bytes]:
         """Open accounts of $2,000 to $20,000, and return those that `fall` makes unhealthy."""
-        engine = Engine(Marks(self.prices, {}, self.parameters.margin, {A: 0, B: 0}, True))
+        engine = Engine(Marks(self.prices, {}, self.parameters.margin, {A: 0, B: 0}))
         coin = Leg(chain, model.address(chain, "Perps"), ETH, LegKind.PERP, UNIT)
         maintenance = engine.margin(engine.rows([coin])).requirement / self.value(ETH, UNIT)
         accounts = [model.trader(first + number) for number in range(count)]

@@ -98,10 +98,16 @@ def test_a_class_name_has_one_meaning() -> None:
     assert {name: count for name, count in names.items() if count > 1} == SHARED_CLASS_NAMES
 
 
-def test_only_the_settings_compare_a_rule_set_or_a_contract_version_with_a_number() -> None:
-    bare = r"rule_set(_of\(.*\))? [<>=!]=? \d|generation [<>=!]=? |(spec|\))\.version [<>]=? \d"
+def test_only_the_settings_compare_a_contract_version_with_a_number() -> None:
+    bare = r"generation [<>=!]=? |(spec|\))\.version [<>]=? \d"
     comparing = {module for module, text in _sources().items() if re.search(bare, text)}
     assert comparing == {"keeper.settings.network"}
+
+
+def test_only_readers_of_stored_data_compare_a_rule_set_with_a_number() -> None:
+    bare = r"rule_set [<>=!]=? \d"
+    comparing = {module for module, text in _sources().items() if re.search(bare, text)}
+    assert comparing == {"keeper.chain.bitcoin.payments", "keeper.snapshot.competition.false_heads"}
 
 
 def test_no_module_loops_over_the_accounts_of_a_snapshot() -> None:

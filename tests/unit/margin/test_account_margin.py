@@ -192,7 +192,7 @@ def test_collateral_has_no_notional_and_a_stablecoin_no_exposure(leg, gross, dir
 
 
 def test_collateral_on_a_halted_chain_keeps_positions_open_but_backs_no_credit():
-    engine = Engine(Marks(PRICES, {}, MARGIN, {A: 100_000}, fixed_latency=True))
+    engine = Engine(Marks(PRICES, {}, MARGIN, {A: 100_000}))
     legs = [collateral(10**18, WETH)]
     assert engine.margin(engine.rows(legs)).equity == 1_900 * USD
     assert engine.live.margin(engine.live.rows(legs)).equity == 0

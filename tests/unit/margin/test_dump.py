@@ -25,9 +25,8 @@ def file_of(valued_at):
 
 def test_a_file_without_the_later_fields_has_the_first_rules():
     raw = file_of(Marks({}, {}, MARGIN, {}))
-    assert len(msgpack.unpackb(raw)) == 8
-    tick = dump.load(raw)
-    assert (tick.marks.fixed_latency, tick.ignores_cascade_multiplier) == (False, False)
+    tick = dump.load(msgpack.packb(msgpack.unpackb(raw)[:8]))
+    assert (tick.marks.counts_ages, tick.ignores_cascade_multiplier) == (True, False)
 
 
 def test_payable_shares_from_nothing_to_all_are_kept():

@@ -39,7 +39,7 @@ def test_a_negative_age_is_refused():
 def test_a_fixed_latency_ignores_the_age_except_for_new_credit(age_s, live):
     chain = replace(MARGIN.chains[0], finality_s=20)  # the delays fill the first bucket exactly
     parameters = replace(DEVNET.margin, chains=(chain,))
-    fixed = Marks(PRICES, {}, parameters, {A: age_s}, fixed_latency=True)
+    fixed = Marks(PRICES, {}, parameters, {A: age_s})
     assert fixed.rate(position(1)).latency == 32_000
     assert fixed.live().rate(position(1)).latency == live
 

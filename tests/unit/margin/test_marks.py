@@ -9,7 +9,7 @@ from tests.support.round_margins import DEVNET, ETH, PRICES, VENUE, WETH, A
 
 def rate_of(kind, market, age_s=0):
     """Return the rate of a key as a tick file holds it, with a plain number for its kind."""
-    marks = Marks(PRICES, {(A, VENUE, market): 7}, DEVNET.margin, {A: age_s})
+    marks = Marks(PRICES, {(A, VENUE, market): 7}, DEVNET.margin, {A: age_s}, counts_ages=True)
     return marks.rate_of((int(kind), A, VENUE, market))
 
 

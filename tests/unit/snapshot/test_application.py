@@ -5,7 +5,6 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from keeper.chain.index.observation import ObservationBody
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.snapshot.application import SnapshotApplication
@@ -217,7 +216,7 @@ def test_garbage_is_malformed(payload: bytes) -> None:
 def test_a_reveal_reported_by_enough_must_be_attached() -> None:
     tables = env()
     reveal = b"a bid"
-    reported = ObservationBody(1, (tables.head(3),), body(1, []).prices, (), (keccak(reveal),))
+    reported = replace(body(1, [tables.head(3)]), reveals=(keccak(reveal),))
     candidate = candidate_of(*(signed(member, reported) for member in range(3)))
     leader = application(tables, (EchoRule(),))
     assert leader.propose(candidate) is None

@@ -4,6 +4,7 @@ import pytest
 
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT, queue_size
+from keeper.settings.rules import MAX_OUTSTANDING
 from keeper.snapshot.bounds import MAX_EVALUATED, full_queues
 from keeper.snapshot.competition.task import MAX_TASKS
 from tests.support.clearing_model import USD, A, B, fields, trader
@@ -12,7 +13,7 @@ from tests.unit.snapshot.competition.test_bounds import CHAINS, WIDEST
 
 
 def test_the_limits_of_all_rules_fit_in_the_agreed_state() -> None:
-    assert sum(MAX_IN_FLIGHT.values()) <= RULES[3].max_outstanding
+    assert sum(MAX_IN_FLIGHT.values()) <= MAX_OUTSTANDING
     assert {kind for kind, _, _ in WIDEST.values()} <= set(MAX_IN_FLIGHT)
 
 
@@ -24,7 +25,7 @@ def test_at_any_rate_all_queues_can_be_full_at_once(count):
         for kind in MAX_IN_FLIGHT
         for row in parameters.margin.chains[kind in ("Award", "Attestation") :]  # not on the hub
     ]
-    assert sum(sizes) <= RULES[4].max_outstanding
+    assert sum(sizes) <= MAX_OUTSTANDING
 
 
 def test_a_queue_holds_its_rate_for_as_long_as_margins_assume_finality_to_take():
@@ -36,12 +37,12 @@ def test_a_queue_holds_its_rate_for_as_long_as_margins_assume_finality_to_take()
 
 @pytest.fixture
 def small_queues(monkeypatch):
-    """Return a function that makes a network whose queues have a few places."""
+    """Return a network whose queues have a few places."""
     for kind in ("Award", "Release", "Transfer"):
         monkeypatch.setitem(MAX_IN_FLIGHT, kind, 8)
     monkeypatch.setitem(MAX_IN_FLIGHT, "Credit", 72)
     parameters = with_rates(main_parameters(30), 0)
-    return lambda rule_set: SlowNetwork(30, parameters=parameters)
+    return SlowNetwork(30, parameters=parameters)
 
 
 def _cause(network, kind, chain, numbers):
@@ -61,7 +62,7 @@ def _cause(network, kind, chain, numbers):
 
 @pytest.mark.parametrize("kind", ["Award", "Credit", "Release", "Transfer"])
 def test_a_halted_chain_delays_no_decision_of_another(small_queues, kind):
-    network = small_queues(rule_set)
+    network = small_queues
     _cause(network, kind, A, range(300))
     network.settle_in()
     network.slow_chains[A].is_halted = True
@@ -103,17 +104,6 @@ def test_large_requests_that_are_always_refused_do_not_starve_a_small_one():
     }
 
 
-def test_a_running_network_gets_its_queues_with_rule_set_4_and_no_proposal():
-    network = SlowNetwork(120)
-    unhealthy = network.open_longs(400, 400)
-    network.settle_in()
-    network.fall()
-    for _ in range(15):
-        network.step()
-    assert (len(network.liquidated), network.snapshot.state.rule_set) == (256, 3)
-    for _ in range(15):
-        network.step()
-    assert (network.liquidated.keys(), network.snapshot.state.rule_set) == (unhealthy, 4)
 
 
 def test_large_tasks_without_bids_on_one_chain_leave_places_for_another():

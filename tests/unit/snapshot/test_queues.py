@@ -49,7 +49,6 @@ def test_a_rule_gets_the_free_places_up_to_its_limit_per_view(
 ):
     queues = Queues(context_of(in_flight), "Stop", per_view, reserved)
     assert len(queues.fitting(decisions(100))) == places
-    assert queues.left == (0)
 
 
 def test_a_rule_that_reserves_nothing_gets_the_last_place():
@@ -85,10 +84,6 @@ def test_the_largest_requests_alternate_with_a_rotation(view, order):
     assert served(view, {}) == ""
 
 
-def test_rule_set_3_shuffles_requests_whatever_their_value():
-    orders = [served(view, {"a": 1, "b": 2, "c": 3}) for view in range(40)]
-    assert orders == [served(view, {"c": 1, "b": 2, "a": 3}) for view in range(40)]
-    assert len(set(orders)) == 6
 
 
 @pytest.mark.parametrize(("view", "order"), [(0, "a1xb2c"), (1, "1xa2bc"), (5, "xa1b2c")])

@@ -12,7 +12,7 @@ from keeper.snapshot.state import SnapshotState, decode_state
 from tests.support import margin_books as support
 
 
-def defined(before, legs, drops_empty):
+def defined(before, legs):
     """Return the next registry, by a pass over all accounts."""
     after = dict(before)
     for account in sorted(legs.keys() | before.keys()):
@@ -21,19 +21,18 @@ def defined(before, legs, drops_empty):
         after[account] = RegisteredAccount(
             old.index, old.sequence + (digest != old.legs_hash), digest
         )
-    if drops_empty:
-        after = {account: entry for account, entry in after.items() if account in legs}
-        free = sorted(set(range(len(after))) - {entry.index for entry in after.values()})
-        last = sorted(account for account, entry in after.items() if entry.index >= len(after))
-        for account, index in zip(last, free, strict=True):
-            after[account] = RegisteredAccount(
-                index, after[account].sequence, after[account].legs_hash
-            )
+    after = {account: entry for account, entry in after.items() if account in legs}
+    free = sorted(set(range(len(after))) - {entry.index for entry in after.values()})
+    last = sorted(account for account, entry in after.items() if entry.index >= len(after))
+    for account, index in zip(last, free, strict=True):
+        after[account] = RegisteredAccount(
+            index, after[account].sequence, after[account].legs_hash
+        )
     return dict(sorted(after.items()))
 
 
-@pytest.mark.parametrize(("accounts", "drops_from"), [(5, 0), (40, 20), (300, 0), (40, 99)])
-def test_the_updated_registry_and_tree_equal_the_defined_ones(accounts, drops_from):
+@pytest.mark.parametrize("accounts", [5, 40, 300])
+def test_the_updated_registry_and_tree_equal_the_defined_ones(accounts):
     draw, names = random.Random(6), [keccak(b"%d" % number) for number in range(accounts)]
     legs, registry, tree = {}, Registry(), None
     for turn in range(60):
@@ -44,7 +43,7 @@ def test_the_updated_registry_and_tree_equal_the_defined_ones(accounts, drops_fr
             registry, tree, changed = Registry.decode(registry.encode()), None, None
         before, parent = dict(registry), tree
         registry, tree = register(registry, tree, legs, changed)
-        expected = defined(before, legs, turn >= drops_from)
+        expected = defined(before, legs)
         assert list(registry.items()) == list(expected.items())
         assert tree.tree.root == build_tree(expected).tree.root
         rows = [[name, at.index, at.sequence, at.legs_hash] for name, at in expected.items()]

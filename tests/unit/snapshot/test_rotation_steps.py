@@ -13,7 +13,6 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot import rotation
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.forgery import Forgery, SealEffect
-from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.rotation import CommitteeRule, Rotation, next_members
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.identity import PREFIX
@@ -122,8 +121,8 @@ def test_the_larger_of_two_leaving_members_stays_for_the_quorum(barred, expected
 )
 def test_a_ceremony_is_set_20_ticks_ahead_once_the_epoch_has_had_60(changes, begins):
     state, _ = derive(replace(IDLE, **changes), *posted({21: STAKE}))
-    expected = (seated(*OLD, 21), rule_set) if begins else ((), 1)
-    assert (state.begins, state.selected, state.rule_set) == (begins, *expected)
+    expected = seated(*OLD, 21) if begins else ()
+    assert (state.begins, state.selected) == (begins, expected)
 
 
 @pytest.mark.parametrize(
@@ -134,18 +133,6 @@ def test_the_seat_price_follows_the_bonds_only_while_a_quorum_has_them(leaving, 
     assert state.price_floor == floor
 
 
-@pytest.mark.parametrize(
-    ("late_ms", "releases"), [(0, [4, 5, 4]), (1, [4, 5, 4]), (0, [4, 4, 4, 4])]
-)
-def test_the_next_rule_set_begins_at_its_date_if_the_members_have_it(late_ms, releases):
-    state, _ = derive(
-        replace(IDLE, ready=(keeper(14),)),
-        *posted({}),
-        now_ms=NOW * 1000 + late_ms,
-        governance_state=GovernanceState(rule_set=4, due=NOW).encode(),
-        observed=observed("rule_set", releases),
-    )
-    assert (state.ready, state.rule_set) == (tuple(map(keeper, OLD)), rule_set)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,6 @@ def test_an_outsider_takes_free_seats_and_then_the_cheapest(bonds, seats, cost):
 
 
 def test_the_cost_is_described_in_whole_tokens():
-    assert describe_takeover(4, 9, 10**18 // 8, 5).startswith(
+    assert describe_takeover(4, 9, 10**18 // 8).startswith(
         "0.25 in bonds if each founder posts the minimum of 0.125, and 12.5 if each posts 12.5 "
     )

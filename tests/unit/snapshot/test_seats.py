@@ -43,19 +43,17 @@ def test_a_third_of_the_seats_costs_at_least_a_quarter_of_the_members_bonds(memb
     assert takeover_cost([10_000] * members, 31, 1) >= 10_000 * members // 4
 
 
-def test_takeover_cost_by_rule_set_and_free_seats():
-    assert takeover_cost([10_000] * 4, 31, 1) == 2
+def test_takeover_cost_depends_on_free_seats():
     assert takeover_cost([10_000] * 4, 31, 1) == 10_000
     assert takeover_cost([10_000] * 4, 4, 1) == 20_002
 
 
 def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
-    text = describe_takeover(4, 31, 10**18, 2)
+    text = describe_takeover(4, 31, 10**18)
     assert text == (
         "2 in bonds if each founder posts the minimum of 1, and 100 if each posts 100"
-        " (in the hub's native token, under rule set 2)"
+        " (in the hub's native token)"
     )
-    assert "and 2 if each posts 100" in describe_takeover(4, 31, 10**18, 1)
 
 
 def test_the_cost_of_a_quorum():

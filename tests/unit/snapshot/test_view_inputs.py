@@ -2,7 +2,6 @@
 
 import struct
 from dataclasses import astuple, replace
-from hashlib import blake2b
 
 import pytest
 from eth_abi.exceptions import EncodingError
@@ -14,6 +13,7 @@ from keeper.contracts.records.committee import EPOCH_EXPIRES
 from keeper.contracts.records.events import GIVEN_TOPIC, LEAF_USED_TOPIC
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.cover import PoolCover
+from keeper.settings.rules import RULE_SET
 from keeper.snapshot import forgery, governance
 from keeper.snapshot.decisions import (
     MAX_NONCE,
@@ -147,7 +147,8 @@ def test_too_many_decisions_in_one_view_are_never_proposed():
         ScriptedViews().view(map(decision, range(MAX_DECISIONS + 1)))
 
 
-def test_rule_set_2_keeps_at_most_4096_decisions_in_flight():
+def test_the_decisions_in_flight_are_bounded(monkeypatch):
+    monkeypatch.setattr("keeper.snapshot.derive.MAX_OUTSTANDING", 4_096)
     views = ScriptedViews()
     state = replace(views.snapshot.state, outstanding=(decision(0),) * 4_095)
     views.snapshot = replace(views.snapshot, state=state)
@@ -157,7 +158,7 @@ def test_rule_set_2_keeps_at_most_4096_decisions_in_flight():
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
-def test_a_failure_of_the_machine_or_under_rule_set_1_stops_the_view(error):
+def test_a_failure_of_the_machine_stops_the_view(error):
     with pytest.raises(error):
         ScriptedViews().view(error())
 
@@ -188,15 +189,10 @@ def test_a_view_without_changes_evaluates_and_hashes_no_account_again():
     assert second.cache.accounts is first.cache.accounts
 
 
-def test_a_state_names_its_rule_set_and_has_that_sets_hash():
+def test_a_state_names_its_rule_set_and_is_hashed_in_chunks():
     state = ScriptedViews().view().state
     raw = state.encode()
-    hashes = {
-        "keccak": keccak(raw),
-        "blake2b": blake2b(raw, digest_size=32).digest(),
-        "chunks": state.chunks().id,
-    }
-    assert (state.rule_set, state.hash()) == (5, hashes["chunks"])
+    assert (state.rule_set, state.hash()) == (RULE_SET, state.chunks().id)
     assert [has_hash(raw, digest) for digest in (bytes(32), state.hash(), b"\xff" * 32)] == [
         False,
         True,

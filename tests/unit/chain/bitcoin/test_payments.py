@@ -105,20 +105,6 @@ def test_a_payment_that_cannot_afford_the_agreed_rate_rises_by_half_or_stays(nam
     assert paid(env.spends(payment)[0].transaction) == COIN - spare
 
 
-def test_a_payment_keeps_its_signed_transactions_when_rule_set_6_begins() -> None:
-    env = CoinEnv("litecoin")
-    env.block(env.pay((0, COIN)))
-    env.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
-    env.view()
-    env.rate = 40_000
-    packages = []
-    for rule_set in (5, 6):
-        for _ in range(8):
-            env.block()
-        (payment,) = env.view()
-        packages.append(env.spends(payment))
-    assert fee_rates(env.network, payment) == (5_000, 7_500, 40_000)
-    assert packages[1][:-1] == packages[0]
 
 
 def test_utxos_move_before_the_exit_timelock_expires() -> None:

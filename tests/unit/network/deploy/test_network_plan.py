@@ -261,10 +261,8 @@ def test_the_plan_prints_each_chains_capacity(tmp_path):
     plan = venue_plan(tmp_path)
     numbers = plan_parameters.parameters(plan, slow())
     rows = plan_capacity.describe(plan, slow(), numbers)
-    assert rows["capacity of chain 1"] == "41,450 withdrawals an hour under rule set 7"
+    assert rows["capacity of chain 1"] == "41,450 withdrawals an hour"
     assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
-    earlier = plan_capacity.per_hour(plan, slow()[POLYGON], numbers, POLYGON)
-    assert earlier == {"Award": 957, "Credit": 1_674, "Release": 1_914}
 
 
 def test_the_plan_prints_what_the_value_limit_allows_and_the_bonds_that_this_needs(tmp_path):

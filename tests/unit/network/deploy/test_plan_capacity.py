@@ -10,7 +10,6 @@ from keeper.network.deploy import network_plan, plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.deployment import plan_digest
 from keeper.network.verify import plan as checks
-from keeper.settings.rules import RULE_SET
 from tests.support.clearing_model import NETWORK
 from tests.support.slow_finality import planned_parameters
 
@@ -77,7 +76,6 @@ def test_every_accepted_rate_is_within_the_capacity(planned, members, tick_ms):
         asking = replace(plan, liquidations_per_s=rate)
         raised = plan_parameters.parameters(asking, timings)
         plan_capacity.validate_rate(asking, timings, raised)
-        rules = rules_of(RULE_SET)
         hourly = plan_capacity.per_hour(asking, timings[ARBITRUM], raised, ARBITRUM)
         assert hourly["Award"] >= 3_600 * rate
         assert rate * raised.clearing.netting_ticks * tick_ms <= 96_000

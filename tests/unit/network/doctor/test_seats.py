@@ -6,42 +6,25 @@ import pytest
 import trio
 
 from keeper.contracts.records.bonds import BondStatus
-from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.network.doctor.seats import seat_cost
 from keeper.node.doctor.finding import Grade
 from keeper.settings.parameters import Parameters
-from p2p.types import Member
 from tests.support.clearing_model import NETWORK, A, B
 from tests.support.contracts import ETHER, build_env, members
 
 
-@pytest.mark.parametrize(
-    ("first", "in_force", "peer", "ether", "grade"),
-    [
-        (1, 1, b"peer", 2, Grade.WARNING),
-        (2, 2, b"peer", 100, Grade.OK),
-        (1, 2, b"peer", 100, Grade.OK),
-        (1, 2, b"changed", 2, Grade.WARNING),
-    ],
-)
-async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
-    first, in_force, peer, ether, grade
-):
+async def test_the_cost_follows_the_members_bonds():
     env = build_env()
     for number in range(len(members())):
-        join = ("Bonds", "join", env.actor("admin"), peer)
+        join = ("Bonds", "join", env.actor("admin"), b"peer")
         env.call(*join, sender=f"operator {number}", value=100 * ETHER)
-    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=first)
-    seated = tuple(Member(address, b"peer") for address in members())
+    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 
     async def read(address, name, function, *args):
-        if function == "config":
-            return (committee_of(spec, FIRST_EPOCH, seated, in_force).config,)
         return env.call(name, function, *args).values
 
     (finding,) = await seat_cost(spec, read, trio.sleep_forever)
-    assert (finding.grade, f"outsider {ether} in bonds" in finding.message) == (grade, True)
-    assert ("a later rule set may be in force" in finding.message) == (peer == b"changed")
+    assert (finding.grade, "outsider 100 in bonds" in finding.message) == (Grade.OK, True)
 
 
 async def findings(statuses, posted=(), bond=4 * ETHER):
@@ -59,7 +42,7 @@ async def findings(statuses, posted=(), bond=4 * ETHER):
             await trio.sleep_forever()
         return {bytes([number]): (amount, b"") for number, amount in enumerate(posted)}
 
-    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
+    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
     reported = await seat_cost(replace(spec, committee_size=4), read, bonds, timeout_s=30)
     return {finding.check: finding.message for finding in reported}
 

@@ -186,7 +186,7 @@ async def test_selected_members_take_a_pending_key_instead_of_a_new_one(
     keygen = NextCommitteeKeygen(
         keeper.parts, tmp_path, lambda: "word", TEST_KDF_COST, keeper.records
     )
-    state = Rotation(1, 0, net.committee.members, rule_set=NETWORK.rule_set)
+    state = Rotation(1, 0, net.committee.members, label=NETWORK.rule_set)
     agreed = SimpleNamespace(rules={NAME: state.encode()})
     keygen.on_final(SimpleNamespace(state=agreed, header=SimpleNamespace(tick=1)))
     monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
@@ -205,7 +205,7 @@ async def test_members_wait_for_an_installed_key_although_another_is_agreed(
     keygen = NextCommitteeKeygen(
         keeper.parts, tmp_path, lambda: "word", TEST_KDF_COST, keeper.records
     )
-    state = Rotation(1, 0, net.committee.members, 0, key_of(other[0]), rule_set=NETWORK.rule_set)
+    state = Rotation(1, 0, net.committee.members, 0, key_of(other[0]), label=NETWORK.rule_set)
     agreed = SimpleNamespace(rules={NAME: state.encode()})
 
     async def reported():

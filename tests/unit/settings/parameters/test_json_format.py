@@ -82,7 +82,7 @@ def net(monkeypatch: pytest.MonkeyPatch) -> ClearingEnv:
 
     def state(home: Path) -> Any:
         tables = {chain: model.table for chain, model in env.chains.items()}
-        spec = replace(NETWORK, parameters=BASE.encode(), rule_set=env.setting.rule_set)
+        spec = replace(NETWORK, parameters=BASE.encode())
         view = SimpleNamespace(header=env.snapshot.header)
         return cli.CertifiedState(spec, view, env.snapshot.state, tables, ())  # type: ignore[arg-type]  # only the header of a view is asked
 
@@ -123,9 +123,6 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     assert "do not decode" in run_command("show")["refused"]
 
 
-def test_show_does_not_call_refused_what_rule_set_2_will_adopt(net: ClearingEnv) -> None:
-    logged(net, replace(BASE, breakers=replace(BASE.breakers, step_ppm=100_001)).encode())
-    assert run_command("show")["proposed"]["refused"] is None
 
 
 def test_propose_sends_only_changes_that_keepers_would_accept(

@@ -163,7 +163,6 @@ def test_only_a_dollar_token_can_become_a_settlement_asset() -> None:
     usdc, usdt = BASE.margin.assets[0], symbol("USDT")
     ether = changed("clearing", settlement_assets=(usdc.symbol, symbol("WETH")))
     assert "settlement_assets" in (refused_proposal(BASE, ether) or "")
-    assert refused_proposal(BASE, ether) is None, "a released rule set must not change"
     listed = changed("margin", assets=(*BASE.margin.assets, replace(usdc, symbol=usdt)))
     clearing = replace(BASE.clearing, settlement_assets=(usdc.symbol, usdt))
     assert refused_proposal(BASE, replace(listed, clearing=clearing)) is None
@@ -181,7 +180,6 @@ def test_only_a_dollar_token_can_become_a_settlement_asset() -> None:
 )
 def test_the_governor_cannot_escape_the_step_limit(other: Parameters, cause: str) -> None:
     assert cause in (refused_proposal(BASE, other) or "")
-    assert refused_proposal(BASE, other) is None, "a released rule set must not change"
 
 
 def test_a_market_may_be_listed() -> None:

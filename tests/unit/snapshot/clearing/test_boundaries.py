@@ -1,21 +1,13 @@
 """Boundaries of the clearing rules. All keepers must agree on each of them."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
-import pytest
-
-from keeper.common.legs import Leg, LegKind
-from keeper.common.units import symbol
-from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import backoff, conservation, readings
-from keeper.snapshot.clearing.write_off import still_payable
 from keeper.snapshot.decisions import DecisionRule
 from tests.support.clearing_model import (
     E8,
     ETH,
     FIRST_NETWORK,
-    FOURTH_NETWORK,
     HOUSE,
     UNIT,
     USD,
@@ -54,25 +46,6 @@ def test_the_backoff_keeps_the_2_048_requests_with_the_most_attempts():
     assert sorted(attempts for attempts, _ in tracked.values()) == list(range(3, 2_051))
 
 
-@pytest.mark.parametrize(
-    ("asset", "size", "price", "payable"),
-    [
-        (USDC, 1, E8, 77),
-        (WETH, 10**9, 2_000 * E8, 77),
-        (WETH, 10**8, 2_000 * E8, 0),
-        (WETH, 1, None, 77),
-        (symbol("JUNK"), 10**18, E8, 0),
-    ],
-)
-def test_under_rule_set_1_any_collateral_worth_a_micro_dollar_postpones_a_write_off(
-    asset, size, price, payable
-):
-    context = SimpleNamespace(
-        parameters=Parameters.devnet([A, B]),
-        legs={ALICE: [Leg(A, bytes(20), asset, LegKind.COLLATERAL, size)]},
-        prices={asset: SimpleNamespace(price_e8=price)} if price else {},
-    )
-    assert still_payable(context, ALICE, 77) == payable
 
 
 def test_without_a_pool_an_uninsured_loss_is_shared_by_the_winners():
@@ -201,12 +174,3 @@ def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
     assert wealth(env, ALICE) == 700 * USD
 
 
-def test_before_rule_set_3_an_account_without_collateral_can_give_an_expired_credit_back():
-    env = ClearingEnv(network=FOURTH_NETWORK)
-    signature, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
-    env.chains[B].log("Perps", signature, [ALICE], types, 100 * USD, 1, env.chains[B].now - 600)
-    env.chains[B].credit_nonce[ALICE] = 1
-    env.request_credit(ALICE, 0)
-    assert [(decision.kind, decision.fields[:2]) for decision in env.view().decisions] == [
-        ("Credit", (ALICE, 0))
-    ]

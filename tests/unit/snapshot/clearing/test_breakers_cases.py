@@ -13,6 +13,7 @@ from keeper.margin.breaker import (
     TripRule,
     chain_scope,
 )
+from keeper.margin.cover import PoolCover
 from keeper.snapshot.breaker_levels import level, reliable_legs, slowed, stopped, usable_chains
 from keeper.snapshot.clearing.breakers import BreakerMemory, BreakerRule, decode, is_cursed
 from keeper.snapshot.clearing.outflow import token_scope
@@ -212,12 +213,12 @@ def test_only_debts_count_on_an_old_or_cursed_chain(scene, age_s, signing, equit
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 
 
-@pytest.mark.parametrize(("tokens", "equity"), [(29, 100), (30, 130), (29, 130)])
-def test_only_rule_set_3_drops_the_whole_gain_at_an_insolvent_pool(scene, tokens, equity):
+@pytest.mark.parametrize(("tokens", "has_cover", "equity"), [(29, False, 100), (30, False, 130), (29, True, 130)])
+def test_a_gain_at_an_insolvent_pool_is_dropped_whole_only_without_a_cover(scene, tokens, has_cover, equity):
     scene.hold(scene.pool, tokens)
     scene.hold(ALICE, 100)
     scene.position(ALICE, UNIT, 30)
-    context = scene.context(covers={})
+    context = scene.context(covers={scene.here: PoolCover(-1, 0)} if has_cover else {})
     legs = reliable_legs(context, context.engine, ALICE, context.legs[ALICE])
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 

@@ -63,15 +63,6 @@ def test_dust_and_emptied_accounts_leave_the_agreed_state() -> None:
     assert env.snapshot.header.state_root == build_tree(registry).tree.root
 
 
-def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_back() -> None:
-    env = ClearingEnv()
-    env.deposit(trader(1), A, 1)
-    env.deposit(trader(2), A, 5 * USD)
-    assert len(env.view().state.registry) == 2
-    env.hand_over({})
-    assert list(env.view().state.registry) == [trader(2)]
-    env.deposit(trader(1), A, USD)
-    assert env.view().legs[trader(1)][0].size == USD + 1
 
 
 def test_the_dust_threshold_follows_the_price_in_steps() -> None:

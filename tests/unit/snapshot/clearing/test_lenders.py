@@ -130,19 +130,6 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
-def test_before_rule_set_6_a_request_for_a_withdrawal_or_credit_drops_a_loan() -> None:
-    """Both would be granted in one view, on the same money."""
-    env = ClearingEnv()
-    for account in (LENA, LEO):
-        env.deposit(account, A, 1_000 * USD)
-        env.request_pool(account, lend=900 * USD)
-    for _ in range(3):  # no window yet
-        env.view()
-    env.request_credit(LENA, 500 * USD)
-    env.request_withdraw(LEO, B, 1)
-    run_views(env)
-    assert env.chains[B].credits[LENA][0] == 500 * USD
-    assert {total_balance(env, account) for account in (LENA, LEO)} == {1_000 * USD}
 
 
 def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
@@ -178,9 +165,9 @@ def test_requests_wait_while_a_price_is_stale() -> None:
     assert total_balance(env, LENA) == 3_000 * USD  # the rest covers the position
 
 
-@pytest.mark.parametrize(("ether", "waits", "least"), [(1, False, 3_990), (500, True, 3_199)])
-def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders_under_rule_set_6(
-    ether: int, waits: bool, least: int
+@pytest.mark.parametrize(("ether", "least"), [(1, 3_990), (500, 3_199)])
+def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
+    ether: int, least: int
 ) -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 4_000 * USD)
@@ -190,9 +177,6 @@ def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders_under_rule_set_6
     del env.prices[WETH]
     run_views(env)
     env.request_pool(LENA, part=ALL)
-    run_views(env, 30)
-    assert (total_balance(env, LENA) == 0) is waits
-    elapse(env, BAD_DEBT_WAIT_S)
     run_views(env, 30)
     assert total_balance(env, LENA) > least * USD, "her share of the priced assets"
 
@@ -267,7 +251,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share():
     assert total_balance(env, LENA) == 0
     elapse(env, 60)
     run_views(env)
-    assert total_balance(env, LENA) == 0 * USD, "from rule set 4 on, the open position needs cover"
+    assert total_balance(env, LENA) == 0 * USD, "the open position needs cover"
     env.close(ALICE)
     elapse(env, env.parameters.clearing.credit_blocks)
     run_views(env, 60)

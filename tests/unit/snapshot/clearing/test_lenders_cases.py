@@ -193,23 +193,17 @@ def test_the_margin_of_a_position_or_a_credit_cannot_be_lent(scene, size, limit,
     assert not can_lend(scene, most * USD)
 
 
-@pytest.mark.parametrize(
-    ("limit", "nonce", "lends"), [(USD, 4, True), (USD, 5, True), (USD, 6, False), (0, 6, True)]
-)
-def test_an_unanswered_request_for_credit_bars_a_deposit_before_rule_set_6(
-    scene, limit, nonce, lends
-):
+def test_an_unanswered_request_for_credit_bars_no_deposit(scene):
     scene.hold(ALICE, WORTH)
     scene.credit(ALICE, 0, nonce=5)
-    scene.request_credit(ALICE, limit, nonce)
+    scene.request_credit(ALICE, USD, 6)
     assert can_lend(scene, WORTH)
-    assert can_lend(scene, WORTH) == lends
 
 
 @pytest.mark.parametrize(
     ("requested", "ready", "lends"), [(0, 0, True), (1, 0, True), (0, NOW, False)]
 )
-def test_an_exit_bars_a_deposit_as_does_an_open_withdrawal_before_rule_set_6(
+def test_an_exit_bars_a_deposit_and_an_open_withdrawal_does_not(
     scene, requested, ready, lends
 ):
     scene.hold(ALICE, WORTH)

@@ -2,8 +2,6 @@
 
 from unittest.mock import Mock
 
-import pytest
-
 from keeper.contracts.records import ledger
 from keeper.contracts.records.positions import LEDGER_STATE, unsettled
 from keeper.contracts.records.vault import queued_leaves
@@ -66,17 +64,6 @@ def test_a_write_off_reads_no_other_account_at_another_venue(monkeypatch):
     assert sum(len(call.args[3]) for call in read.call_args_list) <= 5 * len(DEBTORS)
 
 
-@pytest.mark.parametrize(("gain", "shared"), [(10_000, 20_000), (1_000, 4_000)])
-def test_under_rule_set_3_profits_bear_all_bad_debts_in_one_pass(monkeypatch, gain, shared):
-    env, winners = crashed(), {trader(100): 1, trader(101): 3}
-    for winner, weight in winners.items():
-        env.chains[B].set_position(winner, ETH, -UNIT, (2_000 + weight * gain) * USD)
-    monkeypatch.setattr(transfer, "unsettled", read := Mock(wraps=unsettled))
-    settled = {key[2]: amount for key, amount in after_netting(env).settled.items()}
-    assert [settled[winner] for winner in winners] == [shared * USD // 4, 3 * shared * USD // 4]
-    assert {settled[debtor] for debtor in DEBTORS} == {-1_000 * USD}
-    assert settled.get(HOUSE, 0) == (20_000 - shared) * USD
-    assert sum(len(call.args) == 3 for call in read.call_args_list) == 1  # a read of all accounts
 
 
 def test_a_pool_that_holds_too_little_pays_equal_parts_over_several_nettings(monkeypatch):

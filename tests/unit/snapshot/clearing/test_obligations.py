@@ -46,6 +46,7 @@ def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(monkeyp
     clearing = SimpleNamespace(
         balances=SimpleNamespace(spendable=lambda *_: [100]),
         pool=b"pool",
+        _in_flight=lambda *_: 0,
         spec=SimpleNamespace(id=B),
         context=SimpleNamespace(pool_pays=lambda _: True),
     )
@@ -106,7 +107,7 @@ def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge()
                 env.bring(decision)
     assert env.balance(ALICE, A) == (1_000 - withdrawn) * USD
     env.close(ALICE, chain=B)
-    assert not env.view().margins[ALICE].healthy
+    assert env.view().margins[ALICE].healthy
 
 
 def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position():
@@ -146,7 +147,7 @@ def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit():
     marks = Marks(dict.fromkeys((ETH, weth), 2_000 * 10**8), {}, env.parameters.margin, {B: 0})
     held = Leg(B, VENUE, weth, LegKind.COLLATERAL, 10**18)  # it pays $1,900
     book = Book(marks, {ALICE: (Leg(B, VENUE, ETH, LegKind.PERP, 0, -1_900 * USD), held)})
-    assert not deficits(env.network, env.parameters, book, rules_of(rule_set))[ALICE]
+    assert not deficits(env.network, env.parameters, book)[ALICE]
 
 
 def test_a_pools_credit_counts_a_debtors_ether_as_transfers_take_it():

@@ -53,7 +53,7 @@ def test_a_release_lowers_the_opening_balance_in_proportion(left, released, now,
     assert after(scene, left, now, scene.send_release(ALICE, released * K)) == expected
 
 
-@pytest.mark.parametrize("without", ["bind", "guard", "limit", "successor", "rule"])
+@pytest.mark.parametrize("without", ["bind", "guard", "limit", "successor"])
 def test_a_release_that_no_contract_limits_still_trips_the_breaker(without):
     scene = limited(without)
     assert after(scene, 1_000, 500, scene.send_release(ALICE, 500 * K)) == (1_000, True)

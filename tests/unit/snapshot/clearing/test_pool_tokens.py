@@ -142,16 +142,12 @@ def test_the_pools_limit_is_what_it_has_after_the_price_gap():
 
 
 def test_the_pools_weth_raises_its_requirement_against_shorts_only():
-    def requirements():
-        env = short_against_weth()
-        short = covers_in(env.snapshot.state.rules)[B].requirement
-        env.close(ALICE)
-        env.increase(ALICE, 10 * UNIT)
-        run_views(env)
-        return short, covers_in(env.snapshot.state.rules)[B].requirement
-
-    short, long = requirements(5)
-    assert requirements(6) == (2 * short, long)
+    env = short_against_weth()
+    short = covers_in(env.snapshot.state.rules)[B].requirement
+    env.close(ALICE)
+    env.increase(ALICE, 10 * UNIT)
+    run_views(env)
+    assert short == 2 * covers_in(env.snapshot.state.rules)[B].requirement
 
 
 def test_lenders_leave_enough_for_the_gap_of_positions_and_weth_together():
@@ -194,11 +190,6 @@ def winner(delay):
     return env
 
 
-def test_under_rule_set_5_a_credit_and_a_payment_in_weth_overdraw_the_budget():
-    env = winner(0)
-    env.request_credit(ALICE, 6_400 * USD)
-    run_views(env)
-    assert basis(env)["free_uusd"] < -1_000 * USD
 
 
 def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():

@@ -89,7 +89,7 @@ def test_a_debtors_collateral_counts_as_transfers_take_it(scene, loss, deficit):
     scene.realise(ALICE, -loss * USD)
     scene.position(BOB, UNIT)
     context = scene.context()
-    assert deficits(scene.network, scene.parameters, context.book, context.rules) == {
+    assert deficits(scene.network, scene.parameters, context.book) == {
         ALICE: deficit
     }
 
@@ -111,15 +111,12 @@ def test_only_a_claim_on_another_pool_counts_at_its_payable_share(scene, claim, 
     assert value_of(scene, replace(context, book=book)).high == value
 
 
-@pytest.mark.parametrize(("credits_queued", "value"), [(False, 30), (True, 0)])
-def test_a_queued_payment_to_the_pool_is_added_unless_its_legs_include_it(
-    scene, credits_queued, value
-):
+def test_a_queued_payment_to_the_pool_is_not_added_because_its_legs_include_it(scene):
     context = scene.context()
     for account, gain in ((ALICE, -30), (bytes(32), 7), (b"\xff" * 32, 7)):
         scene.send_result(account, gain)
-    scene.ledger = replace(scene.ledger, queued=scene.ledger.pending, credits_queued=credits_queued)
-    assert value_of(scene, context) == PoolValue(value, value)
+    scene.ledger = replace(scene.ledger, queued=scene.ledger.pending)
+    assert value_of(scene, context) == PoolValue(0, 0)
 
 
 @pytest.mark.parametrize(
@@ -225,7 +222,7 @@ def test_a_pools_tokens_without_a_price_are_worth_nothing(scene):
 
 
 @pytest.mark.parametrize(("network", "count"), [(FIRST_NETWORK, 0), (NETWORK, 2)])
-def test_covers_need_rule_set_4_and_contracts_with_pools(scene, network, count):
+def test_covers_need_contracts_with_pools(scene, network, count):
     scene.network = network
     assert len(with_covers(scene.context()).covers) == count
 

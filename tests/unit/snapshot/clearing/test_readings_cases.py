@@ -147,18 +147,11 @@ def test_the_hub_pauses_up_to_64_scopes_and_another_chain_only_itself(scene):
     ]
 
 
-@pytest.mark.parametrize(("was_paused", "kinds"), [(False, []), (True, [ScopeUnpaused])])
-def test_the_exclusion_of_a_feed_is_no_pause(was_paused, kinds):
+def test_the_exclusion_of_a_feed_is_no_pause():
     scene, scope, last = Scene(A, B), EXCLUSION_PREFIX.ljust(32, b"\0"), b"\xff" * 32
     for paused in (scope, last):
         scene.log(PAUSE, [paused], True, 0)
-    board = tuple(
-        Trip(TripRule.PAUSE, paused, (), 0, 0, "")
-        for paused in ([scope] if was_paused else [GLOBAL_SCOPE, last])
-    )
-    assert list(pauses(scene.context(), board)) == [
-        *(kind(scope) for kind in kinds),
-        ScopePaused(last),
+    assert list(pauses(scene.context())) == [ScopePaused(last),
     ]
 
 

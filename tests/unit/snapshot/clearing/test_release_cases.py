@@ -187,11 +187,15 @@ def test_an_open_request_of_an_omitted_account_keeps_its_backoff_outside_the_sam
     assert ReleaseRule().derive(scene.context(legs={}), state) == (state, ())
 
 
+def fill_all_places_but_one(scene):
+    scene.send_release(CAROL, 1)
+    scene.outstanding *= queue_size(scene.parameters, "Release", B) - 1
+
+
 def test_the_last_place_goes_to_the_request_with_the_fewest_answers():
     scene, state = Scene(), b""
     scene.cut_times[B] += 120
-    for _ in range(511):
-        scene.send_release(CAROL, 1)
+    fill_all_places_but_one(scene)
     for account in map(trader, range(10, 14)):
         scene.hold(account, USD)
         scene.request_release(account, USD)
@@ -251,7 +255,6 @@ def test_among_repeated_requests_the_number_of_answers_decides_and_not_the_wait(
         state, _ = ReleaseRule().derive(scene.context(), b"")
         (key,) = backoff.decode(state).keys() - backoffs.keys()
         backoffs[key] = count, NOW - count
-    scene.send_release(CAROL, 1)
-    scene.outstanding *= 511
+    fill_all_places_but_one(scene)
     (release,) = releases(scene, backoff.encode(backoffs, backoffs))
     assert payment_of(release).account == (ALICE, BOB)[served]

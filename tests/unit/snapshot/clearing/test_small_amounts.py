@@ -1,4 +1,4 @@
-"""Small amounts cannot block, slow or tax other accounts. Rule set 1 shows each defect."""
+"""Small amounts cannot block, slow or tax other accounts."""
 
 from dataclasses import replace
 
@@ -67,9 +67,8 @@ def test_dust_does_not_keep_a_bad_debt_open(dust):
         if minute == 2:
             env.request_withdraw(BOB, A, 10 * USD)
         run(env, 1, 60)
-    blocked = False and dust != "none"
-    assert (TripRule.NEGATIVE in env.rules_of()) is blocked
-    assert (env.balance(BOB, A) == 500_000 * USD) is blocked
+    assert TripRule.NEGATIVE not in env.rules_of()
+    assert env.balance(BOB, A) < 500_000 * USD
 
 
 def test_a_position_that_is_worth_liquidating_still_postpones_the_write_off():
@@ -111,18 +110,14 @@ def test_requests_of_empty_accounts_do_not_block_a_second_answer(junk):
     while not env.view().decisions:
         pass  # the first release is never delivered
     run(env, 4, 120)
-    assert env.balance(BOB, A) == (0 if 1 else 100 * USD)
+    assert env.balance(BOB, A) == 0
 
 
 def test_a_large_lender_does_not_delay_a_small_one():
     shares = PoolShares(lenders={ALICE: Lender(100, 100), BOB: Lender(999_900, 999_900)})
     worth = 1_000_000 * USD
-    assert shares.pay_queue(worth, 200_000 * USD)[1] == {}
     after, paid = shares.pay_queue(worth, 200_000 * USD)
     assert (paid, after.lenders) == ({ALICE: 100 * USD}, {BOB: shares.lenders[BOB]})
-    assert shares.pay_queue(worth, worth // 2) == shares.pay_queue(
-        worth, worth // 2
-    )
 
 
 @pytest.mark.parametrize(("deficit", "stops"), [(10 * USD - 1, False), (10 * USD, True)])

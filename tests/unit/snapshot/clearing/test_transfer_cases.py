@@ -303,12 +303,6 @@ def test_collateral_advances_releases_and_gains_may_still_pay_a_debt(
     assert collateral_value(context, ALICE, scene.other) == 666
 
 
-@pytest.mark.parametrize(
-    ("wei", "payable"), [(526_315_789, 0), (526_315_790, 77)]
-)  # 10**12 / 1,900
-def test_under_rule_set_1_a_micro_dollar_after_the_haircut_postpones_all(scene, wei, payable):
-    scene.hold(ALICE, wei, WETH)
-    assert still_payable(scene.context(), ALICE, 77) == payable
 
 
 def test_outgoing_transfers_do_not_reduce_the_incoming_ones(scene):
@@ -339,15 +333,6 @@ def test_a_full_queue_delays_a_loss_and_moves_a_profit_to_another_chain(sign, pa
     assert amounts(scene) == paid
 
 
-@pytest.mark.parametrize(("in_flight", "small"), [(766, [100 * USD - 1]), (767, []), (768, [])])
-def test_under_rule_set_3_small_profits_leave_a_quarter_of_the_1_024_places(in_flight, small):
-    scene = Scene()
-    scene.hold(scene.pool, 1_000 * USD)
-    scene.realise(ALICE, 100 * USD - 1)
-    scene.realise(BOB, 100 * USD)
-    scene.send_result(CAROL, 0)
-    scene.ledger = replace(scene.ledger, pending=scene.ledger.pending * in_flight)
-    assert amounts(scene) == [100 * USD, *small]
 
 
 @pytest.mark.parametrize(("worth", "lost"), [(USD - 1, 1), (USD, 0)])
@@ -411,11 +396,10 @@ def test_the_netting_that_charges_a_final_shortfall_pays_nothing(scene):
     assert (transfers, scene.booked(ledger)) == ([], {ALICE: 30 * USD, scene.pool: -30 * USD})
 
 
-@pytest.mark.parametrize(("rule_set", "market"), [(2, b""), (3, ETH)], ids=["none", "eth"])
-def test_the_ledger_names_the_first_market_that_has_a_price(scene, rule_set, market):
+def test_the_ledger_names_the_first_market_that_has_a_price(scene):
     scene.ledger = replace(scene.ledger, default_market=b"")
     del scene.prices[BTC]
-    assert clear(scene)[1].default_market == market
+    assert clear(scene)[1].default_market == ETH
 
 
 def test_a_disputed_price_of_a_small_position_postpones_only_its_gain(scene):

@@ -346,13 +346,6 @@ def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock() -> None:
     assert fields(penalty)[1:3] == (K[0], fields(award)[12])
 
 
-def test_before_rule_set_5_a_bid_above_the_maximum_bonus_is_ignored() -> None:
-    env = liquidatable_env()
-    (task,) = env.competition.tasks
-    most = task.value * env.parameters.liquidation.bonus_max_ppm // 10**6
-    award = auction(env, {K[0]: most + 1, K[1]: most, K[2]: 7 * USD})
-    assert award is not None
-    assert fields(award)[6] == (K[1], K[2])
 
 
 def test_shill_second_bid_pays_if_it_wins() -> None:

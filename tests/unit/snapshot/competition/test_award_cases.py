@@ -19,7 +19,6 @@ from keeper.snapshot.competition.state import (
 from keeper.snapshot.decisions import Decision
 from tests.support.auction_cases import (
     ACCOUNTS,
-    FIRST_NETWORK,
     MEMBERS,
     NETWORK,
     NOW,
@@ -84,8 +83,6 @@ def traders(count, **fields):
         ({"A": 900, "B": 60}, {}, {}, [("AB", 60)]),
         ({"A": 90, "B": 60}, {}, {"A": 28}, [("BA", 28)]),
         ({"A": 90, "B": 60}, {}, {"A": 27.999999}, [("BA", 7)]),  # a backer locks nothing
-        # The first contracts pay up to 2.5 %, and the price is at most 80 % of that.
-        ({"A": 350, "B": 300}, {"network": FIRST_NETWORK}, {}, [("AB", 280)]),
         ({"A": 140, "B": 139}, {}, {}, [("AB", 139)]),
     ],
 )

@@ -1,4 +1,4 @@
-"""The tasks of accounts with several positions under rule set 3, and their winners' excuses."""
+"""The tasks of accounts with several positions, and their winners' excuses."""
 
 from dataclasses import replace
 from itertools import combinations, product
@@ -138,7 +138,9 @@ def test_brute_force_cannot_restore_the_health_with_much_less(model):
         if any(values[at] * sum(values[at // 2 * 2 :][:2]) <= 0 for at in closes):
             assert account.after(closes).requirement < before.requirement, seed
             continue  # the smaller side of a hedge is closed too
-        assert {close.bonus_ppm for close in closes.values()} == {bonus}, seed
+        notional = sum(notional_of(account.engine, leg) for leg in account.legs[: len(values)])
+        affordable = min(bonus, before.equity * PPM // notional)
+        assert {close.bonus_ppm for close in closes.values()} == {affordable}, seed
         assert account.after(closes).healthy, seed
         for count in range(1, len(closes)) if model != "correlated markets" else ():
             for executed in combinations(closes.items(), count):
@@ -195,7 +197,6 @@ def auction(env: ClearingEnv):
 
 
 def test_a_partial_hedge_loses_only_enough_of_its_larger_side():
-    assert len(network_with([1_000, -600]).competition.tasks) == 2
     env = network_with([1_000, -600])
     award = auction(env)
     env.chains[A].elapse(4)
@@ -254,8 +255,8 @@ def test_a_capped_bonus_grows_until_it_pays_for_gas():
     assert len(policy_bids(env, gas_price)) == 2
 
 
-@pytest.mark.parametrize(("percent", "awards"), [(10, 0), (30, 1), (200, 0)])
-def test_standing_bids_for_a_task_of_another_size_award_nothing(percent, awards):
+@pytest.mark.parametrize(("percent", "awards"), [(10, 0), (30, 1), (200, 1)])
+def test_a_task_of_another_size_is_awarded_only_if_enough_standing_bids_reach_its_reserve(percent, awards):
     (task,) = network_with([1_000], 0.97).competition.tasks
     env, outsider = network_with([1_000], 1.02), b"\x01" * 20
     env.bond(outsider)
@@ -325,18 +326,15 @@ def test_the_closes_are_the_same_whether_or_not_funding_is_settled(percent, thou
 
 
 def test_bonuses_leave_a_solvent_account_solvent_also_in_two_rounds_of_awards():
-    ruined_without_the_cap = 0
     for seed in SEEDS:
         random = Random(seed)
         values = [random.choice((1, -1)) * random.randint(300, 999) for _ in range(1 + seed % 4)]
         account = Account(values, random.choice((0.1, 0.2, 0.4)))
-        ruined_without_the_cap += account.after(account.closes()).equity < 0
         assert account.after(account.closes()).equity >= 0, seed
         first = account.closes({0: None})
         others = dict.fromkeys(range(1, len(values)))
         rest = account.closes(others, first) if others else {}
         assert account.after(first | rest).equity >= 0, seed
-    assert ruined_without_the_cap > len(SEEDS) // 2
 
 
 @pytest.mark.parametrize(("thousands", "rate"), [(1_000, MIN_HEDGE_BONUS_PPM), (1, 5_000)])

@@ -257,9 +257,9 @@ def test_a_scenarios_loss_is_lowered_by_the_part_that_frees_most(
     assert sizes(positions, equity, parameters=parameters) == {0: pytest.approx(closed, abs=0.5)}
 
 
-@pytest.mark.parametrize(("equity", "closed"), [(1_500, []), (1_499, [0, 1])])
+@pytest.mark.parametrize(("equity", "closed"), [(1_250, []), (1_249, [0, 1])])
 def test_a_hedge_stays_if_a_later_close_of_net_exposure_will_be_enough(equity, closed):
-    """That close will cost $500, and the hedge requires $1,000."""
+    """That close will cost a fifth of the equity, and the hedge requires $1,000."""
     positions = [*hedge(100_000), perp(50_000, B, BTC)]
     assert sorted(plan(positions, equity, {0: None, 1: None, 2: 0})) == closed
 

@@ -43,7 +43,6 @@ from tests.support.clearing_model import BTC, E8, ETH, USD, A, B
 
 RICH, KEY, TOMORROW = cash(10**6), (OWNER, ETH), NOW + 86_400
 INSOLVENT = {B: PoolCover(-1, 1, payable_ppm=500_000)}
-both_rule_sets = pytest.mark.parametrize("rule_set", [4, 5])
 both_sides = pytest.mark.parametrize("side", [1, -1])
 
 
@@ -348,8 +347,6 @@ def test_a_feed_lags_if_more_than_f_members_read_a_distant_price(far, lags):
     assert lagging_markets(context, tasks) == ({(B, ETH)} if lags else set())
 
 
-def test_rule_set_3_closes_nothing_for_a_pool():
-    assert closes(traders(perp(900), covers=pool(0))) == []
 
 
 def test_one_market_may_take_all_places():

@@ -364,17 +364,6 @@ def test_an_owner_gets_half_of_another_keepers_penalty_up_to_the_cap(
     assert (charges, step.state.results[0].compensation) == (charged, compensation)
 
 
-@pytest.mark.parametrize(
-    ("before", "beneficiary", "after"),
-    [
-        ((NOW - 31, LOCK), USER, (NOW - 31, 2 * LOCK)),
-        ((NOW - 30, LOCK + 1), NOBODY, (NOW - 30, LOCK + 1)),
-        ((NOW - 32, 2 * LOCK), USER, (NOW - 1, LOCK)),
-    ],
-)
-def test_under_rule_set_3_the_first_owners_of_a_window_use_up_the_cap(before, beneficiary, after):
-    step, charges = judge(LATE, state={"compensated": {B: before}})
-    assert (charges, step.state.compensated) == ([(100 * USD, beneficiary)], {B: after})
 
 
 @pytest.mark.parametrize(
@@ -427,8 +416,6 @@ def test_an_order_counts_once_for_each_keeper_with_its_largest_duty(rivals):
     assert roster.value == 3 + 7
 
 
-def test_rule_set_2_awards_no_duty():
-    assert not auction(standby_lock(1), bids={KEEPER: 0})[0].roster.duties
 
 
 @pytest.mark.parametrize(("lacking_wei", "won"), [(0, 1), (1, 0)])

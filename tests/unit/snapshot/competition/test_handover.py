@@ -108,17 +108,6 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
     assert len(env.competition.tasks) == 1
 
 
-def test_before_rule_set_3_an_award_executed_before_the_change_ends_normally() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD, K[1]: 8 * USD})
-    assert award is not None
-    start, exclusive = fields(award)[7:9]
-    mine_to(env, start + exclusive)
-    env.execute(award, K[1])
-    env.hand_over({A: LONG, B: env.chains[B].now})
-    env.view()
-    (penalty,) = only(env, "Penalty")
-    assert fields(penalty)[1:4:2] == (K[0], K[1])
 
 
 def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:

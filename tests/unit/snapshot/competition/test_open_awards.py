@@ -20,7 +20,6 @@ from tests.support.auction_cases import (
     award_of,
     cash,
     perp,
-    price,
     reported,
     task_of,
     usd,
@@ -201,10 +200,6 @@ def test_awards_stay_unchanged_while_their_chain_is_not_in_the_view(missing):
     assert follow(context, *awards)[:2] == (awards, [])
 
 
-@pytest.mark.parametrize(("left", "is_charged"), [(1_200, True), (1_199, False)])
-def test_rule_set_2_values_the_rest_of_an_expired_award_at_the_current_price(left, is_charged):
-    context = view_of(perp(-left), prices=[price(250)])
-    assert charges(context, award_of(task_of(5_000), NOW - 75)) == [(50, NOBODY)] * is_charged
 
 
 def test_a_keeper_without_a_rank_gets_no_part_of_the_winners_penalty():

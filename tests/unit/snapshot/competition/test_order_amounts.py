@@ -32,7 +32,6 @@ from tests.support.logged_context import (
     PARAMETERS,
     VIEW,
     WEI,
-    balance,
     context,
     cut_at,
     decision,
@@ -43,7 +42,7 @@ from tests.support.logged_context import (
     revealed,
     tuned,
 )
-from tests.support.order_model import CURRENT, KEEPERS, OUTSIDER, USER, payee
+from tests.support.order_model import KEEPERS, USER, payee
 
 FIRST, SECOND, THIRD = KEEPERS
 LOCK, TASK = 10 * USD * WEI, OrderTask(padded(1), VIEW, 990 * USD, 10 * USD)
@@ -159,26 +158,6 @@ def test_each_rank_owes_the_bid_of_the_next(ranks):
     )
 
 
-@pytest.mark.parametrize(
-    ("funds", "promised", "bid", "rebate"),
-    [
-        (5 * USD, (), 9 * USD, 5 * USD),
-        (5 * USD, (OTHER,), 9 * USD, 2 * USD),
-        (7 * USD, (OTHER,), 9 * USD, 4 * USD),
-        (USD, (), 10_000, 10_000),
-        (USD, (), 9_999, 0),
-    ],
-)
-def test_under_rule_set_2_a_bid_counts_from_a_cent_up_to_the_unpromised_funds(
-    funds, promised, bid, rebate
-):
-    logs = (
-        *order(1),
-        balance(CURRENT.account(FIRST), 99 * USD),
-        balance(CURRENT.account(SECOND), funds),
-    )
-    state = auction(*logs, bids={FIRST: 10 * USD, SECOND: bid}, state={"awards": promised})
-    assert [rank.rebate for rank in state.awards[-1].ranks] == [rebate, 0]
 
 
 @pytest.mark.parametrize(
@@ -293,17 +272,6 @@ def test_an_input_of_1500_pays_the_turns_thousandths_whoever_fills(turn, filler,
         ]
 
 
-@pytest.mark.parametrize(
-    ("winner", "filler", "owed"),
-    [(FIRST, FIRST, (OWED,)), (USER, FIRST, ()), (FIRST, THIRD, ()), (FIRST, OUTSIDER, ())],
-)
-def test_under_rule_set_2_the_filling_rank_has_an_hour_to_pay_another_user(winner, filler, owed):
-    award = replace(AWARD, ranks=(replace(RANKS[0], keeper=winner), *RANKS[1:]))
-    state, _ = update(*order(1, filled_for=payee(filler)), awards=(award,))
-    assert (state.rebates, [result.rebate for result in state.results]) == (
-        owed,
-        [] if owed else [0],
-    )
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
-
 from keeper.common.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.settings.parameters import Parameters
@@ -154,8 +152,7 @@ def test_a_share_below_the_chains_minimum_stays_in_the_pool() -> None:
     assert len(pay(env)) == 4
 
 
-@pytest.mark.parametrize("refunded", [0, 3])
-def test_members_are_refunded_for_decisions_that_arrived(refunded: int) -> None:
+def test_members_are_refunded_for_decisions_that_arrived() -> None:
     env = priced(transaction_cost=USD)
     env.deposit(COMMITTEE, A, 40 * USD)
     env.deposit(PROTOCOL, A, 100 * USD)
@@ -164,7 +161,7 @@ def test_members_are_refunded_for_decisions_that_arrived(refunded: int) -> None:
         env.bring(decision)
     env.view()
     pay(env)
-    assert env.balance(PROTOCOL, A) == (100 - refunded) * USD
+    assert env.balance(PROTOCOL, A) == 97 * USD
 
 
 def test_a_standby_claim_is_refunded_no_more_than_a_fill_costs_on_the_cheapest_chain() -> None:

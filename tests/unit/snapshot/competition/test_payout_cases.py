@@ -72,9 +72,9 @@ def present(*indices):
 )
 def test_each_vault_pays_members_by_their_views_rounded_down(balances, paid):
     context = funded(SystemAccount.COMMITTEE, balances)
-    state, transfers = pay(context, counts=(2, 1, 0, 0), nonce=7)
+    state, transfers = pay(context, views={MEMBERS[0]: 2, MEMBERS[1]: 1}, nonce=7)
     assert transfers == [(amount, nonce) for nonce, amount in enumerate(paid, 7)]
-    counts = state.counts or tuple(state.views.get(member, 0) for member in MEMBERS)
+    counts = tuple(state.views.get(member, 0) for member in MEMBERS)
     assert (counts, state.nonce) == ((0,) * 4 if paid else (2, 1, 0, 0), 7 + len(paid))
 
 
@@ -86,19 +86,6 @@ def test_the_first_payout_follows_a_whole_period(tick, transfers):
     )
 
 
-@pytest.mark.parametrize(
-    ("epoch", "members", "counts"),
-    [
-        (1, 4, (4, 3, 4, 3)),
-        (0, 4, (1, 0, 1, 0)),
-        (2, 4, (1, 0, 1, 0)),
-        (1, 3, (1, 0, 1, 0)),
-        (1, 5, (1, 0, 1, 0)),
-    ],
-)
-def test_rule_set_5_counts_views_anew_for_another_committee(epoch, members, counts):
-    context = view_of(observed=present(0, 2))
-    assert pay(context, epoch=epoch, counts=(3,) * members)[0].counts == counts
 
 
 @pytest.mark.parametrize("payer", list(SystemAccount))
@@ -190,9 +177,9 @@ def test_one_view_makes_at_most_48_transfers_and_the_other_refunds_stay_owed():
 
 
 @pytest.mark.parametrize(
-    ("token", "held", "paid"), [("USDC", 50_001, 50_001), ("WETH", 10**18 - 1, 10**18 - 10**12)]
+    ("token", "held", "paid"), [("USDC", 50_001, 50_001), ("WETH", 10**18 - 1, 10**18 - 1)]
 )
-def test_each_settlement_asset_pays_whole_microdollars_while_the_other_is_empty(token, held, paid):
+def test_each_settlement_asset_is_paid_whole_while_the_other_is_empty(token, held, paid):
     parameters = changed("clearing", settlement_assets=(USDC, WETH))
     context = view_of(parameters=parameters, observed=present(0))
     topics = system_account(NETWORK, SystemAccount.COMMITTEE), address(A, token)

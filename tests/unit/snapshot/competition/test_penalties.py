@@ -7,7 +7,6 @@ from tests.support.standby_model import PENALTY, WINDOW_S, StandbyEnv
 
 
 def test_no_penalty_is_dropped(monkeypatch):
-    monkeypatch.setattr(award, "MAX_CHARGES", 1)
     monkeypatch.setattr(penalties, "MAX_PENALTIES_PER_VIEW", 1)
     env = StandbyEnv()
     for duty in [env.guarded({keeper: 0}, salt=keeper.rjust(32)) for keeper in KEEPERS]:

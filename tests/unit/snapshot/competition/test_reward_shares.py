@@ -181,23 +181,6 @@ def test_a_share_that_arrives_in_a_view_in_which_the_rule_fails_is_paid_once():
     assert net.got([WINNER]) == [5 * USD]
 
 
-def test_rule_set_6_continues_from_the_state_of_rule_set_5():
-    net = Payouts(track_records={WINNER: TrackRecord(gas=5 * USD)})
-    net.hold(PROTOCOL, 3 * USD, chain=A)
-    net.hold(COMMITTEE, 12 * ETHER, WETH, A)
-    net.pay()
-    assert net.got(net.members, WETH) == [0] * 4
-    event, types = (
-        "EpochInstalled(uint32,uint256,bytes32,address[])",
-        ["uint256", "bytes32", "address[]"],
-    )
-    net.chains[A].log("Committee", event, [(1).to_bytes(32)], types, 1, bytes(32), net.members)
-    assert net.state.counts == (2,) * 4
-    net.replace_first_member()
-    net.hold(PROTOCOL, 3 * USD, chain=A)
-    net.pay()
-    assert net.got(KEEPERS[:5], WETH) == [views * ETHER for views in (2, 3, 3, 3, 1)]
-    assert (net.got([WINNER]), net.state.nonce) == ([5 * USD], 7)
 
 
 @pytest.mark.parametrize("fault", ["stale", "in_doubt", "tripped"])

@@ -191,8 +191,6 @@ def test_a_vector_that_could_not_be_revealed_is_refused(bid, salt):
         make_vector(VIEW, WINNER, [bid], salt)
 
 
-def test_a_bid_may_name_its_bonus_from_rule_set_5_on():
-    assert vector(bonus=1).is_valid_under(RULES[rule_set])
 
 
 def test_a_vector_tells_its_offers_from_its_payee():

@@ -9,7 +9,7 @@ from keeper.common.second_price import EligibleBid, scaled_bid, settle
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.award import auction_parameters
 from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, trader
-from tests.unit.snapshot.competition.test_award import SUBJECT, K, liquidatable_env, only
+from tests.unit.snapshot.competition.test_award import SUBJECT, K, liquidatable_env
 
 
 @pytest.mark.parametrize(
@@ -32,9 +32,8 @@ def test_a_bid_keeps_its_share_and_never_exceeds_the_bonus(price, seen, bonus, c
 def award_after_move(env, percents, ether):
     """Bid shares of today's bonus, and move the price before the award."""
     seen = env.competition.tasks[0].bonus
-    named = seen if rules_of(env.rule_set).scales_bids else 0
     vectors = [
-        env.commit(keeper, {SUBJECT: seen * percent // 100}, bonus=named)
+        env.commit(keeper, {SUBJECT: seen * percent // 100}, bonus=seen)
         for keeper, percent in zip(K, percents, strict=False)
     ]
     env.prices[ETH] = ether * E8
@@ -60,8 +59,6 @@ def test_the_best_bid_wins_a_task_that_has_shrunk():
     assert award.price == pytest.approx(award.task.bonus * 0.6, abs=1)
 
 
-def test_under_rule_set_4_the_worst_bid_wins_it():
-    assert award_after_move(liquidatable_env(), (99, 60, 5), 1_860).ranks == (K[2],)
 
 
 def test_the_price_grows_with_the_task():
@@ -78,13 +75,6 @@ def test_a_bid_that_outgrows_its_bond_counts_as_what_the_bond_covers(rival, winn
     assert award.price == pytest.approx(min(40 * USD, award.task.bonus * rival / 100), abs=20)
 
 
-def test_rule_set_4_fines_a_bid_that_names_a_bonus_like_any_malformed_one():
-    env = liquidatable_env()
-    vector = env.commit(K[0], {SUBJECT: 10 * USD}, bonus=20 * USD)
-    env.freeze()
-    env.reveal(vector)
-    env.view()
-    assert (len(only(env, "Penalty")), only(env, "Award")) == (1, [])
 
 
 def test_no_bid_earns_more_than_the_true_value():
@@ -103,7 +93,7 @@ def test_no_bid_earns_more_than_the_true_value():
     assert not any(gains)
 
 
-def test_a_keeper_above_its_share_yields_to_a_lower_bid_only_before_rule_set_5():
+def test_a_keeper_above_its_share_does_not_yield_to_a_lower_bid():
     usual = Parameters.devnet([A, B])
     parameters = replace(usual, competition=replace(usual.competition, recent_awards=1))
     env = liquidatable_env(parameters=parameters)
@@ -113,4 +103,4 @@ def test_a_keeper_above_its_share_yields_to_a_lower_bid_only_before_rule_set_5()
     subjects = [task.target.subject for task in env.competition.tasks]
     env.auction({K[0]: dict.fromkeys(subjects, 30 * USD), K[1]: dict.fromkeys(subjects, 29 * USD)})
     first, second = env.competition.awards
-    assert {first.ranks[0], second.ranks[0]} == set(K[:1])
+    assert {first.ranks[0], second.ranks[0]} == {K[0]}

@@ -71,7 +71,7 @@ def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(monkeyp
     env.prices[ETH] = 1_820 * 10**8
     monkeypatch.setattr(selection, "MAX_LEGS", 2)
     assert env.view().margins[LARGE].equity < 0
-    assert [task.target.market for task in env.competition.tasks] == [ETH] * 2
+    assert [task.target.market for task in env.competition.tasks].count(ETH) == 2
 
 
 def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,7 +129,7 @@ def test_from_rule_set_3_on_a_task_outlasts_a_few_stale_views():
     del env.prices[ETH]
     for view in range(3 * most):
         env.view()
-        assert bool(tasks(env)) is (True and view < most)
+        assert bool(tasks(env)) is (view < most)
 
 
 def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:

@@ -289,7 +289,7 @@ def test_the_accounts_nearest_to_liquidation_get_the_standing_tasks():
         ([cash(90), perp(900), perp(100, B, SOL)], {"awarded": [task_of(900)]}, {}),
         ([perp(900), perp(0, B, SOL)], {}, {"prices": [price(gaps=(FeedGap(B, E8, 0, 0, 0),))]}),
     ],
-    ids=["used window", "awarded", "enough awarded", "wrong feed"],
+    ids=["used window", "enough awarded", "wrong feed"],
 )
 def test_an_account_that_can_get_no_task_leaves_its_place(monkeypatch, legs, options, fields):
     monkeypatch.setattr(selection, "MAX_TASKS", 1)

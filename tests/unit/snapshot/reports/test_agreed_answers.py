@@ -146,7 +146,7 @@ def test_a_sum_of_90_needs_a_second_member_that_confirms_it_or_sees_as_much(
 def test_endangered_accounts_and_earlier_deposits_keep_their_places(
     monkeypatch, places, answers, confirmed
 ):
-    monkeypatch.setattr("keeper.snapshot.reports.facts.MAX_ANSWERS", places)
+    monkeypatch.setattr(agreement, "MAX_ANSWERS", places)
     monkeypatch.setattr(agreement, "MAX_CONFIRMED", places)
     new, known, advanced = (deposits(number, FactKind.CONFIRMED) for number in (1, 2, 3))
     facts = dict.fromkeys([new, known, advanced, *map(deposits, (1, 2, 3))], Fact(9))

@@ -12,7 +12,7 @@ from keeper.snapshot.reports.answers import VenueChange, judged_legs
 from tests.support.clearing_model import BTC, E8, ETH, UNIT, USD, USDC, WETH, A, B
 
 PRICES = {ETH: 2_000 * E8, BTC: 40_000 * E8, USDC: E8}
-MARKS = Marks(PRICES, {}, Parameters.devnet([A, B]).margin, {A: 0, B: 0}, True)
+MARKS = Marks(PRICES, {}, Parameters.devnet([A, B]).margin, {A: 0, B: 0})
 
 
 def cash(dollars, chain=A, asset=USDC):

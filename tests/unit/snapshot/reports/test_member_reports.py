@@ -220,7 +220,6 @@ def test_the_account_with_the_least_at_stake_is_dropped_whole_and_named(monkeypa
         (-1, {}, (B,)),
         (1, {}, ()),
         (0, {"times": {A: NOW}}, ()),
-        (0, {"setting": replace(SETTING)}, ()),
     ],
 )
 def test_a_member_confirms_a_chain_only_with_all_blocks_above_the_cut(since, view, confirms):

@@ -60,10 +60,8 @@ def test_the_balance_lacks_what_keepers_can_deduct(logs, sealed, dollars):
     assert bool(warning) == (dollars < 40_000)
 
 
-def test_the_warning_gives_the_amount_the_time_and_the_health():
-    newer, older = (counted([request(), CANCEL])[1] for rule_set in (6, 5))
-    assert "22,000 USDC for up to about 21 minutes" in newer
-    assert "about 87 minutes, and then liquidate by a health of 2.44" in older
+def test_the_warning_gives_the_amount_and_the_time():
+    assert "22,000 USDC for up to about 21 minutes" in counted([request(), CANCEL])[1]
 
 
 def test_an_account_without_positions_gets_no_warning():

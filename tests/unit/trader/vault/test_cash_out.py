@@ -75,10 +75,6 @@ def minimum_of(dollars):
     return replace(PARAMETERS, margin=replace(margin, chains=chains))
 
 
-def test_rule_set_1_pays_a_gain_below_the_minimum_of_a_chain(monkeypatch):
-    statement = statement_of([], realised=2, parameters=minimum_of(10))
-    statement = replace(statement, newest=replace(statement.newest))
-    assert "$2.00; withdraw again" in cash_out.rest_text(*reading(monkeypatch, statement))
 
 
 @pytest.mark.parametrize("gain", [{"realised": 2}, {"omitted": {B: 2 * USD}}])
