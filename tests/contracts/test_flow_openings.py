@@ -99,7 +99,7 @@ def forge(net: Net, at: int, kind: leaves.LeafKind, name: str, call: str, *field
 
 
 @pytest.mark.parametrize("forged", ["credit", "outcome"])
-def test_rule_set_3_commits_no_flow_because_of_a_forgery(net: Net, forged: str) -> None:
+def test_no_flow_commits_because_of_a_forgery(net: Net, forged: str) -> None:
     env = net.envs[0]
     if forged == "credit":
         credit = (account_id(env.actor("alice")), CREDIT, 2, env.now + LIFE_S)

@@ -281,8 +281,6 @@ def test_many_orders_are_attested_over_several_views(net: Net) -> None:
     assert len({decision.key for decision in net.decided}) == count
 
 
-
-
 def test_orders_are_read_back_as_they_were_opened(net: Net) -> None:
     order = order_terms(net)
     resolved = open_order(net, order)

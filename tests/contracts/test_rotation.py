@@ -140,7 +140,7 @@ def network(deployed: list[ContractEnv]) -> Iterator[RotationNet]:
         yield network_of(deployed)
 
 
-def test_from_rule_set_4_on_a_member_without_a_bond_is_replaced(network):
+def test_a_member_without_a_bond_is_replaced(network):
     first, *others = network.members
     network.bonds([log for keeper in (*others, NEWCOMER) for log in bond(keeper, 10**21)])
     network.bonds(bond(first, 0))
@@ -341,9 +341,3 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(absent, barred) 
     called = [SimpleNamespace(address=name) for name in (*sitting, b"e")]
     absent_keepers = _absent_keepers(context, SimpleNamespace(members=called, config=b"config"))
     assert b"".join(absent_keepers).decode() == barred
-
-
-
-
-
-

@@ -43,5 +43,4 @@ async def test_a_withdrawal_is_mined_by_a_replacement_or_a_child(tmp_path, monke
     async with run_litecoind(tmp_path, None, *FLAGS) as daemon:
         for replaces in (True, False):
             monkeypatch.setitem(NETWORKS, LEDGER, replace(NETWORKS[LEDGER], supports_rbf=replaces))
-            assert await received_within_16_blocks(daemon) == 0
             assert await received_within_16_blocks(daemon) == AMOUNT

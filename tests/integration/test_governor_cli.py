@@ -213,14 +213,12 @@ async def test_a_safe_and_a_timelock_execute_the_printed_calls(founder, monkeypa
         "password_file": None,
     }
     home.create(folder / "home", folder / "network.json", endpoints, "password", **options)
-    agreed, rules = SimpleNamespace(), rules_of(4)
-    state = SimpleNamespace(spec=founder.spec, parameters=PARAMETERS, agreed=agreed, rules=rules)
+    agreed = SimpleNamespace()
+    state = SimpleNamespace(spec=founder.spec, parameters=PARAMETERS, agreed=agreed)
     monkeypatch.setattr("keeper.cli.network.parameters.home_state", AsyncMock(return_value=state))
     (folder / "set.json").write_text(json.dumps(to_json(PARAMETERS)))
     receipt = await by_timelock("parameters propose set.json --home home")
     assert PARAMETERS.encode().hex() in receipt["logs"][0]["data"]
-    receipt = await by_timelock("parameters announce 4 --from 2040-01-01 --home home")
-    assert receipt["logs"][0]["address"] == founder.breaker
 
 
 async def test_the_governor_excludes_any_feed_but_an_assets_last(founder):

@@ -557,7 +557,9 @@ def test_a_realised_loss_counts_while_it_is_not_final(net):
 @pytest.mark.long
 def test_protection_is_not_confirmed_before_keepers_see_its_deposit(net, folder):
     client, keeper = net
-    client.connection.spec = replace(client.connection.spec, rule_set=4)  # it counts no reports
+    spec = client.connection.spec  # keepers count no reports on contracts of version 4
+    chains = tuple(replace(chain, version=4) for chain in spec.chains)
+    client.connection.spec = replace(spec, chains=chains)
     client.order("ETH-USD", 4, chain=VENUE)
     finalize(client, HUB, VENUE)
 

@@ -63,15 +63,6 @@ def test_a_request_to_a_pool_completes_only_once_it_is_served(net, informed, for
     assert served.status(intent.id).state == "completed"
 
 
-@pytest.mark.parametrize("form", [LOAN, LOAN | {"side": "leave", "amount": "50%"}], ids=str)
-def test_a_lenders_preview_names_the_faults_of_rule_set_6(net, form, monkeypatch):
-    client, _ = net
-    assert "rule set 7" not in str(plan(client, form)[0].notes)
-    monkeypatch.setattr("keeper.trader.account.newest.rule_set_in_force", lambda _: 6)
-    warnings = str(plan(client, form)[0].notes)
-    assert all(text in warnings for text in ("no price", "feed has stopped", "rule set 7"))
-
-
 def test_leaving_waits_until_the_pools_debt_is_paid(net, informed, answers):
     client, _ = net
     client.order("ETH-USD", 1, chain=VENUE)

@@ -438,12 +438,3 @@ def test_requests_above_the_cut_count_and_keepers_must_agree_on_their_end(net, t
     served = answer | {"requests": [refused.json() | {"state": "served"}]}
     assert trader(first=served, second=answer).show().requests[0].state == "unknown"
     assert trader(first=served, second=answer, third=answer).show().requests[0] == refused
-
-
-def test_under_rule_set_4_the_newest_feed_sets_the_price_as_for_keepers(net, trader):
-    client, keeper = net
-    client.connection.spec = replace(client.connection.spec, rule_set=4)
-    client.connection.request(VENUE, "evm_increaseTime", 30)
-    keeper.publish(VENUE, 2_700)
-    ended = protect(client, "1.6", reduce=True)
-    assert (ended.state, 0 < sizes(client)[VENUE] < 4 * ETH) == ("completed", True)

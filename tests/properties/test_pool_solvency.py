@@ -83,16 +83,6 @@ def test_a_hedge_at_the_owners_small_pool_leaves_no_bad_debt():
         assert cover(net, at).value / USD == pytest.approx(net.pool(at), abs=5)
 
 
-
-
-
-
-
-
-
-
-
-
 @pytest.mark.parametrize(("side", "final_s"), [(1, FAST_S), (1, SLOW_S), (-1, FAST_S)])
 def test_an_honest_hedger_is_warned_and_then_closed_without_a_liquidation(side, final_s):
     net = funded(100_000, final_s)

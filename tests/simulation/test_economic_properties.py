@@ -14,7 +14,6 @@ from tests.support.contracts import USD
 pytestmark = pytest.mark.slow
 
 
-
 def test_a_hedge_at_a_tiny_pool_takes_no_money_of_other_lenders():
     rise = through([3_400], SLOW_S)
     run = SolvencyRun(0, rise)
@@ -34,8 +33,6 @@ def test_a_lender_is_paid_to_wait_and_told_why(seed):
     assert not run.play()
     assert run.rate
     assert run.net.counts["told why"]
-
-
 
 
 @pytest.mark.long

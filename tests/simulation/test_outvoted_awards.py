@@ -17,8 +17,6 @@ def liquidated(*, is_frozen):
     return net
 
 
-
-
 @pytest.mark.parametrize(
     ("version", "move"), [(4, 0.1), (5, -0.1), (CURRENT_VERSION, -0.15), (CURRENT_VERSION, 0.1)]
 )

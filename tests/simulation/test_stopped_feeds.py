@@ -1,4 +1,4 @@
-"""Lenders at a token without a price, and at a venue whose feed has stopped (rule set 7)."""
+"""Lenders at a token without a price, and at a venue whose feed has stopped."""
 
 import pytest
 
@@ -107,8 +107,6 @@ def test_a_leader_that_omits_a_price_gets_no_deposit_refunded():
     net.resume()
     net.wait(3)
     assert shares(net, "newcomer")
-
-
 
 
 def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():

@@ -1,4 +1,4 @@
-"""Checks that can be removed from the newest rules. The checker must notice each removal."""
+"""Checks that can be removed from the rules. The checker must notice each removal."""
 
 from collections import Counter
 from dataclasses import dataclass

@@ -4,8 +4,8 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
-from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
-from keeper.margin.marks import Unpriced
+from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Engine
+from keeper.margin.marks import Marks, Unpriced
 from keeper.settings.parameters import Parameters
 from tests.support.margin_books import evaluate
 
@@ -64,8 +64,9 @@ def test_opposite_positions_net_over_chains_but_pay_basis_and_bridge() -> None:
     assert both.requirement == 2_000_000_000 * 7_000 // 10**6 + 200_000  # basis 0.5 % + class 0.2 %
 
 
-def test_collateral_on_a_very_stale_chain_has_no_value() -> None:
-    assert margin(usdc(10**9), age=100_000).equity == 0
+def test_collateral_on_a_very_stale_chain_has_no_value_if_ages_count() -> None:
+    engine = Engine(Marks(PRICES, {}, MARGIN, {A: 100_000}).live())
+    assert engine.margin(engine.rows([usdc(10**9)])).equity == 0
 
 
 def test_health_without_a_requirement_is_the_limit_value() -> None:

@@ -136,7 +136,7 @@ def test_gains_per_dollar_are_rounded_to_the_nearest_basis_point(scale):
 
 
 @pytest.mark.parametrize(("is_long", "queue"), [(True, [0, 2, 1]), (False, [4, 3])])
-def test_rule_set_5_ranks_by_gain_per_dollar_and_rule_set_4_by_gain(is_long, queue):
+def test_positions_are_ranked_by_gain_per_dollar(is_long, queue):
     held = [(1, 10), (100, 50), (2, 20), (-1, -3), (-5, 1), (0, 99)]
     book = book_of(
         *([position(size, gain, chain=B)] for size, gain in held),

@@ -51,7 +51,7 @@ def test_the_unpayable_part_of_each_pools_gain_is_rounded_up(gain, counted, unpa
 
 
 @pytest.mark.parametrize("side", [1, -1])
-def test_positions_are_ranked_by_gain_and_from_rule_set_5_on_per_dollar_over_all_markets(side):
+def test_positions_are_ranked_by_gain_per_dollar_over_all_markets(side):
     scene = Scene()
     scene.position(ALICE, side * UNIT, 100 * USD)  # 5 %
     scene.position(BOB, 4 * side * UNIT, 200 * USD)  # 2.5 %

@@ -16,5 +16,3 @@ def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch
     monkeypatch.setattr(budget, "deduct_releases", read := Mock(wraps=deduct_releases))
     assert [decision.kind for decision in env.view().decisions] == ["Release"] * 5
     assert [fields(payment)[0] for payment in read.call_args.args[3]] == [trader(0)]
-
-

@@ -45,10 +45,6 @@ def test_a_refused_proposal_is_judged_once(raw):
     assert advance(raw, 9 * DAY, state) == advance(b"", 3 * DAY, state) == state
 
 
-
-
-
-
 @pytest.mark.parametrize("data", [(), (NOW, 64, 2**254)])
 def test_a_malformed_record_is_no_proposal(data):
     tables = context(log(A, "Breaker", [PROPOSED_TOPIC], *data)).tables

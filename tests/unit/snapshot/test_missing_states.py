@@ -150,8 +150,8 @@ def test_a_leader_asks_for_the_reveals_that_it_lacks():
 
 
 @pytest.mark.parametrize("addition", [{"reports": b"x"}, {"feeds": (SeenFeed(0, 1, 1),)}])
-def test_reports_and_feeds_are_malformed_before_rule_set_5(addition):
-    member = SnapshotApplication(replace(setting()), MemoryTables())
+def test_an_observation_may_carry_reports_and_feeds(addition):
+    member = SnapshotApplication(setting(), MemoryTables())
     assert member.check_observation(signed(0, body(1, []))) is None
     assert member.check_observation(signed(0, replace(body(1, []), **addition))) is None
 

@@ -49,6 +49,7 @@ def test_a_rule_gets_the_free_places_up_to_its_limit_per_view(
 ):
     queues = Queues(context_of(in_flight), "Stop", per_view, reserved)
     assert len(queues.fitting(decisions(100))) == places
+    assert queues.left == per_view - places
 
 
 def test_a_rule_that_reserves_nothing_gets_the_last_place():
@@ -82,8 +83,6 @@ def test_the_largest_requests_alternate_with_a_rotation(view, order):
     """The rotation advances by 127 places, which is two of five. It leads in odd views."""
     assert served(view, {"d": 9, "e": 8, "b": 7, "a": 6, "c": 5}) == order
     assert served(view, {}) == ""
-
-
 
 
 @pytest.mark.parametrize(("view", "order"), [(0, "a1xb2c"), (1, "1xa2bc"), (5, "xa1b2c")])

@@ -25,9 +25,7 @@ def defined(before, legs):
     free = sorted(set(range(len(after))) - {entry.index for entry in after.values()})
     last = sorted(account for account, entry in after.items() if entry.index >= len(after))
     for account, index in zip(last, free, strict=True):
-        after[account] = RegisteredAccount(
-            index, after[account].sequence, after[account].legs_hash
-        )
+        after[account] = RegisteredAccount(index, after[account].sequence, after[account].legs_hash)
     return dict(sorted(after.items()))
 
 

@@ -11,7 +11,7 @@ from keeper.snapshot.outstanding import REPEAT_VIEWS, decisions_to_repeat
 from tests.support.clearing_model import NETWORK, A, trader
 
 
-def test_rule_set_3_repeats_an_outstanding_outcome():
+def test_an_outstanding_outcome_is_repeated():
     fields = (bytes(32), 1, 0)
     leaf = FLOW_OUTCOME.leaf(NETWORK.id, 1, A, bytes(20), *fields)
     outcome = Decision(
@@ -23,11 +23,11 @@ def test_rule_set_3_repeats_an_outstanding_outcome():
         view=REPEAT_VIEWS,
         outstanding=(outcome,),
     )
-    assert decisions_to_repeat(context) == [outcome] * 1
+    assert decisions_to_repeat(context) == [outcome]
 
 
 @pytest.mark.parametrize(("level", "count"), [(2, 0), (3, 1)])
-def test_rule_set_3_repeats_an_outstanding_curse(level, count):
+def test_an_outstanding_curse_is_repeated(level, count):
     fields = (bytes(32), 2, level, 1, 0)
     leaf = BREAKER_CHANGE.leaf(NETWORK.id, 1, A, bytes(20), *fields)
     change = Decision("BreakerChange", A, bytes(20), b"", leaf, fields)
@@ -38,7 +38,7 @@ def test_rule_set_3_repeats_an_outstanding_curse(level, count):
 @pytest.mark.parametrize(
     ("is_pool", "limit", "count"), [(True, 30, 1), (True, 10, 0), (False, 30, 0)]
 )
-def test_rule_set_3_repeats_a_credit_that_raises_a_pools(is_pool, limit, count):
+def test_a_credit_that_raises_a_pools_is_repeated(is_pool, limit, count):
     fields = (pool_account(NETWORK, A) if is_pool else trader(1), limit, 2, 9)
     leaf = CREDIT_LEAF.leaf(NETWORK.id, 1, A, bytes(20), *fields)
     credit = Decision("Credit", A, bytes(20), b"", leaf, fields)

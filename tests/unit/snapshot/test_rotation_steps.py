@@ -133,8 +133,6 @@ def test_the_seat_price_follows_the_bonds_only_while_a_quorum_has_them(leaving, 
     assert state.price_floor == floor
 
 
-
-
 @pytest.mark.parametrize(
     ("key", "deposited", "age", "waits"),
     [

@@ -260,7 +260,7 @@ def test_a_forged_credit_blocks_releases_for_a_week_from_the_views_second(tick, 
     assert views.context.forgery.recipients == {thief: GENESIS_MS // 1000 + second + 7 * 86_400}
 
 
-def test_rule_set_2_remembers_expired_leaves_that_contracts_still_accept():
+def test_expired_leaves_that_contracts_still_accept_are_remembered():
     views = ScriptedViews()
     views.view([replace(decision(1, 1), kind="Stop"), decision(2, 1)])
     views.view()

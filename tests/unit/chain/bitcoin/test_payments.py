@@ -105,8 +105,6 @@ def test_a_payment_that_cannot_afford_the_agreed_rate_rises_by_half_or_stays(nam
     assert paid(env.spends(payment)[0].transaction) == COIN - spare
 
 
-
-
 def test_utxos_move_before_the_exit_timelock_expires() -> None:
     env = CoinEnv()
     env.block(env.pay((0, COIN)))

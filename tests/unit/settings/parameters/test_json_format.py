@@ -123,8 +123,6 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     assert "do not decode" in run_command("show")["refused"]
 
 
-
-
 def test_propose_sends_only_changes_that_keepers_would_accept(
     net: ClearingEnv, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

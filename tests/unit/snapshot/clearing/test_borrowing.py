@@ -89,8 +89,6 @@ def test_each_part_of_a_period_costs_the_rate_of_its_time():
     assert env.balance(HOUSE, A) == 27_778 * USD + paid(env)
 
 
-
-
 def test_a_collection_charges_few_accounts_at_a_time_and_each_once_despite_restarts(monkeypatch):
     monkeypatch.setattr(borrowing, "MAX_CHARGED", 2)
     env, accounts = fully_used(), [trader(number) for number in range(1, 7)]

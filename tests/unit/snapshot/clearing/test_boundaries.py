@@ -46,8 +46,6 @@ def test_the_backoff_keeps_the_2_048_requests_with_the_most_attempts():
     assert sorted(attempts for attempts, _ in tracked.values()) == list(range(3, 2_051))
 
 
-
-
 def test_without_a_pool_an_uninsured_loss_is_shared_by_the_winners():
     env = ClearingEnv(network=FIRST_NETWORK)
     for account, size in ((ALICE, 2), (BOB, -1), (LENA, -3)):
@@ -172,5 +170,3 @@ def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
         chain.elapse(10)  # the loss and the request are first seen in one netting window
     run(env, 14)
     assert wealth(env, ALICE) == 700 * USD
-
-

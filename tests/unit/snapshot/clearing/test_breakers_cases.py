@@ -213,8 +213,12 @@ def test_only_debts_count_on_an_old_or_cursed_chain(scene, age_s, signing, equit
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 
 
-@pytest.mark.parametrize(("tokens", "has_cover", "equity"), [(29, False, 100), (30, False, 130), (29, True, 130)])
-def test_a_gain_at_an_insolvent_pool_is_dropped_whole_only_without_a_cover(scene, tokens, has_cover, equity):
+@pytest.mark.parametrize(
+    ("tokens", "has_cover", "equity"), [(29, False, 100), (30, False, 130), (29, True, 130)]
+)
+def test_a_gain_at_an_insolvent_pool_is_dropped_whole_only_without_a_cover(
+    scene, tokens, has_cover, equity
+):
     scene.hold(scene.pool, tokens)
     scene.hold(ALICE, 100)
     scene.position(ALICE, UNIT, 30)

@@ -283,14 +283,14 @@ def test_a_reported_request_needs_no_final_one(scene, level, expected):
     assert answers(scene, unfinalized=Unfinalized(requests=[reported])) == expected
 
 
-def test_a_request_older_than_a_credit_in_flight_is_ignored_from_rule_set_5_on(scene):
+def test_a_request_older_than_a_credit_in_flight_is_ignored(scene):
     scene.hold(ALICE, 100 * USD)
     scene.send("Credit", ALICE, USD, 10, NOW)
     assert not is_granted(scene, USD)
 
 
 @pytest.mark.parametrize("level", [BreakerLevel.CLOSED, BreakerLevel.STOP])
-def test_an_empty_account_gives_back_an_expired_credit_before_rule_set_3(scene, level):
+def test_an_empty_account_gets_no_answer_to_giving_back_an_expired_credit(scene, level):
     scene.network = FOURTH_NETWORK
     scene.credit(ALICE, USD, left_s=-1)
     scene.restrict(RestrictedAction.INCREASE, level)

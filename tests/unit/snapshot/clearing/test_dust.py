@@ -63,8 +63,6 @@ def test_dust_and_emptied_accounts_leave_the_agreed_state() -> None:
     assert env.snapshot.header.state_root == build_tree(registry).tree.root
 
 
-
-
 def test_the_dust_threshold_follows_the_price_in_steps() -> None:
     env = ClearingEnv()
     env.deposit(trader(1), A, 10**18 // 2_500, WETH)  # 80 cents
@@ -82,7 +80,7 @@ def test_a_unit_of_an_unpriced_token_does_not_hide_an_account() -> None:
 
 
 @pytest.mark.parametrize(("amount", "released"), [(USD - 1, False), (USD, True)])
-def test_a_dust_account_gets_no_release_from_rule_set_2(amount, released) -> None:
+def test_a_dust_account_gets_no_release(amount, released) -> None:
     env = ClearingEnv()
     env.deposit(trader(1), A, amount)
     env.request_withdraw(trader(1), A, amount)

@@ -49,7 +49,7 @@ def test_the_sixteen_earliest_exits_are_challenged_first(env):
 
 
 @pytest.mark.parametrize(("left_s", "is_first"), [(URGENT_S + 60, False), (URGENT_S - 60, True)])
-def test_from_rule_set_3_on_the_largest_urgent_exit_is_first(left_s, is_first):
+def test_the_largest_urgent_exit_is_first(left_s, is_first):
     env = ClearingEnv(rules=(ExitChallengeRule(),))
     ready = env.chains[A].now + left_s
     for number in range(1, 19):

@@ -100,7 +100,7 @@ def test_insurance_pays_the_net_loss_over_all_venues(won: int) -> None:
     assert wealth(env, HOUSE_B) == 2_000 * USD
 
 
-def test_from_rule_set_3_on_credit_that_a_flow_reserves_postpones_no_cover():
+def test_credit_that_a_flow_reserves_postpones_no_cover():
     env = ClearingEnv()
     env.deposit(ALICE, A, 100 * USD)
     env.deposit(INSURANCE, A, FUND)

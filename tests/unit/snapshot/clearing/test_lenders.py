@@ -130,8 +130,6 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
-
-
 def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 4_000 * USD)
@@ -166,9 +164,7 @@ def test_requests_wait_while_a_price_is_stale() -> None:
 
 
 @pytest.mark.parametrize(("ether", "least"), [(1, 3_990), (500, 3_199)])
-def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
-    ether: int, least: int
-) -> None:
+def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(ether: int, least: int) -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)

@@ -203,9 +203,7 @@ def test_an_unanswered_request_for_credit_bars_no_deposit(scene):
 @pytest.mark.parametrize(
     ("requested", "ready", "lends"), [(0, 0, True), (1, 0, True), (0, NOW, False)]
 )
-def test_an_exit_bars_a_deposit_and_an_open_withdrawal_does_not(
-    scene, requested, ready, lends
-):
+def test_an_exit_bars_a_deposit_and_an_open_withdrawal_does_not(scene, requested, ready, lends):
     scene.hold(ALICE, WORTH)
     scene.request_release(ALICE, requested)
     scene.exit(ALICE, ready)

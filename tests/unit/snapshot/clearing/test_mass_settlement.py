@@ -64,8 +64,6 @@ def test_a_write_off_reads_no_other_account_at_another_venue(monkeypatch):
     assert sum(len(call.args[3]) for call in read.call_args_list) <= 5 * len(DEBTORS)
 
 
-
-
 def test_a_pool_that_holds_too_little_pays_equal_parts_over_several_nettings(monkeypatch):
     monkeypatch.setattr(transfer, "MAX_PER_VIEW", 4)
     env, winners = ClearingEnv(), [trader(number) for number in range(10)]

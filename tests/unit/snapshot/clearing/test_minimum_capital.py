@@ -1,4 +1,4 @@
-"""Under rule set 3, whatever costs every view work locks capital. Rule set 2 is unchanged."""
+"""Whatever costs every view work locks capital."""
 
 from dataclasses import replace
 

@@ -41,7 +41,7 @@ def test_an_exit_is_challenged_for_a_credit_or_a_position_but_not_for_collateral
     assert exit_challenge._has_obligations(context, ALICE, {(B, VENUE): limit}) is owes
 
 
-def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(monkeypatch):
+def test_the_zero_account_takes_no_share_of_a_short_pool(monkeypatch):
     monkeypatch.setattr(transfer, "paying_value", lambda dollars: dollars * USD)
     clearing = SimpleNamespace(
         balances=SimpleNamespace(spendable=lambda *_: [100]),
@@ -95,7 +95,7 @@ def with_expired_credits(sizes, **options):
     return env
 
 
-def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge():
+def test_a_withdrawal_leaves_margin_for_one_side_of_a_hedge():
     withdrawn = 600
     env = with_expired_credits({A: 2, B: -2})
     free = account_of(env.view(), ALICE)["free_collateral_uusd"]
@@ -110,7 +110,7 @@ def test_from_rule_set_3_on_a_withdrawal_leaves_margin_for_one_side_of_a_hedge()
     assert env.view().margins[ALICE].healthy
 
 
-def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position():
+def test_a_credit_of_zero_in_flight_hides_no_position():
     env = with_expired_credits({A: 4}, network=FOURTH_NETWORK)
     for chain, limit in {A: 0, B: 440 * USD}.items():
         env.request_credit(ALICE, limit, chain)
@@ -119,7 +119,7 @@ def test_from_rule_set_3_on_a_credit_of_zero_in_flight_hides_no_position():
     assert [decision.chain for decision in in_flight] == [A]
 
 
-def test_from_rule_set_4_on_a_granted_withdrawal_lowers_the_health_at_once():
+def test_a_granted_withdrawal_lowers_the_health_at_once():
     env = with_expired_credits({B: 2})
     env.request_withdraw(ALICE, A, 500 * USD)
     (release,) = (one for one in env.view().decisions if one.kind == "Release")
@@ -142,7 +142,7 @@ def test_insurance_pays_no_debt_that_an_undelivered_withdrawal_covers():
     assert (env.balance(ALICE, A), env.balance(insurance, A)) == (500 * USD, 1_000 * USD)
 
 
-def test_from_rule_set_4_on_a_debt_that_transfers_can_collect_is_no_deficit():
+def test_a_debt_that_transfers_can_collect_is_no_deficit():
     env, weth = ClearingEnv(), symbol("WETH")
     marks = Marks(dict.fromkeys((ETH, weth), 2_000 * 10**8), {}, env.parameters.margin, {B: 0})
     held = Leg(B, VENUE, weth, LegKind.COLLATERAL, 10**18)  # it pays $1,900

@@ -127,7 +127,7 @@ def test_nothing_is_free_without_prices(scene, size, limit):
 
 
 @pytest.mark.parametrize(("quote", "after"), [(-70, -70), (-50, -64)])
-def test_a_gain_includes_funding_from_rule_set_3_on(scene, quote, after):
+def test_a_gain_includes_funding(scene, quote, after):
     scene.price(ETH, 2_050 * E8)
     context = scene.context()
     leg = Leg(

@@ -133,9 +133,7 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
 
 
 @pytest.mark.parametrize(("slots", "limits"), [(1, [0]), (0, [])])
-def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
-    monkeypatch, slots, limits
-) -> None:
+def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limits) -> None:
     env = ClearingEnv()
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)

@@ -247,7 +247,7 @@ def test_a_pools_credit_counts_until_its_last_second(scene, left_s, granted):
     assert pool_room(scene.context(), scene.spec).granted == granted
 
 
-def test_a_committed_withdrawal_secures_no_credit_from_rule_set_5_on(scene):
+def test_a_committed_withdrawal_secures_no_credit(scene):
     scene.hold(scene.pool, 1_000)
     lend(scene, 200, (PoolRequest(NOW, BOB, 0, 0, 250_000),))  # a quarter of the other 800
     assert pool_room(scene.context(), scene.spec).free == 600

@@ -190,8 +190,6 @@ def winner(delay):
     return env
 
 
-
-
 def test_the_first_of_a_credit_and_a_payment_in_weth_makes_the_other_wait():
     outcomes = set()
     for delay in range(4):

@@ -89,9 +89,7 @@ def test_a_debtors_collateral_counts_as_transfers_take_it(scene, loss, deficit):
     scene.realise(ALICE, -loss * USD)
     scene.position(BOB, UNIT)
     context = scene.context()
-    assert deficits(scene.network, scene.parameters, context.book) == {
-        ALICE: deficit
-    }
+    assert deficits(scene.network, scene.parameters, context.book) == {ALICE: deficit}
 
 
 @pytest.mark.parametrize(("gain", "expected"), [(99, False), (100, False), (101, True)])

@@ -151,7 +151,8 @@ def test_the_exclusion_of_a_feed_is_no_pause():
     scene, scope, last = Scene(A, B), EXCLUSION_PREFIX.ljust(32, b"\0"), b"\xff" * 32
     for paused in (scope, last):
         scene.log(PAUSE, [paused], True, 0)
-    assert list(pauses(scene.context())) == [ScopePaused(last),
+    assert list(pauses(scene.context())) == [
+        ScopePaused(last),
     ]
 
 

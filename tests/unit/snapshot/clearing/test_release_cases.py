@@ -228,7 +228,7 @@ def test_a_balance_on_another_chain_adds_nothing_to_a_release(scene):
     assert releases_at_most(scene, USD)
 
 
-def test_a_request_above_the_balance_is_forgotten_from_rule_set_2_on(scene):
+def test_a_request_above_the_balance_is_forgotten(scene):
     scene.hold(ALICE, USD)
     scene.request_release(ALICE, USD)
     state, _ = ReleaseRule().derive(scene.context(), b"")

@@ -66,7 +66,7 @@ def test_thousands_of_unservable_requests_starve_no_other(named) -> None:
     assert answered(env, 20, honest) == set(honest)
 
 
-def test_from_rule_set_3_on_traders_leave_slots_for_the_pools_credits(monkeypatch):
+def test_traders_leave_slots_for_the_pools_credits(monkeypatch):
     monkeypatch.setitem(MAX_IN_FLIGHT, "Credit", 72)
     env, accounts = ClearingEnv(), [trader(number) for number in range(1, 21)]
     for account in accounts:

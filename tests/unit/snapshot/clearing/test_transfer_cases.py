@@ -203,7 +203,7 @@ def test_a_gain_at_another_venue_pays_before_insurance(
         (150, (0, 66_666_667, 33_333_333)),
     ],
 )
-def test_before_rule_set_4_profits_bear_the_loss_beyond_the_pools_value(scene, tokens, charges):
+def test_without_a_cover_profits_bear_the_loss_beyond_the_pools_value(scene, tokens, charges):
     scene.hold(scene.pool, tokens * USD)
     scene.realise(ALICE, -100 * USD)
     scene.position(BOB, UNIT, 200 * USD)
@@ -303,8 +303,6 @@ def test_collateral_advances_releases_and_gains_may_still_pay_a_debt(
     assert collateral_value(context, ALICE, scene.other) == 666
 
 
-
-
 def test_outgoing_transfers_do_not_reduce_the_incoming_ones(scene):
     for gain in (5, 7, -3):
         scene.send_result(ALICE, gain)
@@ -333,8 +331,6 @@ def test_a_full_queue_delays_a_loss_and_moves_a_profit_to_another_chain(sign, pa
     assert amounts(scene) == paid
 
 
-
-
 @pytest.mark.parametrize(("worth", "lost"), [(USD - 1, 1), (USD, 0)])
 def test_only_the_debt_above_stale_collateral_is_written_off(scene, worth, lost):
     scene.hold(ALICE, worth * ETHER // (2_000 * USD), WETH)
@@ -343,7 +339,7 @@ def test_only_the_debt_above_stale_collateral_is_written_off(scene, worth, lost)
     assert written_off(scene) == lost
 
 
-def test_a_gain_at_a_venue_with_the_same_address_pays_from_rule_set_3_on(scene):
+def test_a_gain_at_a_venue_with_the_same_address_pays(scene):
     chains = tuple(
         replace(spec, contracts=tuple((dict(spec.contracts) | {"Perps": scene.venue}).items()))
         for spec in scene.network.chains

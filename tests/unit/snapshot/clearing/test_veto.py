@@ -57,7 +57,7 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
     assert legitimate_leaves({}) == frozenset()
 
 
-def test_rule_set_3_stops_the_largest_forgery_first():
+def test_the_largest_forgery_is_stopped_first():
     env = guarded_env()
     for number in range(70):
         queue(env, keccak(bytes([number])))

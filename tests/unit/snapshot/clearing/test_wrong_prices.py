@@ -1,4 +1,4 @@
-"""From rule set 3 on, a wrong price moves no lender's money and reaches no other pool."""
+"""A wrong price moves no lender's money and reaches no other pool."""
 
 import pytest
 

@@ -85,7 +85,7 @@ def test_commit_to_award_takes_two_views_if_members_bid() -> None:
     assert 0 < size <= 4 * UNIT
 
 
-def test_from_rule_set_3_on_every_award_of_an_incident_costs_its_price() -> None:
+def test_every_award_of_an_incident_costs_its_price() -> None:
     env = ClearingEnv()
     for keeper in K[:2]:
         env.bond(keeper)
@@ -344,8 +344,6 @@ def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock() -> None:
     env.view()
     (penalty,) = only(env, "Penalty")
     assert fields(penalty)[1:3] == (K[0], fields(award)[12])
-
-
 
 
 def test_shill_second_bid_pays_if_it_wins() -> None:

@@ -97,7 +97,7 @@ def test_standing_bids_count_from_a_quarter_of_the_bonus_to_all_of_it(bid, count
 
 
 @pytest.mark.parametrize("rival", [94, 99.999999])
-def test_a_frequent_winner_yields_to_a_lower_bid_only_before_rule_set_5(rival):
+def test_a_frequent_winner_does_not_yield_to_a_lower_bid(rival):
     state = step(view_of(*LEGS), revealed({"A": 100, "B": rival}), recent=(WINNER,) * 32)
     assert state.recent == (WINNER,) * 31 + (KEEPERS["A"],)
 
@@ -185,7 +185,7 @@ def test_a_round_opens_near_a_liquidation_unless_five_await_reveals(equity, wait
     assert step(view_of(cash(equity), perp(100_000)), *rounds).collecting == (VIEW if opens else 0)
 
 
-def test_from_rule_set_4_on_every_charge_that_is_not_sealed_is_kept():
+def test_every_charge_that_is_not_sealed_is_kept():
     charges = (Charge(bytes(32), WINNER, 1, bytes(20)),) * 1_100
     state = step(view_of(), charges=charges, nonce=9)
     assert (len(state.charges), state.nonce) == (1_076, 9 + 24)

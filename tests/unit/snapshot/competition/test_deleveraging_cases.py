@@ -149,7 +149,7 @@ def test_a_blocked_market_passes_no_excess_to_another(eth, window, closed):
     assert values(context, windows={(B, ETH): usd(window)}) == closed
 
 
-def test_markets_divide_the_places_equally_only_under_rule_set_4():
+def test_the_highest_gains_get_the_places_whatever_their_market():
     positions = [perp(900, gain=9)] * (MAX_TASKS + 1) + [perp(900, B, BTC)]
     planned = closes(traders(*positions, covers=pool(0)))
     assert Counter(close.target.market for close in planned) == {ETH: MAX_TASKS}
@@ -345,8 +345,6 @@ def test_a_feed_lags_if_more_than_f_members_read_a_distant_price(far, lags):
         [task_of(1, pool=B), task_of(1, A)],
     )
     assert lagging_markets(context, tasks) == ({(B, ETH)} if lags else set())
-
-
 
 
 def test_one_market_may_take_all_places():

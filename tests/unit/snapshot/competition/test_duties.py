@@ -138,8 +138,6 @@ def test_a_duty_never_starts_in_the_past_of_a_chain_whose_clock_is_ahead(env, mo
     assert env.standby.roster.of(order)[0].start > ahead
 
 
-
-
 def test_a_rescue_is_claimed_by_its_filler_and_costs_the_keeper_on_duty_nothing(env):
     order = env.guarded({K0: 0}).order
     env.request(order)

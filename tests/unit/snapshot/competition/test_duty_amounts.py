@@ -364,8 +364,6 @@ def test_an_owner_gets_half_of_another_keepers_penalty_up_to_the_cap(
     assert (charges, step.state.results[0].compensation) == (charged, compensation)
 
 
-
-
 @pytest.mark.parametrize(
     ("requested", "unfilled", "stalled", "waits"),
     [
@@ -414,8 +412,6 @@ def test_an_order_counts_once_for_each_keeper_with_its_largest_duty(rivals):
     )
     assert roster.locks == roster.guarded == {KEEPER: 5 + 7, RIVAL: rivals}
     assert roster.value == 3 + 7
-
-
 
 
 @pytest.mark.parametrize(("lacking_wei", "won"), [(0, 1), (1, 0)])

@@ -108,8 +108,6 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
     assert len(env.competition.tasks) == 1
 
 
-
-
 def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
     env = liquidatable_env()
     award = auction(env, {K[0]: 10 * USD})

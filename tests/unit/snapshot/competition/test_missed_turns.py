@@ -181,8 +181,7 @@ def test_a_winner_can_execute_after_the_market_falls_further() -> None:
 
 
 @pytest.mark.parametrize("reduced", [False, True])
-def test_a_bonus_below_the_price_excuses_only_before_rule_set_3(reduced):
-    charged = 1
+def test_a_bonus_below_the_price_excuses_no_missed_turn(reduced):
     env = liquidatable_env()
     award = expensive_award(env)
     ranks, start, exclusive = fields(award)[6:9]
@@ -193,18 +192,8 @@ def test_a_bonus_below_the_price_excuses_only_before_rule_set_3(reduced):
     mine_to(env, start + exclusive)
     assert env.execute(award, ranks[1]) == 1
     env.view()
-    assert len(env.competition.missed) == charged
-    assert len(only(env, "Penalty")) == charged
-
-
-def test_before_rule_set_3_letting_an_unprofitable_task_expire_is_not_charged() -> None:
-    env = liquidatable_env()
-    award = expensive_award(env)
-    env.close(ALICE, size=3 * UNIT)
-    env.prices[ETH] = env.prices[ETH] * 85 // 100
-    mine_to(env, award.expiry + 1)
-    assert not env.view().margins[ALICE].healthy
-    assert env.competition.missed == ()
+    assert len(env.competition.missed) == 1
+    assert len(only(env, "Penalty")) == 1
 
 
 def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
@@ -215,7 +204,7 @@ def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
 
 
 @pytest.mark.parametrize(("is_open", "is_charged"), [(True, True), (False, False)])
-def test_from_rule_set_3_on_a_price_fall_excuses_no_expired_award(is_open, is_charged):
+def test_a_price_fall_excuses_no_expired_award(is_open, is_charged):
     env = ClearingEnv()
     env.bond(K[0])
     env.bond(K[1])

@@ -200,8 +200,6 @@ def test_awards_stay_unchanged_while_their_chain_is_not_in_the_view(missing):
     assert follow(context, *awards)[:2] == (awards, [])
 
 
-
-
 def test_a_keeper_without_a_rank_gets_no_part_of_the_winners_penalty():
     context = with_execution(view_of(), award_of(TASK), rank=1)
     assert charges(context, award_of(TASK, ranks=(WINNER,))) == [(50, NOBODY)]

@@ -158,8 +158,6 @@ def test_each_rank_owes_the_bid_of_the_next(ranks):
     )
 
 
-
-
 @pytest.mark.parametrize(
     ("free", "deadline", "ends"),
     [
@@ -270,8 +268,6 @@ def test_an_input_of_1500_pays_the_turns_thousandths_whoever_fills(turn, filler,
             tokens,
             0,
         ]
-
-
 
 
 @pytest.mark.parametrize(

@@ -306,7 +306,7 @@ def test_the_first_contracts_auction_no_order():
     assert env.view().state.rules["award"] == before == AwardState(epoch=1).encode()
 
 
-def test_from_rule_set_3_on_the_claim_pays_the_rebate_whoever_fills() -> None:
+def test_the_claim_pays_the_rebate_whoever_fills() -> None:
     env = OrderEnv(rules=rules(), network=CURRENT)
     order = env.awarded({KEEPERS[0]: 10 * USD, KEEPERS[1]: 8 * USD})
     env.fill(order, OUTSIDER)
@@ -320,7 +320,7 @@ def test_from_rule_set_3_on_the_claim_pays_the_rebate_whoever_fills() -> None:
     assert (env.orders.rebates, env.orders.results[-1].rebate) == ((), 8 * USD)
 
 
-def test_from_rule_set_3_on_orders_without_bids_lose_their_places() -> None:
+def test_orders_without_bids_lose_their_places() -> None:
     env = OrderEnv()
     for _ in range(64):  # refundable, and to a recipient that the token blocks: no keeper bids
         env.open(gives=21 * USD, asks=1 * USD, life_s=30 * 86_400)

@@ -67,8 +67,6 @@ def test_nothing_is_paid_twice_while_it_is_in_flight() -> None:
     assert env.view(skip=ticks).decisions == ()
 
 
-
-
 def test_the_consistency_pool_pays_by_execution_record() -> None:
     env = env_with_pools()
     good, bad = b"\x07" * 20, b"\x08" * 20

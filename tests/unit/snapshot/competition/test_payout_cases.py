@@ -86,8 +86,6 @@ def test_the_first_payout_follows_a_whole_period(tick, transfers):
     )
 
 
-
-
 @pytest.mark.parametrize("payer", list(SystemAccount))
 def test_only_a_pools_own_transfers_in_flight_reduce_its_payout(payer):
     fields = system_account(NETWORK, payer), OWNER, address(B, "USDC"), 30_000, 0, NOW

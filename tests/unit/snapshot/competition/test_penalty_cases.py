@@ -135,7 +135,7 @@ def test_a_false_head_waits_for_the_hubs_records():
 
 
 @pytest.mark.parametrize(("founded", "is_head"), [(1, True), (2, False)])
-def test_only_older_rules_and_networks_charge_under_the_id_of_the_head(founded, is_head):
+def test_only_a_network_of_the_first_release_charges_under_the_id_of_the_head(founded, is_head):
     context, head = view_of(network=NETWORK.with_rule_set(founded)), b"h" * 32
     (due,), _ = accusations(with_false_head(context, WINNER, 7, head), [], {})
     assert (due.task == head) is is_head

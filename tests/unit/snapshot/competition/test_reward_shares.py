@@ -1,4 +1,4 @@
-"""From rule set 6 on, every reward reaches the keeper that has earned it."""
+"""Every reward reaches the keeper that has earned it."""
 
 from collections import Counter
 from dataclasses import replace
@@ -179,8 +179,6 @@ def test_a_share_that_arrives_in_a_view_in_which_the_rule_fails_is_paid_once():
     net.prune()
     net.settle()
     assert net.got([WINNER]) == [5 * USD]
-
-
 
 
 @pytest.mark.parametrize("fault", ["stale", "in_doubt", "tripped"])

@@ -191,8 +191,6 @@ def test_a_vector_that_could_not_be_revealed_is_refused(bid, salt):
         make_vector(VIEW, WINNER, [bid], salt)
 
 
-
-
 def test_a_vector_tells_its_offers_from_its_payee():
     offers = Bid(ACCOUNTS[0], 5), Bid(ACCOUNTS[2], 7)
     sent = make_vector(VIEW, WINNER, [*offers, Bid(PAYEE_PREFIX + RUNNER_UP, 0)], SALT)

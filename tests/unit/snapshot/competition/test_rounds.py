@@ -1,4 +1,4 @@
-"""Under rule set 3, only f + 1 members can shorten an auction."""
+"""Only f + 1 members can shorten an auction."""
 
 import pytest
 

@@ -59,8 +59,6 @@ def test_the_best_bid_wins_a_task_that_has_shrunk():
     assert award.price == pytest.approx(award.task.bonus * 0.6, abs=1)
 
 
-
-
 def test_the_price_grows_with_the_task():
     award = award_after_move(small_task(), (99, 60), 1_820)
     assert award.price == pytest.approx(award.task.bonus * 0.6, abs=20)
@@ -73,8 +71,6 @@ def test_a_bid_that_outgrows_its_bond_counts_as_what_the_bond_covers(rival, winn
     award = award_after_move(env, (99, rival), 1_820)
     assert award.ranks == (K[winner], K[1 - winner])
     assert award.price == pytest.approx(min(40 * USD, award.task.bonus * rival / 100), abs=20)
-
-
 
 
 def test_no_bid_earns_more_than_the_true_value():

@@ -50,7 +50,7 @@ def test_a_tiny_position_does_not_displace_a_larger_one(
     assert tasks(env) == [LARGE]
 
 
-def test_from_rule_set_3_on_several_tiny_positions_of_an_account_displace_no_larger_one(
+def test_several_tiny_positions_of_an_account_displace_no_larger_one(
     monkeypatch,
 ):
     env = fallen({LARGE: 4})
@@ -61,7 +61,7 @@ def test_from_rule_set_3_on_several_tiny_positions_of_an_account_displace_no_lar
     assert LARGE in tasks(env)
 
 
-def test_from_rule_set_3_on_tiny_positions_do_not_shield_a_partial_hedge(monkeypatch):
+def test_tiny_positions_do_not_shield_a_partial_hedge(monkeypatch):
     env = ClearingEnv()
     env.deposit(LARGE, A, 5_000 * USD)
     env.chains[A].set_position(LARGE, ETH, 100 * UNIT, -200_000 * USD)
@@ -98,7 +98,7 @@ def test_an_awarded_task_counts_once_against_the_window() -> None:
     ]
 
 
-def test_from_rule_set_3_on_the_window_refills_while_a_chain_finalizes_nothing():
+def test_the_window_refills_while_a_chain_finalizes_nothing():
     env = fallen({LARGE: 40, OTHER: 30})
     rules = replace(env.parameters.liquidation, window_value=5_000 * USD)
     env.setting = replace(env.setting, parameters=replace(env.parameters, liquidation=rules))
@@ -113,7 +113,7 @@ def test_from_rule_set_3_on_the_window_refills_while_a_chain_finalizes_nothing()
     assert sum(at.value for at in env.competition.tasks) > 4_999 * USD
 
 
-def test_from_rule_set_3_on_a_task_outlasts_a_few_stale_views():
+def test_a_task_outlasts_a_few_stale_views():
     env = fallen({LARGE: 4})
     env.view()
     (first,) = env.competition.tasks

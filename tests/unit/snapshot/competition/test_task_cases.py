@@ -166,21 +166,13 @@ def test_an_account_has_tasks_for_its_four_largest_positions():
     assert values(view_of(*legs)) == [600, 500, 400, 300]
 
 
-def test_rule_set_2_closes_both_sides_of_a_hedge_whole_the_last_chain_first():
-    context = view_of(cash(900), perp(100_000, A), perp(-100_000))
-    assert [(close.target.chain, close.size) for close in closes(context)] == [
-        (B, usd(100_000)),
-        (A, usd(100_000)),
-    ]
-
-
-def test_from_rule_set_4_on_each_chain_gets_places(monkeypatch):
+def test_each_chain_gets_places(monkeypatch):
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [perp(700)], [perp(900)], [perp(800)], [perp(100, A)], [perp(850, C)]
     assert values(traders(*accounts)) == [900, 100]
 
 
-def test_from_rule_set_3_on_small_positions_displace_no_large_one(monkeypatch):
+def test_small_positions_displace_no_large_one(monkeypatch):
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
     accounts = [perp(200), perp(100, B, BTC)], [cash(1), perp(900)]
     assert values(traders(*accounts)) == [900]
@@ -195,7 +187,7 @@ def test_only_as_many_blocked_hedges_as_places_get_a_plan(monkeypatch, side, blo
     assert values(traders(*accounts, network=with_contracts(A, Awards=None))) == closed
 
 
-def test_from_rule_set_4_on_an_account_without_equity_pays_only_for_gas():
+def test_an_account_without_equity_pays_only_for_gas():
     assert closes(view_of(perp(1_500)))[0].bonus_ppm == 3_334
 
 

@@ -7,7 +7,7 @@ from keeper.snapshot.competition import selection
 from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 
-def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch):
+def test_awarded_accounts_hide_no_smaller_one(monkeypatch):
     monkeypatch.setattr(selection, "MAX_TASKS", 2)
     env = ClearingEnv()
     keepers = env.addresses[:2]
@@ -27,7 +27,7 @@ def test_from_rule_set_3_on_awarded_accounts_hide_no_smaller_one(monkeypatch):
     assert len({award.task.target.account for award in env.competition.awards}) == 4
 
 
-def test_from_rule_set_4_on_blocked_hedges_hide_no_smaller_account():
+def test_blocked_hedges_hide_no_smaller_account():
     without_awards = replace(
         NETWORK.chain(A),
         contracts=tuple(one for one in NETWORK.chain(A).contracts if one[0] != "Awards"),

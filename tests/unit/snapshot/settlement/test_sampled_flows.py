@@ -76,9 +76,7 @@ def test_a_sampled_leg_holds_a_dollar_or_is_an_accepted_trade(leg, stage, is_rea
     assert read(*payments(1, 1, 1), entered(9, leg, stage)) == [9] * is_read
 
 
-@pytest.mark.parametrize(
-    ("count", "view"), [(2, {}), (3, {}), (4, {"network": UNFOLDED})]
-)
+@pytest.mark.parametrize(("count", "view"), [(2, {}), (3, {}), (4, {"network": UNFOLDED})])
 def test_dust_is_read_while_there_are_few_legs_and_on_older_networks(count, view):
     assert read(*payments(*[1] * count), **view) == list(range(count))
 

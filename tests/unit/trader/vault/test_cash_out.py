@@ -75,8 +75,6 @@ def minimum_of(dollars):
     return replace(PARAMETERS, margin=replace(margin, chains=chains))
 
 
-
-
 @pytest.mark.parametrize("gain", [{"realised": 2}, {"omitted": {B: 2 * USD}}])
 def test_no_further_withdrawal_is_advised_for_a_gain_below_the_smallest_transfer(monkeypatch, gain):
     connection, chain = reading(monkeypatch, statement_of([], parameters=minimum_of(10), **gain))

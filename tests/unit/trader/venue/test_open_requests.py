@@ -12,10 +12,9 @@ from tests.support.statements import cash, statement_of
 
 
 @pytest.mark.parametrize("state", ["served", "waiting"])
-def test_an_affordable_credit_drops_a_loan_only_before_rule_set_6(state):
+def test_an_affordable_credit_drops_no_loan(state):
     statement = statement_of([cash(20_000)])
     loan = AccountRequest(RequestKind.LEND, B, 1, 1_000 * USD, RequestState(state), time=500)
-    newest = replace(statement.newest)
-    statement = replace(statement, newest=newest, requests=(loan,))
+    statement = replace(statement, requests=(loan,))
     warning = conflict_warning(statement, {(B, address(B, "Perps")): 100 * USD})
     assert not warning.startswith("A LOAN IS PENDING")
