@@ -159,6 +159,8 @@ class SnapshotApplication:
         parent = self._state(candidate.parent)
         if parent is None:
             return NotYet(Reason.MISSING_PARENT.value)
+        if self.rule_sets.lacks_quorum:
+            return NotYet("")
         if observed is None:
             return Wrong(Reason.WRONG_OBSERVATIONS, "a body does not match its signed roots")
         parts = decode_payload(candidate.payload)

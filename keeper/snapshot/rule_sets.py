@@ -2,8 +2,8 @@
 
 Members of two releases derive different bytes. While neither release has a quorum, each would
 reject the other's blocks at once, and the committee would skip views as fast as it can vote. A
-leader that knows its rules to lack a quorum therefore proposes nothing. Its view lasts until the
-deadline, or until enough members have upgraded.
+member that knows its rules to lack a quorum therefore neither proposes nor rejects a block. A view
+then lasts until its deadline, and a quorum of the other release is not disturbed.
 """
 
 from keeper.settings.rules import RULE_SET

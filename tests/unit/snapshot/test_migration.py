@@ -18,7 +18,7 @@ from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.migration import migrate
 from keeper.snapshot.registry import RegisteredAccount, Registry
 from keeper.snapshot.state import EMPTY_STATE, RULE_SET_KEY
-from p2p.consensus.application import Candidate
+from p2p.consensus.application import Candidate, NotYet, Wrong
 from tests.support import snapshots
 from tests.support.bitcoin_model import COIN, CoinEnv
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
@@ -125,7 +125,7 @@ def test_a_stored_bitcoin_payment_keeps_its_signed_transactions_and_pays_once(ru
 
 
 @pytest.mark.parametrize("other", [0, RULE_SET - 1, RULE_SET + 1])
-def test_a_leader_proposes_nothing_while_its_rules_lack_a_quorum(other):
+def test_a_member_neither_proposes_nor_rejects_while_its_rules_lack_a_quorum(other):
     tables = snapshots.MemoryTables()
     seen = snapshots.body(1, [tables.add(1, [snapshots.balance_log(keccak(b"alice"), 10**9)])])
     leader = snapshots.application(tables)
@@ -134,7 +134,11 @@ def test_a_leader_proposes_nothing_while_its_rules_lack_a_quorum(other):
         bodies = (replace(seen, rule_set=rule_set) for rule_set in numbers)
         observed = tuple(snapshots.signed(seat, body) for seat, body in enumerate(bodies))
         assert not any(map(leader.check_observation, observed))
-        return leader.propose(Candidate(snapshots.CONFIG, 1, 1, observed[:3])) is not None
+        candidate = Candidate(snapshots.CONFIG, 1, 1, observed[:3])
+        has_proposal = leader.propose(candidate) is not None
+        verdict = leader.validate(replace(candidate, payload=b"of other rules"))
+        assert isinstance(verdict, Wrong if has_proposal else NotYet)
+        return has_proposal
 
     assert proposes(RULE_SET, RULE_SET, other, RULE_SET)
     assert not proposes(RULE_SET, RULE_SET, other, other)
