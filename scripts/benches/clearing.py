@@ -46,7 +46,7 @@ def fees() -> None:
 def _with_full_answers() -> ReportingNetwork:
     """Return a network in which two deposits of each account fill the agreed answers."""
     net = ReportingNetwork()
-    count = facts.max_answers() // 2
+    count = facts.MAX_ANSWERS // 2
     accounts = [net.open_long(number, 800, 3_440) for number in range(count)]
     net.settle_in()
     for account, chain in product(accounts, (A, B)):

@@ -17,7 +17,7 @@ import pytest
 
 from keeper.common.codec import Codec
 from keeper.network.runners.auction.bidder import DesiredBid
-from keeper.snapshot.competition import award, turns
+from keeper.snapshot.competition import turns
 from keeper.snapshot.competition.state import AwardState
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
@@ -182,8 +182,7 @@ def test_many_small_bonds_hold_no_more_than_a_chains_unbacked_awards(monkeypatch
     assert len(network.liquidated) == ACCOUNTS - 5
 
 
-def test_an_idle_winner_pays_every_price_however_many_penalties_wait(monkeypatch):
-    monkeypatch.setattr(award, "MAX_CHARGES", 2)
+def test_an_idle_winner_pays_every_price_however_many_penalties_wait():
     network = crash(6)
     for _ in range(80):
         network.step()

@@ -12,7 +12,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.flows.certified_state import CertifiedState
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
-from keeper.snapshot.clearing import balances, release
+from keeper.snapshot.clearing import balances
 from keeper.snapshot.settlement import bitcoin as settlement
 from tests.simulation import test_bitcoin_clearing as clearing
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
@@ -318,7 +318,7 @@ def test_a_payment_that_cannot_afford_a_higher_fee_keeps_its_transaction():
     for _ in range(6):
         env.block()
     assert first
-    assert mined(env, env.view()) == (first)
+    assert mined(env, env.view()) == first
 
 
 @pytest.mark.parametrize(("slots", "queued"), [(512, 4), (2, 2)])
@@ -339,7 +339,6 @@ def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
 
 def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch):
     monkeypatch.setitem(MAX_IN_FLIGHT, "Release", 2)
-    monkeypatch.setattr(release, "MAX_LEDGER_RELEASES", 1)
     env = clearing.CoinEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     env.pay_in(200 * COIN)

@@ -115,7 +115,7 @@ def evaluate(
         Unpriced: a leg has no price or parameters.
         ValueError: a collateral or a debt has a negative size.
     """
-    engine = Engine(Marks(prices, funding, parameters, ages, counts_ages=True))
+    engine = Engine(Marks(prices, funding, parameters, ages))
     return engine.margin(engine.rows(legs))
 
 

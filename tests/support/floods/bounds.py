@@ -100,7 +100,6 @@ NOT_FLOODED = {
     "Each entry is a payment on Bitcoin, and a full queue raises `backlog` or `overdue_work`.": (
         _names(
             f"{_CLEARING}.balances MAX_LEDGER_TRANSFERS",
-            f"{_CLEARING}.release MAX_LEDGER_RELEASES",
             f"{_SETTLEMENT}.bitcoin MAX_PAYMENTS",
         )
     ),
@@ -112,7 +111,6 @@ NOT_FLOODED = {
     ),
     "It bounds the same list as a flooded bound.": _names(
         f"{_DUTIES}.due_calls.call MAX_SENT_FIRINGS MAX_SENT_FILLS",
-        f"{_REPORTS}.facts EARLIER_MAX_ANSWERS",
         f"{LIMITS} connections",
     ),
     "It needs a stopped feed or an insolvent pool, and the largest positions come first.": _names(
@@ -244,7 +242,7 @@ NOT_FILLABLE = {
         f"{_AUCTION}.penalties MAX_PENALTIES_PER_VIEW",
         f"{_AUCTION}.rebates MAX_PER_VIEW",
         f"{_AUCTION}.standing_bids MAX_STANDING",
-        f"{_AUCTION}.state MAX_CHARGES MAX_MERGED_CHARGES",
+        f"{_AUCTION}.state MAX_MERGED_CHARGES",
         f"{_AUCTION}.task_size MAX_RATES",
         "keeper.snapshot.derive MAX_DECISIONS",
         "keeper.snapshot.rotation MAX_EXCLUDED",

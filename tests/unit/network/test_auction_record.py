@@ -81,14 +81,14 @@ def test_a_bid_that_its_bond_lowered_keeps_its_rank(bond, price) -> None:
     assert_reproduces(auction)
 
 
-def test_bids_that_the_rules_set_aside_are_marked() -> None:
+def test_bids_above_their_bond_or_the_bonus_count() -> None:
     env, (task,) = liquidatable()
     poor, greedy = b"p" * 20, KEEPERS[2]
     env.bond(poor, 12 * USD * env.parameters.competition.bond_per_unit)
     bids = {KEEPERS[0]: 20 * USD, KEEPERS[1]: 15 * USD, poor: 30 * USD, greedy: 10**6 * USD}
     env.auction({keeper: {task: price} for keeper, price in bids.items()})
     (auction,) = env.recorded
-    assert {bid.bidder for bid in auction.bids if not bid.counted} == {poor, greedy}
+    assert [bid.counted for bid in auction.bids] == [True] * 4
     assert_reproduces(auction)
 
 

@@ -132,7 +132,7 @@ def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal():
     env.chains[B].set_position(ALICE, next(iter(env.prices)), 10**8, -2_000 * USD)
     graded(env.chains[A], GLOBAL_SCOPE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
     decided = [fields(decision)[:3] for _ in range(6) for decision in env.view().decisions]
-    assert decided == [(HOUSE, 0, 2)] * 1
+    assert decided == [(HOUSE, 0, 2)]
 
 
 @pytest.mark.parametrize(("filler", "paid"), [(ALICE, True), (bytes(32), False)])

@@ -65,7 +65,10 @@ async def test_after_a_downtime_the_clock_is_followed_from_the_first_new_block(
 
 
 async def test_observations_continue_after_the_clock_is_set_back(autojump_clock, system):
-    network, ticks = SimpleNamespace(genesis_time_ms=1000 * (START - 2 * JUMP_S), tick_ms=500), []
+    network, ticks = (
+        SimpleNamespace(genesis_time_ms=1000 * (START - 2 * JUMP_S), tick_ms=500, all_feeds=tuple),
+        [],
+    )
     observer = ChainObserver(network, Mock(), Mock(), {}, Mock(), Mock(), ticks.append, time.time)
     observer.observe = lambda tick, *_: tick
     with trio.move_on_after(10.1):
@@ -79,7 +82,10 @@ async def test_observations_continue_after_the_clock_is_set_back(autojump_clock,
 async def test_observations_begin_when_a_clock_before_the_genesis_is_corrected(
     autojump_clock, system
 ):
-    network, ticks = SimpleNamespace(genesis_time_ms=1000 * START, tick_ms=1_000), []
+    network, ticks = (
+        SimpleNamespace(genesis_time_ms=1000 * START, tick_ms=1_000, all_feeds=tuple),
+        [],
+    )
     observer = ChainObserver(network, Mock(), Mock(), {}, Mock(), Mock(), ticks.append, time.time)
     observer.observe, system.error_s = lambda tick, *_: tick, -JUMP_S
     with trio.move_on_after(8.1):

@@ -14,6 +14,7 @@ from keeper.margin.breaker import (
     chain_scope,
 )
 from keeper.margin.cover import PoolCover
+from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot.breaker_levels import level, reliable_legs, slowed, stopped, usable_chains
 from keeper.snapshot.clearing.breakers import BreakerMemory, BreakerRule, decode, is_cursed
 from keeper.snapshot.clearing.outflow import token_scope
@@ -124,16 +125,17 @@ def test_the_hub_records_the_curse_of_a_chain_without_contracts(scene):
 
 def test_only_a_curse_without_a_place_is_remembered_as_undelivered():
     scene = Scene()
-    for _ in range(128):
-        scene.send("BreakerChange", ETH, 0, CLOSED, 1, 0)
+    for chain in (A, B):
+        for _ in range(queue_size(scene.parameters, "BreakerChange", chain)):
+            scene.send("BreakerChange", ETH, 0, CLOSED, 1, 0, chain=chain)
     state, changes = derive(scene, (TripRule.CURSE, chain_scope(B)), (TripRule.OUTFLOW, ETH))
     assert (changes, len(decode(state).sealed)) == ((), 6)
 
 
-@pytest.mark.parametrize(("in_flight", "count"), [(58, 6), (64, 3)])
-def test_resets_of_unknown_scopes_leave_half_of_the_128_places_free(in_flight, count):
+@pytest.mark.parametrize(("free", "count"), [(70, 7), (64, 3)])
+def test_resets_of_unknown_scopes_leave_64_places_free(free, count):
     scene = Scene()
-    for _ in range(in_flight):
+    for _ in range(queue_size(scene.parameters, "BreakerChange", B) - free):
         scene.send("BreakerChange", ETH, 0, CLOSED, 1, 0)
     for scope in (token_scope(token(B)), *(symbol(name) for name in "VWXYZ")):
         scene.restrict(WITHDRAW, scope=scope)

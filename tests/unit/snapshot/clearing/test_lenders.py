@@ -247,7 +247,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share():
     assert total_balance(env, LENA) == 0
     elapse(env, 60)
     run_views(env)
-    assert total_balance(env, LENA) == 0 * USD, "the open position needs cover"
+    assert total_balance(env, LENA) == 0, "the open position needs cover"
     env.close(ALICE)
     elapse(env, env.parameters.clearing.credit_blocks)
     run_views(env, 60)

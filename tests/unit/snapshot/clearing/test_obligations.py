@@ -46,7 +46,7 @@ def test_the_zero_account_takes_no_share_of_a_short_pool(monkeypatch):
     clearing = SimpleNamespace(
         balances=SimpleNamespace(spendable=lambda *_: [100]),
         pool=b"pool",
-        _in_flight=lambda *_: 0,
+        _in_flight={},
         spec=SimpleNamespace(id=B),
         context=SimpleNamespace(pool_pays=lambda _: True),
     )

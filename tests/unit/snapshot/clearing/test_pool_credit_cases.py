@@ -139,9 +139,9 @@ def test_a_break_of_finality_takes_even_the_smallest_credit(scene):
 @pytest.mark.parametrize(
     ("stale", "leaving", "free"),
     [
-        ((), 0, 22_000),
+        ((), 0, 21_000),  # half of the fresh ether counts
         ((WETH,), 0, 20_000),
-        ((ETH,), 0, 16_000),
+        ((ETH,), 0, 15_000),
         ((ETH, WETH), 250, 9_000),
         ((ETH,), 900, 0),
     ],

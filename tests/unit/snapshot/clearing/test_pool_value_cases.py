@@ -78,7 +78,7 @@ def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(scene, here, elsew
 @pytest.mark.parametrize(
     ("loss", "deficit"),
     [
-        (1_000, 266_666_667),  # the WETH is rounded once, as in a transfer
+        (1_000, 240_000_001),  # the WETH is rounded once, as in a transfer
         (700, 0),
     ],
 )

@@ -36,7 +36,7 @@ def test_the_incremental_cascade_reading_equals_a_fresh_one():
         env.view()
 
     for number in range(3):
-        env.deposit(trader(number), A, 200_000 * USD)
+        env.deposit(trader(number), A, 30_000 * USD)
         hold(number, 500 + 100 * number)
     hold(1, 900)
     env.prices[ETH] = env.prices[ETH] * 97 // 100

@@ -173,7 +173,7 @@ def test_tasks_beyond_one_views_awards_stay_open():
     )
     assert [task.target for task in state.tasks] == [task.target for task in tasks[48:]]
     ids = [award.task.id for award in state.awards]
-    assert not (ids == sorted(ids))
+    assert ids != sorted(ids)
 
 
 @pytest.mark.parametrize(

@@ -256,9 +256,7 @@ def test_a_capped_bonus_grows_until_it_pays_for_gas():
 
 
 @pytest.mark.parametrize(("percent", "awards"), [(10, 0), (30, 1), (200, 1)])
-def test_a_task_of_another_size_is_awarded_only_if_enough_standing_bids_reach_its_reserve(
-    percent, awards
-):
+def test_standing_bids_win_a_task_of_another_size_if_they_reach_its_reserve(percent, awards):
     (task,) = network_with([1_000], 0.97).competition.tasks
     env, outsider = network_with([1_000], 1.02), b"\x01" * 20
     env.bond(outsider)

@@ -147,9 +147,9 @@ def test_an_earlier_award_caps_the_bonus(rate, close):
     ("equity", "closes"),
     [
         (4_500, {0: (5_600, USUAL)}),
-        (1_000, {0: (40_000, USUAL)}),  # the $600 that remain cover the hedge
-        # $480 remain. Each side closes 90 / (0.0055 − 0.002), and the larger pays its mean rate.
-        (880, {0: (65_714.285715, 6_869), 1: (25_714.285715, 2_000)}),
+        (800, {0: (40_000, 5_000)}),  # the $600 that remain cover the hedge
+        # $525 remain. Both sides close the same value, and the larger pays its mean rate.
+        (700, {0: (60_374.283128, 3_636), 1: (20_374.283128, 2_187)}),
     ],
 )
 def test_a_hedge_is_closed_only_if_the_net_exposure_is_not_enough(side, equity, closes):

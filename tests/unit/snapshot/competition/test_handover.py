@@ -144,7 +144,7 @@ def test_a_void_in_flight_is_attested_again() -> None:
 def test_a_forged_award_excuses_the_winners_of_its_chain() -> None:
     env = liquidatable_env()
     assert auction(env, {K[0]: 10 * USD}) is not None
-    env.setting, chain = replace(env.setting), env.chains[B]
+    chain = env.chains[B]
     env.view()
     assert [award.liable for award in env.competition.awards] == [True]
     chain.table = replace(chain.table, folded=bytes(32))  # keeps terminal events

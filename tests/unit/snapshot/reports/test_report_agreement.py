@@ -106,7 +106,12 @@ def test_a_fact_outlasts_its_support_by_20_seconds(votes, later):
 
 
 def test_a_flood_of_answers_is_reported_once_and_the_largest_accounts_get_the_places(monkeypatch):
-    monkeypatch.setattr(facts, "MAX_ANSWERS", 150)
+    for module in (
+        "snapshot.reports.agreement",
+        "snapshot.reports.member",
+        "network.status.report_checks",
+    ):
+        monkeypatch.setattr(f"keeper.{module}.MAX_ANSWERS", 150)
     net = Members()
     net.open_longs(200, at_risk=200)
     net.settle_in()

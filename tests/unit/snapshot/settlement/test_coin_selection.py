@@ -165,11 +165,11 @@ def test_a_payout_outlasts_its_key_but_then_holds_up_no_other(earlier, keys, exp
         (9_000, [7], 0, 0),
         (9_000, [8], 1, 8),
         (9_000, [9, 16, 17], 2, 17),
-        (UNIT, range(8, 112, 8), 12, 96),
+        (UNIT, range(8, 112, 8), 10, 104),
         (1_000, [8], 0, 8),
     ],
 )
-def test_the_fee_rises_every_8_blocks_up_to_12_times_if_the_coins_can_pay_it(
+def test_the_fee_rises_every_8_blocks_up_to_the_highest_rate_if_the_coins_can_pay_it(
     value, blocks, raised, since
 ):
     state = b""

@@ -167,7 +167,6 @@ def test_a_payment_in_ether_is_valued_at_its_time_with_its_discount(history_of):
     chains.add(2, (REALISED_TOPIC, b"", -3_700 * USD), chain=B)
     chains.balance(5, ETHER, 9 * 10**18)
     statement = sealed(ether(9), realised=-3_700)
-    statement = replace(statement, newest=replace(statement.newest))
     history = history_of(chains, statement)
     payment, totals = history.movements[0], history.totals
     assert (payment.value_uusd, payment.discount_uusd) == (-4_000 * USD, discount * USD)
