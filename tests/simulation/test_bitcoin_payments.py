@@ -334,7 +334,7 @@ def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
         env.view(skip=4)
     assert [one.kind for one in env.snapshot.state.outstanding].count("Transfer") == queued
     env.views(12)
-    assert env.held(HOUSE) == 7 * COIN
+    assert env.held(HOUSE) == 636_363_637  # $504 at $80 a coin, less 1 %
 
 
 def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch):

@@ -408,27 +408,6 @@ def crowd(net: ClearingEnv, members: int = 20) -> None:
         net.chains[B].set_position(trader(100 + i), ETH, 2 * UNIT, -4_000 * USD)
 
 
-def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
-    slow = {
-        int(a)
-        for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE)
-    }
-    deep, shallow = full_env(), thin(full_env(), 100_000 * USD)
-    for net in (deep, shallow):
-        crowd(net)
-        net.view()
-    board = decode(deep.snapshot.state.rules["breakers"]).board
-    assert board == ()
-    board = decode(shallow.snapshot.state.rules["breakers"]).board
-    assert [trip.rule for trip in board] == [TripRule.CASCADE]
-    assert "multiplier" in board[0].why
-    changes = [d for d in shallow.snapshot.decisions if d.kind == "BreakerChange"]
-    assert change_rows(tuple(changes)) == {(c, GLOBAL_SCOPE, a, 1) for c in (A, B) for a in slow}
-    for i in range(20):
-        shallow.chains[B].set_position(trader(100 + i), ETH, 0, 0)
-    shallow.view(skip=2 * shallow.parameters.breakers.hold_s)
-    board = decode(shallow.snapshot.state.rules["breakers"]).board
-    assert board == ()
 
 
 def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() -> None:

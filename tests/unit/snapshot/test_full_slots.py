@@ -6,7 +6,7 @@ import pytest
 
 from keeper.snapshot.clearing import budget
 from keeper.snapshot.clearing.outstanding import deduct_releases
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, fields, trader
+from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
 
 
 def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch):
@@ -24,6 +24,7 @@ def test_a_request_for_credit_reads_only_the_payments_of_its_account(monkeypatch
 def test_an_expired_award_is_voided_only_in_a_spare_place(monkeypatch, expired, places, voids):
     monkeypatch.setattr("keeper.snapshot.competition.open_awards.MAX_VOIDS_PER_VIEW", places)
     env = ClearingEnv()
+    env.deposit(HOUSE, A, 1_000_000 * USD)
     keepers = env.addresses[:2]
     for keeper in keepers:
         env.bond(keeper)

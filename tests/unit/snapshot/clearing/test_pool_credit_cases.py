@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.chain.index.observation import ObservationBody, SeenPrice
 from keeper.contracts.records.pool import Lender, PoolRequest, PoolShares
 from keeper.margin.breaker import (
     RestrictedAction,
@@ -15,9 +16,10 @@ from keeper.snapshot.decision_fields import (
     CreditFields,
     fields_of,
 )
-from keeper.snapshot.decisions import MAX_NONCE
+from keeper.snapshot.decisions import MAX_NONCE, AttachedObservation
 from keeper.snapshot.flow_state import FLOW_STATE, FlowOpening, FlowState
 from tests.support.clearing_model import (
+    E8,
     ETH,
     FOURTH_NETWORK,
     SECOND_NETWORK,
@@ -33,8 +35,8 @@ from tests.support.clearing_scene import (
 )
 
 
-def serve(scene):
-    context = scene.context()
+def serve(scene, **view):
+    context = scene.context(**view)
     pools = serve_pools(context, scene.ledger, available_balances(context, {}))
     return pools.credits, pools.ledger, pools.values
 
@@ -178,7 +180,9 @@ def test_the_last_lender_leaves_what_the_pool_needs(scene, left_s, size, loss, p
     scene.position(ALICE, size)
     scene.realise(ALICE, -loss)
     lend(scene, 1_000)
-    assert scene.booked(serve(scene)[1])[BOB] == -paid
+    body = ObservationBody(0, prices=(SeenPrice(ETH, 2_000 * E8, NOW),))  # the feed works
+    observed = tuple(AttachedObservation(seat, bytes(20), body) for seat in range(3))
+    assert scene.booked(serve(scene, observed=observed)[1])[BOB] == -paid
 
 
 @pytest.mark.parametrize(
