@@ -392,20 +392,8 @@ def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
 # --- cascades -------------------------------------------------------------------------------------
 
 
-def thin(net: ClearingEnv, depth: int) -> ClearingEnv:
-    """Return the model with every market's depth capped at `depth` µUSD."""
-    margin = net.parameters.margin
-    shallow = tuple(replace(u, depth=min(u.depth, depth)) for u in margin.underlyings)
-    net.parameters = replace(net.parameters, margin=replace(margin, underlyings=shallow))
-    net.setting = replace(net.setting, parameters=net.parameters)
-    return net
 
 
-def crowd(net: ClearingEnv, members: int = 20) -> None:
-    """Add accounts whose liquidation prices are staggered just below the current price."""
-    for i in range(members):
-        net.deposit(trader(100 + i), A, (300 + 20 * i) * USD)
-        net.chains[B].set_position(trader(100 + i), ETH, 2 * UNIT, -4_000 * USD)
 
 
 

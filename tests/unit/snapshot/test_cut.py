@@ -2,13 +2,11 @@
 
 from keeper.chain.index.observation import ObservationBody, SeenHead
 from keeper.common.units import ChainId
-from keeper.settings.network import Feed
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import AttachedObservation, CutBlock
 
 CHAIN = ChainId(1)
 MARKET = b"ETH-USD".ljust(32, b"\0")
-QUICK = Feed(MARKET, bytes(20))
 
 
 def head(number: int, salt: int = 0) -> SeenHead:
