@@ -31,7 +31,7 @@ from keeper.devnet.results import (
     read_balances,
     read_store,
 )
-from keeper.devnet.scenarios.liquidation import until
+from keeper.devnet.scenarios.liquidation import MARKET, until
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.conservation import clearing_sums, violations
@@ -104,14 +104,14 @@ async def _chain(state: Path, chain: int, url: str) -> AsyncIterator[HttpRpc]:
 
 
 async def _publish(
-    spec: NetworkSpec, chains: Mapping[ChainId, HttpRpc], prices: Mapping[bytes, int]
+    spec: NetworkSpec, chains: Mapping[ChainId, HttpRpc], prices: Mapping[str, int]
 ) -> None:
     """Let every feed publish its market's price, until cancelled."""
     while True:
         for chain in spec.chains:
             deployer = (await chains[chain.id].call("eth_accounts"))[0]
             for feed in chain.feeds:
-                data = encode_call("DevFeed", "set_answer", prices[feed.market])
+                data = encode_call("DevFeed", "set_answer", prices[symbol_text(feed.market)])
                 call = {
                     "from": deployer,
                     "to": "0x" + feed.address.hex(),
@@ -163,17 +163,14 @@ async def _play(
     chains: Mapping[ChainId, HttpRpc],
     members: Sequence[KeeperProcess],
     restored: Sequence[KeeperProcess],
-    fallen_e8: int | None,
+    facts: Mapping[str, Any],
 ) -> dict[str, Any]:
     """Seal on, let the market fall, wait until nothing is in flight, and add up the funds."""
 
     async def read() -> list[ChainFacts]:
         return [await read_balances(chains[chain.id], chain) for chain in spec.chains]
 
-    stored, before = await read_store(members[0]), await read()
-    assert stored.state is not None
-    last = stored.views[-1].header.view
-    prices = {market: price.price_e8 for market, price in stored.state.prices.items()}
+    before, last, prices = await read(), facts["last_view"], dict(facts["prices"])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_publish, spec, chains, prices)
         for member in members:
@@ -181,8 +178,7 @@ async def _play(
         for member in restored:
             nursery.start_soon(_resume, member, last)
         await _seal_on(members, last)
-        (market,) = (market for market in prices if symbol_text(market) == "ETH-USD")
-        prices[market] = fallen_e8 or int(prices[market] * FALL)
+        prices[MARKET] = facts.get("price_to_liquidate") or int(prices[MARKET] * FALL)
         await _seal_on(members, await _sealed(members) + 3 * SEALED_VIEWS)
 
         async def is_cleared() -> bool:
@@ -205,6 +201,14 @@ async def _play(
     return added | {"rule_set": state.rule_set, "lost_funds": _lost_funds(spec, after, state.rules)}
 
 
+async def _facts_in_store(member: KeeperProcess) -> dict[str, Any]:
+    store = await read_store(member)
+    assert store.state is not None
+    prices = {symbol_text(market): price.price_e8 for market, price in store.state.prices.items()}
+    last = store.views[-1]
+    return {"last_view": last.header.view, "stored_at": last.final_ms // 1000, "prices": prices}
+
+
 async def main(release: str, folder: Path, facts: Mapping[str, Any]) -> dict[str, Any]:
     """Run the members and the chains at the time at which they were stored."""
     stored = RELEASES[release]
@@ -214,7 +218,12 @@ async def main(release: str, folder: Path, facts: Mapping[str, Any]) -> dict[str
         await _keeper("backup", "restore", folder / f"files/{home.name}.tar.gz", home)
     members = [_member(folder, seat, home) for seat, home in enumerate(homes)]
     spec = network.load(homes[0] / "network.json")
-    shift_s = (await read_store(members[0])).views[-1].final_ms // 1000 + 60 - int(time.time())
+    if missing:
+        ether_e8 = facts["price"] * 10**8
+        facts = {**facts, "prices": {MARKET: ether_e8, "WETH": ether_e8, "USDC": 10**8}}
+    else:
+        facts = {**facts, **await _facts_in_store(members[0])}
+    shift_s = facts["stored_at"] + 60 - int(time.time())
     (folder / "clock").mkdir()
     (folder / "clock/sitecustomize.py").write_text(_SHIFTED_CLOCK.format(shift_s=shift_s))
     os.environ["PYTHONPATH"] = str(folder / "clock")
@@ -231,7 +240,7 @@ async def main(release: str, folder: Path, facts: Mapping[str, Any]) -> dict[str
         for member in members:
             stack.push_async_callback(member.stop)
         restored = [member for member in members if member.home in missing]
-        report = await _play(spec, chains, members, restored, facts.get("price_to_liquidate"))
+        report = await _play(spec, chains, members, restored, facts)
     logs = "".join((home / "keeper.log").read_text() for home in homes)
     return report | {"failures": logged_failures(folder) + re.findall("rule_failed|stolen", logs)}
 
