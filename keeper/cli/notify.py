@@ -28,7 +28,8 @@ def send_test(
             where=str(settings.home / "keeper.toml"),
             remedy='add [notify] with urls = ["tgram://TOKEN/CHAT"] or another Apprise URL',
         )
-    title, body = "Flowkeeper: a test", "This is a test notification. No action is needed."
+    title = "Flowkeeper: a test"
+    body = "This is a test notification. No action is needed. Errors can quote <tags>, & and *."
     accepted = [notifier.send([url], title, body) for url in settings.notify.urls]
     names = [notifier.receiver_name(url) for url in settings.notify.urls]
     if as_json:

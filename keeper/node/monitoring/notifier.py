@@ -53,6 +53,11 @@ FAILURES_PER_ROUND = 2
 _CONNECT_ERRORS = frozenset({"MaxRetryError", "ConnectionRefusedError", "gaierror"})
 """Exceptions that show that nothing was sent. In `requests`, the first is behind every failure to
 connect, and behind no failure to read the answer."""
+MAX_TITLE_CHARS, MAX_BODY_CHARS = 250, 1_700
+"""Together they fit into a message of Discord, which refuses one above 2,000 characters."""
+_MENTION = re.compile(r"@(?=(?:everyone|here|channel|all)\b)|(?<=<)@")
+_DISCORD_URL = re.compile(r"(?i)discord://|https://discord(?:app)?\.com/")
+_DISCORD_MARKUP = re.compile(r"(?m)[\\*_~|`\[\]<]|^[>#-]")
 LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
 """Apprise's notification type for critical alerts and for warnings."""
 
@@ -320,6 +325,20 @@ def receivers_of(urls: Sequence[str]) -> "apprise.Apprise":
     return receivers
 
 
+def _as_text(text: str, limit: int, urls: Sequence[str]) -> str:
+    """Shorten a text in its middle, which keeps the remedy, and disarm what a quoted error holds.
+
+    Apprise escapes markup for all receivers but Discord, and mentions for none.
+    """
+    text = _MENTION.sub("@\N{ZERO WIDTH SPACE}", text)
+    is_markdown = any(_DISCORD_URL.match(url) for url in urls)
+    if is_markdown:
+        limit = max(limit // 2, limit - len(_DISCORD_MARKUP.findall(text)))
+    if len(text) > limit:
+        text = f"{text[: limit // 2]} … {text[3 - limit // 2 :]}"
+    return _DISCORD_MARKUP.sub(r"\\\g<0>", text) if is_markdown else text
+
+
 def deliver(urls: Sequence[str], title: str, body: str, level: str) -> MessageOutcome:
     """Send one message to every receiver, and return the outcome. This blocks.
 
@@ -329,7 +348,8 @@ def deliver(urls: Sequence[str], title: str, body: str, level: str) -> MessageOu
     receivers = receivers_of(urls)
     caught: list[BaseException] = []
     _caught.set(caught)
-    result = receivers.notify(title=title, body=body, notify_type=level)
+    title, body = _as_text(title, MAX_TITLE_CHARS, urls), _as_text(body, MAX_BODY_CHARS, urls)
+    result = receivers.notify(title=title, body=body, notify_type=level, body_format="text")
     if result:
         return MessageOutcome.ACCEPTED
     if any(type(error).__name__ in _CONNECT_ERRORS for error in caught):

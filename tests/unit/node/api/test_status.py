@@ -32,10 +32,6 @@ def test_a_keeper_without_a_network_has_the_same_routes():
     assert b"chain 1: no answer" in routes["/readyz"]("").body
 
 
-
-
-
-
 def test_a_follower_exports_its_final_and_sealed_views(monkeypatch: pytest.MonkeyPatch) -> None:
     """The gauges of a keeper that lost its seat must keep advancing."""
     metrics = Metrics()
