@@ -1,6 +1,9 @@
 """Sign and broadcast a sender's transactions, and store the changes of their tasks."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+
+import trio
 
 from keeper.chain.port import Chain
 from keeper.chain.preflight import RelayingChain
@@ -68,6 +71,11 @@ class TaskBroadcaster:
         self.rejections: dict[bytes, RemoteFault] = {}
         """Unmined transaction → the fault of its last broadcast."""
 
+    @property
+    def has_relays(self) -> bool:
+        """Whether transactions go to private relays instead of the endpoints."""
+        return isinstance(self.chain, RelayingChain) and self.chain.has_relays
+
     def schedule_for(self, request: TransactionRequest) -> FeeSchedule:
         """Return the fee schedule that a request asks for."""
         schedule = self._urgent_schedule if request.urgent else self.schedule
@@ -115,8 +123,20 @@ class TaskBroadcaster:
         attempt = Attempt(transaction, raw, offer, gas, block, cancels)
         return SignedTransaction(request.key, self.signer.address, nonce, attempt)
 
-    async def send(self, task: LedgerTask, attempt: Attempt, fresh: bool) -> None:
-        """Broadcast a transaction; after a refusal, a later round tries again.
+    async def send_burst(self, burst: Sequence[tuple[LedgerTask, Attempt]]) -> None:
+        """Broadcast new transactions, which are in the order of their nonces.
+
+        A private relay refuses a nonce after a gap, so it gets each after the previous answer.
+        """
+        async with trio.open_nursery() as nursery:
+            for task, attempt in burst:
+                if not self.has_relays:
+                    nursery.start_soon(self.send, task, attempt, True)
+                elif not await self.send(task, attempt, fresh=True):
+                    return
+
+    async def send(self, task: LedgerTask, attempt: Attempt, fresh: bool) -> bool:
+        """Broadcast a transaction. Return False after a refusal; a later round tries again.
 
         `fresh` means that the ledger does not list it as sent yet.
         """
@@ -130,7 +150,7 @@ class TaskBroadcaster:
             self.accepted.discard(attempt.hash)
             if rejection_of(fault.detail) is Rejection.NONCE_USED:
                 if not fresh:
-                    return  # it was probably mined just now, which the next round shows
+                    return True  # it was probably mined just now, which the next round shows
                 if not task.attempts and self.hints_of(task).assumed_nonce:
                     # The task stays open until finality, because a reorg can free its nonce.
                     await self.write_changes(
@@ -138,11 +158,11 @@ class TaskBroadcaster:
                             task.request.key, TaskState.SENT, Reason.NONCE_TAKEN, fault.detail
                         )
                     )
-                    return
+                    return True
             self.rejections[attempt.hash] = fault
             self.progress.obstruct(task, admission.reason_of_failed_broadcast(fault), fault.detail)
             self.progress.refused(fault)
-            return
+            return False
         self.progress.refusal = ""
         self.rejections.pop(attempt.hash, None)
         self.progress.obstruct(task, None)
@@ -157,3 +177,4 @@ class TaskBroadcaster:
                     outcome.detail if outcome.reason else "",
                 )
             )
+        return True

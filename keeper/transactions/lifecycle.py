@@ -43,6 +43,8 @@ _QUICK_ATTEMPTS, _MAX_REPLACE_WAIT_S = 3, 30
 """After this many attempts, the wait before the next doubles up to this limit. An offer above the
 base fee that is still not mined rather shows a lagging endpoint or a halted sequencer, and each
 attempt costs one more call in every round."""
+_RELAY_RETRY_MS = 12_000
+"""After the quick attempts, a relay that fails gets a new one this often."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,7 @@ class ChainObservation:
             if it was not read.
         data_gas: after the rejection `GAS_TOO_LOW`, a new estimate of the gas that its data alone
             needs, or 0 if there is none.
+        is_relayed: whether the newest attempt goes to private relays.
     """
 
     head: int
@@ -88,6 +91,7 @@ class ChainObservation:
     rejection: Rejection | None = None
     spendable: int | None = None
     data_gas: int = 0
+    is_relayed: bool = False
 
     @property
     def is_pending(self) -> bool:
@@ -200,7 +204,8 @@ def _pending(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule
         if signed_again := _after_refusal(task, observed, schedule):
             return signed_again
         if not is_below_base:
-            return Resend(last)
+            has_failed_at_relay = observed.is_relayed and observed.rejection is not None
+            return _other_bytes(task, observed) if has_failed_at_relay else Resend(last)
     wait_s = schedule.replace_after  # the setting is a minimum both in blocks and in seconds
     if not is_below_base:
         doublings = max(0, len(task.attempts) - _QUICK_ATTEMPTS)
@@ -214,6 +219,19 @@ def _pending(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule
         if action is not None:
             return action
     return Resend(last) if not observed.known else NoAction()
+
+
+def _other_bytes(task: LedgerTask, observed: ChainObservation) -> Replace | NoAction:
+    """Return the newest attempt with an offer of one wei less, or wait during a relay's outage.
+
+    A relay answers bytes that it has seen with success, and does not forward them.
+    """
+    last = task.attempts[-1]
+    waited_ms = (observed.head - last.block) * observed.block_ms
+    if len(task.attempts) >= _QUICK_ATTEMPTS and waited_ms < _RELAY_RETRY_MS:
+        return NoAction()
+    max_fee = Wei(max(0, last.offer.max_fee - 1))
+    return Replace(FeeOffer(min(last.offer.tip, max_fee), max_fee), last.gas)
 
 
 def _cancellation(task: LedgerTask, observed: ChainObservation, schedule: FeeSchedule) -> Cancel:

@@ -238,12 +238,10 @@ class PlannedTasks:
         if not signed:
             return
         await self._journal.write(*signed.values())
-        async with trio.open_nursery() as nursery:
-            for task in unsigned:
-                if task.request.key in signed:
-                    nursery.start_soon(
-                        self._broadcaster.send, task, signed[task.request.key].attempt, True
-                    )
+        burst = [
+            (at, signed[at.request.key].attempt) for at in unsigned if at.request.key in signed
+        ]
+        await self._broadcaster.send_burst(burst)
 
     def _foreign_pending(self, state: Preflight, own_nonce: int) -> bool:
         """Return whether to wait for a transaction that another program sent from this account."""

@@ -27,6 +27,7 @@ _PLAIN_TRANSFER_GAS = 21_000
 _FILLER_LIFETIME_S, _FILLER_CAP_FACTOR = 120, 4
 """A self-transfer that fills a lost nonce may cost this many times its first offer. After its
 lifetime it becomes a cancellation, which pays the market fee and bypasses private relays."""
+_SENDS = lifecycle.Resend | lifecycle.Replace
 _OVERDUE_BLOCKS = 3
 """A transaction is overdue if this many blocks have not included it."""
 
@@ -88,7 +89,10 @@ class SignedTasks:
                 self._progress.expired(task.request.key)
             schedule = self._broadcaster.hints_of(task).schedule
             reason = lifecycle.fee_obstacle(task, observed, schedule) if is_waiting else None
-            if reason is None and (last_fault := self._undelivered(action)):
+            if reason is None and observed.is_relayed and isinstance(action, _SENDS):
+                # A relay refuses every nonce after one that it lacks.
+                is_down = is_down or not await self._act(task, observed, action, head)
+            elif reason is None and (last_fault := self._undelivered(action)):
                 # Tasks are ordered by nonce, and none can be mined before an earlier one.
                 if not is_down:
                     await self._act(task, observed, action, head)
@@ -167,6 +171,7 @@ class SignedTasks:
                 held_nonces=observation.held_nonces | reclaimed,
                 rejection=None if fault is None else rejection_of(fault.detail),
                 spendable=self._spendable(task, observation, balance),
+                is_relayed=self._broadcaster.has_relays and not task.attempts[-1].cancels,
             )
             action = lifecycle.decide(task, current, hints.schedule)
             if isinstance(action, lifecycle.Cancel):
@@ -207,14 +212,18 @@ class SignedTasks:
         observed: lifecycle.ChainObservation,
         action: lifecycle.Action,
         head: Header,
-    ) -> None:
+    ) -> bool:
+        """Take an action, and return False if the broadcast of the task's own call has failed."""
         match action:
+            case lifecycle.NoAction() if observed.is_relayed and observed.rejection:
+                pass  # the relay's failure is still the obstacle
             case lifecycle.NoAction() | lifecycle.RecordChange():
                 self._progress.obstruct(task, None)
             case lifecycle.Resend(attempt):
-                await self._broadcaster.send(task, attempt, fresh=task.state is TaskState.SIGNED)
+                is_fresh = task.state is TaskState.SIGNED
+                return await self._broadcaster.send(task, attempt, is_fresh)
             case lifecycle.Replace(offer, gas):
-                await self._replace(task, offer, gas, head, cancels=False)
+                return await self._replace(task, offer, gas, head, cancels=False)
             case lifecycle.Cancel(wanted):
                 gas = await self._cancel_gas()
                 lowered = fees.within_balance(wanted, gas, observed.spendable, observed.market)
@@ -225,6 +234,7 @@ class SignedTasks:
                     await self._replace(task, lowered, gas, head, cancels=True)
                     if not task.attempts[-1].cancels:  # the submitter may wait for its receipt
                         self.lookups.succeed()
+        return True
 
     async def _cancel_gas(self) -> int:
         """Return the gas of a self-transfer; a rollup may charge its data as gas."""
@@ -237,20 +247,19 @@ class SignedTasks:
 
     async def _replace(
         self, task: LedgerTask, offer: FeeOffer, gas: int, head: Header, *, cancels: bool
-    ) -> None:
+    ) -> bool:
         """Sign another transaction with the task's nonce, store it, and send it."""
         assert task.nonce is not None, "only a signed task is replaced"
         last = task.attempts[-1]
         if (offer, gas, cancels) == (last.offer, last.gas, last.cancels):
-            await self._broadcaster.send(task, last, fresh=task.state is TaskState.SIGNED)
-            return
+            return await self._broadcaster.send(task, last, fresh=task.state is TaskState.SIGNED)
         # The ledger orders attempts by their block and fee, and this one must come last.
         block = max(head.ref.number, last.block + (offer.max_fee <= last.offer.max_fee))
         signed = await self._broadcaster.sign(
             task.request, task.nonce, offer, gas, block, cancels=cancels
         )
         await self._journal.write(signed)
-        await self._broadcaster.send(task, signed.attempt, fresh=True)
+        return await self._broadcaster.send(task, signed.attempt, fresh=True)
 
 
 def _with_raised_caps(
