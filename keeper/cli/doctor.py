@@ -135,7 +135,7 @@ async def _examine_services(
     add: Callable[..., None],
 ) -> None:
     """Pass the findings about the signer, the peers and the chains to `add`."""
-    add(*await signer.check_signer(settings.signer))
+    add(*await signer.check_signer(settings.remote_signer))
     if not settings.standalone:
         from keeper.network.doctor.peers import dial_back
 

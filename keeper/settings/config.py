@@ -200,6 +200,15 @@ class Config(Section, frozen=True, kw_only=True):
         return not self.p2p.listen and not self.network_file.exists()
 
     @property
+    def remote_signer(self) -> SignerSection:
+        """`signer`, with the whole paths of its files."""
+        files = {"certificate": self.signer.certificate, "authority": self.signer.authority}
+        paths = {
+            key: str(self.home / Path(name).expanduser()) for key, name in files.items() if name
+        }
+        return msgspec.structs.replace(self.signer, **paths)
+
+    @property
     def network_file(self) -> Path:
         """The path of the file that lists the network's chains and contracts."""
         return self.home / "network.json"

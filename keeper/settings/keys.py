@@ -159,7 +159,7 @@ def load_from_config(settings: Config) -> Keys:
         ConfigError: there is no password.
         KeyFileError: see `load`.
     """
-    return replace(load(settings.keys, settings.password()), signer=settings.signer)
+    return replace(load(settings.keys, settings.password()), signer=settings.remote_signer)
 
 
 def load(folder: Path, password: str) -> Keys:

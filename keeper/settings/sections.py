@@ -282,8 +282,24 @@ class SignerSection(Section, frozen=True):
             "signs votes too."
         ),
     ] = msgspec.field(default_factory=dict)
+    certificate: Annotated[
+        str,
+        msgspec.Meta(
+            description="A PEM file with the keeper's client certificate and its key, by which "
+            "web3signer authenticates it. A relative path begins in the home."
+        ),
+    ] = ""
+    authority: Annotated[
+        str,
+        msgspec.Meta(
+            description="A PEM file with the signer's certificate, or that of its issuer, if the "
+            "system does not trust it."
+        ),
+    ] = ""
 
     def __post_init__(self) -> None:
+        if (self.certificate or self.authority) and not self.url.startswith("https://"):
+            raise ValueError("a certificate needs a signer URL that begins with https://")
         unknown = set(self.accounts) - set(SENDER_ROLES)
         if unknown:
             raise ValueError(f"{min(unknown)!r} is not one of {', '.join(SENDER_ROLES)}")

@@ -14,7 +14,7 @@ from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Sender, Signer
-from keeper.transactions.web3signer import RemoteSigner
+from keeper.transactions.web3signer import RemoteSigner, tls_of
 
 ACCOUNT_NAMES = {
     SenderRole.SETTLEMENT: "guard",
@@ -37,7 +37,7 @@ def sender_for(keys: Keys, role: SenderRole) -> Sender:
     """
     remote_address = keys.signer.accounts.get(role.value)
     if remote_address is not None:
-        return RemoteSigner(keys.signer.url, remote_address)
+        return RemoteSigner(keys.signer.url, remote_address, tls_of(keys.signer))
     return Signer(role_key(keys.operator, role))
 
 

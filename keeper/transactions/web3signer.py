@@ -8,18 +8,20 @@ Source: web3signer, OpenAPI of its eth1 mode.
 """
 
 import json
+import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import trio
 
 from keeper.common.ecdsa import CURVE_ORDER, signer_of
-from keeper.common.errors import Failure, RemoteFault
+from keeper.common.errors import ConfigError, Failure, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Schedule
 from keeper.common.text import printable
+from keeper.settings.sections import SignerSection
 from keeper.transactions.signer import (
     Sender,
     UnsignedTransaction,
@@ -61,17 +63,40 @@ class NotSigned(RemoteFault):
         self.remedy = remedy
 
 
+def tls_of(section: SignerSection) -> ssl.SSLContext | None:
+    """Return the TLS settings for a signer, or None if the system's are enough.
+
+    Raises:
+        ConfigError: a file cannot be loaded.
+    """
+    if not (section.certificate or section.authority):
+        return None
+    file = section.authority
+    try:
+        context = ssl.create_default_context(cafile=file or None)
+        if file := section.certificate:
+            context.load_cert_chain(file, password="")
+    except OSError as error:
+        raise ConfigError(
+            f"cannot load {file}: {error.strerror}",
+            where="[signer] of keeper.toml",
+            remedy="name a PEM file; that of `certificate` also holds its key, without a password",
+        ) from error
+    return context
+
+
 class RemoteSigner(Sender):
     """One account at a signing service.
 
     Args:
         url: the signer's URL, which may contain credentials (`keeper.common.endpoint_url`).
         address: of the account.
+        tls: the result of `tls_of`.
     """
 
-    def __init__(self, url: str, address: bytes) -> None:
+    def __init__(self, url: str, address: bytes, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(address)
-        self._remote = Remote(url, SERVICE)
+        self._remote = Remote(url, SERVICE, tls=tls)
         self._key, self._signatures = "", Schedule()
 
     @property
@@ -158,11 +183,13 @@ class RemoteSigner(Sender):
             # A second signature of the same message does no harm.
             response = await self._remote.request(method, path, json=body, repeatable=True)
         except RemoteFault as fault:
-            if fault.failure in (Failure.UNANSWERED, Failure.PAUSED):
-                remedy = "look at its load, and at the KMS or vault behind it"
-                raise self._fault(fault.detail, remedy) from None
+            cause = f"it does not answer: {fault.detail}"
             remedy = "start it, or correct url in [signer] of keeper.toml"
-            raise self._fault(f"it does not answer: {fault.detail}", remedy) from None
+            if fault.failure in (Failure.UNANSWERED, Failure.PAUSED):
+                cause, remedy = fault.detail, "look at its load, and at the KMS or vault behind it"
+            if self._remote.url.scheme == "https":  # a refused certificate can look like either
+                remedy += "; also check certificate and authority in [signer]"
+            raise self._fault(cause, remedy) from None
         return response.status, response.body
 
     @property
@@ -186,7 +213,9 @@ class RemoteSigner(Sender):
             self._remote.url.redact(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
         )
         remedy = "see the signer's log"
-        if status in (401, 403):
+        if "Host not authorized" in message:
+            remedy = f"start web3signer with --http-host-allowlist={self._remote.url.host}"
+        elif status in (401, 403):  # web3signer itself has no credentials, but a proxy may
             remedy = "add its credentials to url: https://HOST#Authorization=Bearer KEY"
         return self._fault(
             f"it refuses with status {status}{': ' if message else ''}{message}", remedy

@@ -17,6 +17,7 @@ class Web3Signer(LoopbackServer):
     def __init__(self, *secrets: bytes) -> None:
         super().__init__(_Answer)
         self.status, self.token, self.slow_s = 200, "", 0.0
+        self.hosts = {"localhost", "127.0.0.1"}
         self.asked: list[bytes] = []
         self.load(*secrets)
 
@@ -54,6 +55,9 @@ class _Answer(QuietHandler):
             self._say(200, "0x" + ecdsa.sign(secret, keccak(data)).hex())
 
     def _known(self) -> bool:
+        if self.headers.get("host", "localhost:").rpartition(":")[0] not in self.server.hosts:
+            self._say(403, '{"message":"Host not authorized."}')
+            return False
         if self.server.token in self.headers.get("authorization", ""):
             return True
         self._say(401, "who are you?")

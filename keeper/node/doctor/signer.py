@@ -4,7 +4,7 @@ import trio
 
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.sections import SignerSection
-from keeper.transactions.web3signer import NotSigned, RemoteSigner
+from keeper.transactions.web3signer import NotSigned, RemoteSigner, tls_of
 
 SLOW_S = 1.0
 """A liquidation that takes longer to sign loses to competitors."""
@@ -21,7 +21,7 @@ async def check_signer(section: SignerSection) -> list[Finding]:
     for role, address in section.accounts.items():
         check, began = f"signer_{role}", trio.current_time()
         try:
-            await RemoteSigner(section.url, address).check()
+            await RemoteSigner(section.url, address, tls_of(section)).check()
         except NotSigned as fault:
             findings.append(failure(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
             continue

@@ -1,19 +1,23 @@
 """Signing through Web3Signer: the signatures, and the errors when the service does not sign."""
 
 import socket
+import ssl
 import threading
 from collections.abc import Iterator
 
 import pytest
 from eth_account import Account
 
+from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, Wei
+from keeper.settings import config
 from keeper.settings.keys import address_of
 from keeper.transactions import web3signer
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
-from keeper.transactions.web3signer import NotSigned, RemoteSigner
+from keeper.transactions.web3signer import NotSigned, RemoteSigner, tls_of
 from keeper.web.remote import Service
+from tests.support.stream_server import self_signed
 from tests.support.web3signer import Web3Signer
 
 SECRET, OTHER = b"\x07" * 32, b"\x08" * 32
@@ -120,3 +124,41 @@ async def test_a_health_check_detects_an_error_and_the_recovery(service: Web3Sig
     )
     await signer.poll()
     assert len(service.asked) == 1, "a KMS charges for each signature"
+
+
+async def test_a_signer_that_requires_a_client_certificate_signs_only_with_it(service, tmp_path):
+    (mine := tmp_path / "mine").mkdir()
+    self_signed(mine)
+    (tmp_path / "client.pem").write_text(
+        (mine / "c.pem").read_text() + (mine / "k.pem").read_text()
+    )
+    tls, _ = self_signed(tmp_path)
+    tls.verify_mode = ssl.CERT_REQUIRED
+    tls.load_verify_locations(mine / "c.pem")
+    service.socket = tls.wrap_socket(service.socket, server_side=True)
+
+    settings = {
+        "node": {"mode": "off"},
+        "http": {"port": 1},
+        "chains": {"1": {"rpc": [service.url]}},
+    }
+
+    def signer(**files):
+        table = {"url": f"https://localhost:{service.server_port}", "authority": "c.pem", **files}
+        section = config.read(tmp_path, settings | {"signer": table}).remote_signer
+        return RemoteSigner(section.url, ME, tls_of(section))
+
+    await signer(certificate="client.pem").check()
+    with pytest.raises(NotSigned) as refusal:
+        await signer().check()
+    assert "certificate" in refusal.value.remedy
+    for wrong in ("absent.pem", "c.pem"):
+        with pytest.raises(ConfigError, match=wrong):
+            signer(certificate=wrong)
+
+
+async def test_a_host_that_the_signer_does_not_allow_is_named_with_its_option(service):
+    service.hosts = set()
+    with pytest.raises(NotSigned) as refusal:
+        await RemoteSigner(service.url, ME).check()
+    assert "--http-host-allowlist=127.0.0.1" in refusal.value.remedy
