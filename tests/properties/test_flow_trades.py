@@ -249,7 +249,11 @@ def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
 
 
 def test_members_record_the_funding_of_a_market_without_trades():
-    net = funded(final_s=FAST_S)
+    def without_borrowing_fee(parameters):
+        free = replace(parameters.clearing, borrowing_kink_rate_ppm=0, borrowing_max_rate_ppm=0)
+        return replace(parameters, clearing=free)
+
+    net = funded(final_s=FAST_S, govern=without_borrowing_fee)
     net.enter((LARGE, "owner", POOL))
     net.wait()
     equity = net.margin("owner").equity

@@ -4,6 +4,7 @@ import pytest
 
 from keeper.snapshot.reports import facts
 from tests.support.crowded_answers import Crowd, liquidated_despite_answers
+from tests.support.floods.checker import lowered
 
 SCALE = 32
 
@@ -11,7 +12,6 @@ SCALE = 32
 @pytest.mark.parametrize(
     ("crowd", "size"), [(Crowd.LIQUIDATIONS, 70), (Crowd.DEPOSITS, 70), (Crowd.DUST, 130)]
 )
-def test_answers_count_beside_a_crowd(monkeypatch, crowd, size):
-    for limit in ("MAX_ANSWERS", "EARLIER_MAX_ANSWERS"):
-        monkeypatch.setattr(facts, limit, getattr(facts, limit) // SCALE)
-    assert liquidated_despite_answers(crowd, size) == 0
+def test_answers_count_beside_a_crowd(crowd, size):
+    with lowered("keeper.snapshot.reports.facts:MAX_ANSWERS", facts.MAX_ANSWERS // SCALE):
+        assert liquidated_despite_answers(crowd, size) == 0

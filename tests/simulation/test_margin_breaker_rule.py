@@ -392,12 +392,6 @@ def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
 # --- cascades -------------------------------------------------------------------------------------
 
 
-
-
-
-
-
-
 def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() -> None:
     for fund, begin, tripped in ((10_000, 0, False), (10, 0, True), (10, 10**12, False)):
         net = full_env(bad_debt_begin=begin)

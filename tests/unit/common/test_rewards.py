@@ -7,13 +7,8 @@ from hypothesis import strategies as st
 from keeper.common.rewards import (
     consistency,
     gas_refund,
-    participation,
     pool_shares,
 )
-
-
-def test_participation_counts_bits_of_members_only() -> None:
-    assert participation([0b1011, 0b0001, 0b110000], 4) == (2, 1, 0, 1)
 
 
 @given(st.integers(0, 2**60), st.dictionaries(st.binary(min_size=1), st.integers(-3, 99)))

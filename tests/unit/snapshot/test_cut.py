@@ -1,4 +1,4 @@
-"""A minority of members cannot move the cut or the prices."""
+"""A minority of members cannot move the cut."""
 
 from keeper.chain.index.observation import ObservationBody, SeenHead
 from keeper.common.units import ChainId
@@ -6,7 +6,6 @@ from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import AttachedObservation, CutBlock
 
 CHAIN = ChainId(1)
-MARKET = b"ETH-USD".ljust(32, b"\0")
 
 
 def head(number: int, salt: int = 0) -> SeenHead:

@@ -18,7 +18,7 @@ RELEASED_DIGESTS = [
 NO_WORDING = {"_per_hour"}
 """Later literals that are part of no refusal."""
 LATER_PARAMETERS = ("admitted", "borrowing_", "venue_initial_ppm", "confirmations", "allowance")
-"""These do not decode before the rule set that adds them, so no earlier one has their refusals."""
+"""The release of the digests has no refusals for these."""
 
 
 def string_literals(module: ModuleType) -> list[str]:
