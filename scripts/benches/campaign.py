@@ -1,15 +1,12 @@
 """Play the randomised campaign over all contracts and the real rules, and count violations.
 
-    scripts/bench campaign --seeds 17 --verbose    the moves of one seed
-    scripts/bench campaign --part properties       the general and the economic properties
-
-With `--commit` it plays that release's contracts, and must find their known kinds of defect.
+scripts/bench campaign --seeds 17 --verbose    the moves of one seed
+scripts/bench campaign --part properties       the general and the economic properties
 """
 
 import argparse
 from collections import Counter
 from dataclasses import dataclass, field
-from functools import partial
 
 from scripts.benches import _economy, _one_feed, _properties
 from scripts.benches._figure import at_least, figure
@@ -36,11 +33,10 @@ class SeedOutcome:
 def parse() -> argparse.Namespace:
     """Return the options."""
     parser = parser_of("Play the randomised campaign.")
-    parser.add_argument("--part", choices=PARTS, help="both, unless --seeds or --commit is given")
-    parser.add_argument("--commit", default="", help="the release of the control")
+    parser.add_argument("--part", choices=PARTS, help="both, unless --seeds is given")
     parser.set_defaults(seeds="")
     options = parser.parse_args()
-    options.part = options.part or ("moves" if options.seeds or options.commit else None)
+    options.part = options.part or ("moves" if options.seeds else None)
     options.seeds = options.seeds or f"0:{SEEDS}"
     return options
 
@@ -52,9 +48,9 @@ def check_properties() -> None:
     _one_feed.main()
 
 
-def play(commit: str, outcome: SeedOutcome) -> None:
+def play(outcome: SeedOutcome) -> None:
     """Play one seed on new chains until its first violation, and fill in its outcome."""
-    run = Campaign(outcome.seed, commit)
+    run = Campaign(outcome.seed)
     try:
         run.play(MOVES_PER_SEED)
     except Violation as violation:
@@ -66,18 +62,12 @@ def play(commit: str, outcome: SeedOutcome) -> None:
 
 def check_moves(options: argparse.Namespace) -> None:
     """Print the figures of all seeds."""
-    commit = options.commit
-    Campaign(0, commit)  # the seeds' processes inherit the loaded contracts
-    runs = outcomes_of("campaign", options, SeedOutcome, partial(play, commit))
+    Campaign(0)  # the seeds' processes inherit the loaded contracts
+    runs = outcomes_of("campaign", options, SeedOutcome, play)
     total = sum((Counter(run.counts) for run in runs), Counter[str]())
     violated = Counter(text.partition(":")[0] for run in runs for text in run.violations)
     moves = len(runs) * MOVES_PER_SEED
     figure("campaign.pace", total["moves"] / sum(run.cpu_s for run in runs), "steps/s")
-    if commit:
-        for invariant, count in sorted(violated.items()):
-            figure(f"campaign.{commit}.{invariant}", count, "runs")
-        at_least(f"campaign.{commit}.invariants", len(violated), "violated", 6)
-        return
     at_least("campaign.steps", total["moves"], "steps", moves)
     at_least("campaign.thefts", total["thefts"], "stolen keys, all revoked", moves // 1_000)
     at_least("campaign.forged", total["forged"], "decisions", moves // 1_000)

@@ -21,6 +21,7 @@ from tests.support.campaign_late_coins import move_coins_late
 from tests.support.campaign_orders import USER
 from tests.support.campaign_standby import ENDINGS
 from tests.support.contracts import E8, USD
+from tests.support.pairs.guards import GUARDS
 
 pytestmark = pytest.mark.slow
 
@@ -134,6 +135,8 @@ def lend_and_lose(run: Campaign) -> None:
 
 def test_control_dollars_that_are_lent_and_back_a_credit_violate_two_invariants(monkeypatch):
     lend_and_lose(Campaign(1, attacks=[]))
+    guard = GUARDS["a credit counts the loans of its view"]
+    monkeypatch.setattr(f"keeper.snapshot.clearing.{guard.target}", guard.replacement)
     with pytest.raises(Violation, match=r"^backing: ann"):
         lend_and_lose(Campaign(1, attacks=[]))
     monkeypatch.setattr("tests.support.campaign.check_backing", lambda run: None)

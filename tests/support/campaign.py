@@ -77,17 +77,14 @@ class Campaign(ModelledNetwork):
 
     Args:
         seed: of all random choices.
-        commit: the release whose contracts are deployed; empty for the working tree's.
         attacks: names from `ATTACKS` and `INCIDENTS`; the seed chooses them if none are given.
     """
 
-    def __init__(self, seed: int, commit: str = "", attacks: Collection[str] | None = None) -> None:
+    def __init__(self, seed: int, attacks: Collection[str] | None = None) -> None:
         self.random = Random(seed)
-        possible = [name for name in ATTACKS if name != "standby" or not commit]
-        chosen = [name for name in possible if self.random.random() < 0.6]
-        if not commit:
-            incidents = Random(f"incidents {seed}")
-            chosen += [name for name in INCIDENTS if incidents.random() < 0.6]
+        chosen = [name for name in ATTACKS if self.random.random() < 0.6]
+        incidents = Random(f"incidents {seed}")
+        chosen += [name for name in INCIDENTS if incidents.random() < 0.6]
         self.attacks = chosen if attacks is None else attacks
         self.price = 2_000
         self._frozen: SeenPrice | None = None
@@ -95,7 +92,7 @@ class Campaign(ModelledNetwork):
         self.alive_since = START
         """When the keepers were last absent for more than half an hour."""
         chains = [
-            Chain(*deploy(chain, commit, (ETH_USD, USDC, LTC)), block_s, final_s)
+            Chain(*deploy(chain, "", (ETH_USD, USDC, LTC)), block_s, final_s)
             for chain, block_s, final_s in ((1, Fraction(12), 780), (2, Fraction(1, 4), 30))
         ]
         mining_delay_s = partial(self.random.choice, [0, HOUR, 3 * HOUR])
@@ -109,7 +106,7 @@ class Campaign(ModelledNetwork):
         self.fills, self.bonds = Fills(self), Bonds(self)
         self.flows, self.absence = Flows(self), Absence(self)
         for at, chain in enumerate(self.chains):
-            chain.observe = None if commit else partial(self._observe, at)
+            chain.observe = partial(self._observe, at)
             for account in (pool_account(self.network, chain.spec.id), self.insurance):
                 self.fund(at, account, FUND)
             for actor in PEOPLE:
