@@ -111,7 +111,8 @@ def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, in
         # A profit that may never be paid offsets no loss.
         legs = reliable_legs(context, context.engine, account, legs)
     # A perp leg of size 0 holds unsettled profit or loss in its quote.
-    unsettled = sum(leg.quote for leg in legs if leg.kind is LegKind.PERP)
+    results = (leg for leg in legs if leg.kind is LegKind.PERP)
+    unsettled = sum(leg.quote for leg in results if leg.quote < 0 or context.pool_pays(leg.chain))
     return unsettled <= -context.parameters.clearing.transfer_minimum
 
 

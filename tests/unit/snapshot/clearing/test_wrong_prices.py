@@ -102,12 +102,7 @@ def with_a_loss_and_a_profit(pool):
     return env
 
 
-UNPAYABLE_GAIN_COUNTS = pytest.mark.xfail(strict=True, reason="the rule counts the whole gain")
-
-
-@pytest.mark.parametrize(
-    ("pool", "offsets"), [pytest.param(100, False, marks=UNPAYABLE_GAIN_COUNTS), (2_000, True)]
-)
+@pytest.mark.parametrize(("pool", "offsets"), [(100, False), (2_000, True)])
 def test_an_exit_is_challenged_unless_a_payable_profit_offsets_its_loss(pool, offsets):
     env = with_a_loss_and_a_profit(pool)
     ready = env.chains[A].now + 1_000
