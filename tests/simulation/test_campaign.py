@@ -21,6 +21,7 @@ from tests.support.campaign_late_coins import move_coins_late
 from tests.support.campaign_orders import USER
 from tests.support.campaign_standby import ENDINGS
 from tests.support.contracts import E8, USD
+from tests.support.pairs.guards import GUARDS
 
 pytestmark = pytest.mark.slow
 
@@ -134,6 +135,8 @@ def lend_and_lose(run: Campaign) -> None:
 
 def test_control_dollars_that_are_lent_and_back_a_credit_violate_two_invariants(monkeypatch):
     lend_and_lose(Campaign(1, attacks=[]))
+    guard = GUARDS["a credit counts the loans of its view"]
+    monkeypatch.setattr(f"keeper.snapshot.clearing.{guard.target}", guard.replacement)
     with pytest.raises(Violation, match=r"^backing: ann"):
         lend_and_lose(Campaign(1, attacks=[]))
     monkeypatch.setattr("tests.support.campaign.check_backing", lambda run: None)
@@ -214,14 +217,9 @@ def rotate_during_payments(run):
             run.let_pass(HOUR // 2)
 
 
-@pytest.mark.parametrize(
-    ("attack", "invariant"),
-    [(buy_seats, "seats"), (dust_a_debtor, "debt"), (rotate_during_payments, "ownership")],
-)
-def test_an_attack_violates_its_invariant_under_rule_set_1_only(attack, invariant) -> None:
-    attack(Campaign(1, attacks=["coins"]))
-    with pytest.raises(Violation, match=f"^{invariant}"):
-        attack(Campaign(1, attacks=["coins"]))
+@pytest.mark.parametrize("attack", [buy_seats, dust_a_debtor, rotate_during_payments])
+def test_an_attack_violates_no_invariant(attack) -> None:
+    attack(Campaign(1, attacks=["coins"]))  # a violation raises
 
 
 def test_control_a_vault_that_releases_too_much_is_found() -> None:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.chain.index.observation import ObservationBody, SeenPrice
 from keeper.contracts.records.pool import Lender, PoolRequest, PoolShares
 from keeper.margin.breaker import (
     RestrictedAction,
@@ -15,9 +16,10 @@ from keeper.snapshot.decision_fields import (
     CreditFields,
     fields_of,
 )
-from keeper.snapshot.decisions import MAX_NONCE
+from keeper.snapshot.decisions import MAX_NONCE, AttachedObservation
 from keeper.snapshot.flow_state import FLOW_STATE, FlowOpening, FlowState
 from tests.support.clearing_model import (
+    E8,
     ETH,
     FOURTH_NETWORK,
     SECOND_NETWORK,
@@ -33,8 +35,8 @@ from tests.support.clearing_scene import (
 )
 
 
-def serve(scene):
-    context = scene.context()
+def serve(scene, **view):
+    context = scene.context(**view)
     pools = serve_pools(context, scene.ledger, available_balances(context, {}))
     return pools.credits, pools.ledger, pools.values
 
@@ -139,9 +141,9 @@ def test_a_break_of_finality_takes_even_the_smallest_credit(scene):
 @pytest.mark.parametrize(
     ("stale", "leaving", "free"),
     [
-        ((), 0, 22_000),
+        ((), 0, 21_000),  # half of the fresh ether counts
         ((WETH,), 0, 20_000),
-        ((ETH,), 0, 16_000),
+        ((ETH,), 0, 15_000),
         ((ETH, WETH), 250, 9_000),
         ((ETH,), 900, 0),
     ],
@@ -178,7 +180,9 @@ def test_the_last_lender_leaves_what_the_pool_needs(scene, left_s, size, loss, p
     scene.position(ALICE, size)
     scene.realise(ALICE, -loss)
     lend(scene, 1_000)
-    assert scene.booked(serve(scene)[1])[BOB] == -paid
+    body = ObservationBody(0, prices=(SeenPrice(ETH, 2_000 * E8, NOW),))  # the feed works
+    observed = tuple(AttachedObservation(seat, bytes(20), body) for seat in range(3))
+    assert scene.booked(serve(scene, observed=observed)[1])[BOB] == -paid
 
 
 @pytest.mark.parametrize(
@@ -247,7 +251,7 @@ def test_a_pools_credit_counts_until_its_last_second(scene, left_s, granted):
     assert pool_room(scene.context(), scene.spec).granted == granted
 
 
-def test_a_committed_withdrawal_secures_no_credit_from_rule_set_5_on(scene):
+def test_a_committed_withdrawal_secures_no_credit(scene):
     scene.hold(scene.pool, 1_000)
     lend(scene, 200, (PoolRequest(NOW, BOB, 0, 0, 250_000),))  # a quarter of the other 800
     assert pool_room(scene.context(), scene.spec).free == 600

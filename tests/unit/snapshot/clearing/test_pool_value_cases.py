@@ -78,7 +78,7 @@ def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(scene, here, elsew
 @pytest.mark.parametrize(
     ("loss", "deficit"),
     [
-        (1_000, 266_666_667),  # the WETH is rounded once, as in a transfer
+        (1_000, 240_000_001),  # the WETH is rounded once, as in a transfer
         (700, 0),
     ],
 )
@@ -89,9 +89,7 @@ def test_a_debtors_collateral_counts_as_transfers_take_it(scene, loss, deficit):
     scene.realise(ALICE, -loss * USD)
     scene.position(BOB, UNIT)
     context = scene.context()
-    assert deficits(scene.network, scene.parameters, context.book, context.rules) == {
-        ALICE: deficit
-    }
+    assert deficits(scene.network, scene.parameters, context.book) == {ALICE: deficit}
 
 
 @pytest.mark.parametrize(("gain", "expected"), [(99, False), (100, False), (101, True)])
@@ -111,15 +109,12 @@ def test_only_a_claim_on_another_pool_counts_at_its_payable_share(scene, claim, 
     assert value_of(scene, replace(context, book=book)).high == value
 
 
-@pytest.mark.parametrize(("credits_queued", "value"), [(False, 30), (True, 0)])
-def test_a_queued_payment_to_the_pool_is_added_unless_its_legs_include_it(
-    scene, credits_queued, value
-):
+def test_a_queued_payment_to_the_pool_is_not_added_because_its_legs_include_it(scene):
     context = scene.context()
     for account, gain in ((ALICE, -30), (bytes(32), 7), (b"\xff" * 32, 7)):
         scene.send_result(account, gain)
-    scene.ledger = replace(scene.ledger, queued=scene.ledger.pending, credits_queued=credits_queued)
-    assert value_of(scene, context) == PoolValue(value, value)
+    scene.ledger = replace(scene.ledger, queued=scene.ledger.pending)
+    assert value_of(scene, context) == PoolValue(0, 0)
 
 
 @pytest.mark.parametrize(
@@ -225,7 +220,7 @@ def test_a_pools_tokens_without_a_price_are_worth_nothing(scene):
 
 
 @pytest.mark.parametrize(("network", "count"), [(FIRST_NETWORK, 0), (NETWORK, 2)])
-def test_covers_need_rule_set_4_and_contracts_with_pools(scene, network, count):
+def test_covers_need_contracts_with_pools(scene, network, count):
     scene.network = network
     assert len(with_covers(scene.context()).covers) == count
 

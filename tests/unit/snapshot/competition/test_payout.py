@@ -4,8 +4,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
-
 from keeper.common.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.settings.parameters import Parameters
@@ -13,7 +11,7 @@ from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.payout import PayoutRule
-from keeper.snapshot.competition.payout_state import PayoutState
+from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed
 from keeper.snapshot.competition.track_records import add_executions
 from keeper.snapshot.forgery import Forgery, SealEffect
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields
@@ -67,8 +65,6 @@ def test_nothing_is_paid_twice_while_it_is_in_flight() -> None:
     ticks = env.parameters.competition.reward_ticks
     assert len(env.view(skip=ticks).decisions) == 4
     assert env.view(skip=ticks).decisions == ()
-
-
 
 
 def test_the_consistency_pool_pays_by_execution_record() -> None:
@@ -154,8 +150,7 @@ def test_a_share_below_the_chains_minimum_stays_in_the_pool() -> None:
     assert len(pay(env)) == 4
 
 
-@pytest.mark.parametrize("refunded", [0, 3])
-def test_members_are_refunded_for_decisions_that_arrived(refunded: int) -> None:
+def test_members_are_refunded_for_decisions_that_arrived() -> None:
     env = priced(transaction_cost=USD)
     env.deposit(COMMITTEE, A, 40 * USD)
     env.deposit(PROTOCOL, A, 100 * USD)
@@ -163,8 +158,8 @@ def test_members_are_refunded_for_decisions_that_arrived(refunded: int) -> None:
     for decision in payments[:3]:  # the fourth expires
         env.bring(decision)
     env.view()
-    pay(env)
-    assert env.balance(PROTOCOL, A) == (100 - refunded) * USD
+    state = env.snapshot.state.rules["payout"]
+    assert sum(refunds_owed(state, member) for member in env.addresses) == 3 * USD
 
 
 def test_a_standby_claim_is_refunded_no_more_than_a_fill_costs_on_the_cheapest_chain() -> None:
