@@ -1,4 +1,4 @@
-"""Bitcoin payments under both rule sets: change, deposit depth, fee reserves and fee increases."""
+"""Bitcoin payments: change, deposit depth, fee reserves and fee increases."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -12,7 +12,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.flows.certified_state import CertifiedState
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
-from keeper.snapshot.clearing import balances, release
+from keeper.snapshot.clearing import balances
 from keeper.snapshot.settlement import bitcoin as settlement
 from tests.simulation import test_bitcoin_clearing as clearing
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
@@ -22,8 +22,7 @@ ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 
 
 def opened(deposit=200 * COIN):
-    env = clearing.opened(deposit)
-    return env
+    return clearing.opened(deposit)
 
 
 def mined(env, payments):
@@ -55,7 +54,7 @@ def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full():
     env.block(*mined(env, env.view()))
     still.block()
     assert env.balance(0) // COIN == 56
-    for _ in range(650 * (False)):
+    for _ in range(650):
         assert abs(still.balance(0) - 100_000 - env.balance(0)) < 30_000
         env.block()
         still.block()
@@ -213,7 +212,8 @@ def test_a_coin_that_no_member_can_sign_for_does_not_block_its_account():
     env.decide(b"\1" * 32, "Transfer", 0, COIN // 2, b"\2" * 32)
     for _ in range(3):
         env.block(*mined(env, [one for one in env.view() if one.coins[0].committee != KEYS[0]]))
-    assert bool(env.decisions) == bool(env.view()) == (False)
+    assert not env.decisions
+    assert not env.view()
 
 
 def test_a_decision_that_a_retired_key_may_have_signed_is_not_paid_again():
@@ -318,7 +318,7 @@ def test_a_payment_that_cannot_afford_a_higher_fee_keeps_its_transaction():
     for _ in range(6):
         env.block()
     assert first
-    assert mined(env, env.view()) == (first)
+    assert mined(env, env.view()) == first
 
 
 @pytest.mark.parametrize(("slots", "queued"), [(512, 4), (2, 2)])
@@ -339,7 +339,6 @@ def test_frequent_losses_in_coins_are_netted_and_leave_slots_for_other_chains(
 
 def test_stalled_withdrawals_of_coins_leave_slots_for_other_chains(monkeypatch):
     monkeypatch.setitem(MAX_IN_FLIGHT, "Release", 2)
-    monkeypatch.setattr(release, "MAX_LEDGER_RELEASES", 1)
     env = clearing.CoinEnv()
     env.deposit(ALICE, A, 1_000 * USD)
     env.pay_in(200 * COIN)

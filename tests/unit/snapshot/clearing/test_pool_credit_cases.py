@@ -139,9 +139,9 @@ def test_a_break_of_finality_takes_even_the_smallest_credit(scene):
 @pytest.mark.parametrize(
     ("stale", "leaving", "free"),
     [
-        ((), 0, 22_000),
+        ((), 0, 21_000),  # half of the fresh ether counts
         ((WETH,), 0, 20_000),
-        ((ETH,), 0, 16_000),
+        ((ETH,), 0, 15_000),
         ((ETH, WETH), 250, 9_000),
         ((ETH,), 900, 0),
     ],
@@ -247,7 +247,7 @@ def test_a_pools_credit_counts_until_its_last_second(scene, left_s, granted):
     assert pool_room(scene.context(), scene.spec).granted == granted
 
 
-def test_a_committed_withdrawal_secures_no_credit_from_rule_set_5_on(scene):
+def test_a_committed_withdrawal_secures_no_credit(scene):
     scene.hold(scene.pool, 1_000)
     lend(scene, 200, (PoolRequest(NOW, BOB, 0, 0, 250_000),))  # a quarter of the other 800
     assert pool_room(scene.context(), scene.spec).free == 600

@@ -43,7 +43,6 @@ from tests.support.clearing_model import BTC, E8, ETH, USD, A, B
 
 RICH, KEY, TOMORROW = cash(10**6), (OWNER, ETH), NOW + 86_400
 INSOLVENT = {B: PoolCover(-1, 1, payable_ppm=500_000)}
-both_rule_sets = pytest.mark.parametrize("rule_set", [4, 5])
 both_sides = pytest.mark.parametrize("side", [1, -1])
 
 
@@ -150,7 +149,7 @@ def test_a_blocked_market_passes_no_excess_to_another(eth, window, closed):
     assert values(context, windows={(B, ETH): usd(window)}) == closed
 
 
-def test_markets_divide_the_places_equally_only_under_rule_set_4():
+def test_the_highest_gains_get_the_places_whatever_their_market():
     positions = [perp(900, gain=9)] * (MAX_TASKS + 1) + [perp(900, B, BTC)]
     planned = closes(traders(*positions, covers=pool(0)))
     assert Counter(close.target.market for close in planned) == {ETH: MAX_TASKS}
@@ -346,10 +345,6 @@ def test_a_feed_lags_if_more_than_f_members_read_a_distant_price(far, lags):
         [task_of(1, pool=B), task_of(1, A)],
     )
     assert lagging_markets(context, tasks) == ({(B, ETH)} if lags else set())
-
-
-def test_rule_set_3_closes_nothing_for_a_pool():
-    assert closes(traders(perp(900), covers=pool(0))) == []
 
 
 def test_one_market_may_take_all_places():
