@@ -33,8 +33,9 @@ GAS = tuple(api.Gas(chain, 10**7, 2_000 * E8) for chain in (A, B))
 BOND = 10**23
 MAINTENANCE = 0.055
 """About the share of a position's value that an account must keep."""
-BASELINE_OPTIONS: dict[str, Any] = {"rule_set": 3} if hasattr(model.ClearingEnv, "rule_set") else {}
-"""Selects the newest rules of the baseline, whose own test support has older ones by default."""
+HAS_OLDER_DEFAULT = getattr(model.ClearingEnv, "rule_set", None) == 2
+"""The test support of the first baseline runs its newest rules only on request."""
+BASELINE_OPTIONS: dict[str, Any] = {"rule_set": 3} if HAS_OLDER_DEFAULT else {}
 
 
 class _Chain(model.ModelChain):

@@ -16,6 +16,8 @@ from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import USD, A, trader
 
 ACCOUNTS = 20_000
+SAME_RULES = "cbb8971969ade62bc1ab70601287ac4b116c2b62"
+"""Release 0.7.0, the first whose views do the same work as today's."""
 SPEEDUPS = {"quiet": 10, "deposit": 0, "new_account": 5, "trade": 0, "price": 0, "liquidating": 0}
 """The kinds of view in the order of the run, and their goals; 0 is no goal."""
 LIMIT_HASHES = 1.85 / 0.385
@@ -100,8 +102,8 @@ def many_accounts() -> None:
 
 
 def few_accounts() -> None:
-    """Print each kind of view with 60 accounts, relative to the baseline."""
-    with started(Member, 60, baseline=True) as old, started(Member, 60) as new:
+    """Print each kind of view with 60 accounts, relative to release 0.7.0."""
+    with started(Member, 60, baseline=True, revision=SAME_RULES) as old, started(Member, 60) as new:
         for kind in SPEEDUPS:
             old_s, new_s = _medians((old, new), kind, 5 if kind == "liquidating" else 61)
             figure(f"scale.view.60.{kind}", new_s * 1_000, "ms")

@@ -101,7 +101,7 @@ def kept(day: str) -> None:
         group = [row for row in outcomes if row.kind == kind]
         figure(name, len(group), "accounts")
         figure(f"{name}, liquidated", sum(row.is_liquidated for row in group), "accounts")
-        figure(f"{name}, keep on average", mean(row.last_equity for row in group), "USD", 0)
+        figure(f"{name}, keep on average", mean(row.last_equity for row in group), "USD")
         figure(f"{name}, keep at least", min(row.last_equity for row in group), "USD")
 
 
