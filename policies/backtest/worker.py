@@ -27,7 +27,7 @@ from typing import Protocol
 import msgspec
 
 from keeper.common.quantile import P50, P99, quantile
-from policies import api, pacing  # noqa: F401  the usual rival, imported before the forks
+from policies import api
 from policies.api import Act, Defer, MarketView
 from policies.backtest.rival_policies import Launch, RivalFault, RunningRival
 from policies.backtest.routing import flow
@@ -44,6 +44,7 @@ from policies.backtest.simulators.hedging import HedgingSimulator
 from policies.backtest.simulators.network import NetworkSimulator
 from policies.backtest.simulators.protection import ProtectionSimulator
 from policies.backtest.trial import LiquidationSimulator, Settings, load, load_with_settings
+from policies.pacing import Pacing  # noqa: F401  the usual rival, imported before the forks
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker as sandbox
 from policies.sandbox.audit import AuditHook

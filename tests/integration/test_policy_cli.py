@@ -124,7 +124,7 @@ def test_backtests_agree_to_the_byte_and_write_a_page(record: Path, tmp_path: Pa
     assert liquidation["net"] == liquidation["gross"] - liquidation["paid"]
     assert liquidation["regret"] < idle["regret"]
     text = page.read_text().replace(get_plotlyjs(), "")
-    assert text.count("<svg") == 5
+    assert text.count("<svg") == 9
     assert "http" not in text.replace("http-equiv", "")
 
 
@@ -274,21 +274,21 @@ def home_of(folder: Path, mode: str) -> Path:
 def test_promote_raises_the_mode_one_step_at_a_time(tmp_path: Path) -> None:
     home = home_of(tmp_path / "home", "off")
     before = (home / "keeper.toml").read_text()
-    done = CliRunner().invoke(app, ["promote", "closer", "--home", str(home), "--to", "dry"])
+    done = CliRunner().invoke(app, ["promote", "pacing", "--home", str(home), "--to", "dry"])
     assert "skips shadow" in str(done.exception)
     done = CliRunner().invoke(app, ["promote", "observer", "--home", str(home), "--to", "shadow"])
     assert "which no keeper runs" in str(done.exception)
     assert (home / "keeper.toml").read_text() == before
     for mode in ("shadow", "dry", "live"):
-        promotion = run("promote", "closer", "--home", str(home), "--to", mode)
+        promotion = run("promote", "pacing", "--home", str(home), "--to", mode)
         assert promotion["mode"] == mode
     loaded = configs.load(home)
-    assert loaded.policies["liquidation"] == "closer"
+    assert loaded.policies["liquidation"] == "pacing"
     assert "# The node's execution mode" in (home / "keeper.toml").read_text()
-    assert run("promote", "closer", "--home", str(home), "--to", "off")["mode"] == "off"
+    assert run("promote", "pacing", "--home", str(home), "--to", "off")["mode"] == "off"
     for mode in ("shadow", "dry"):
         assert run("promote", "routing", "--home", str(home), "--to", mode)["kind"] == "routing"
-    assert configs.load(home).policies == {"liquidation": "closer", "routing": "routing"}
+    assert configs.load(home).policies == {"liquidation": "pacing", "routing": "routing"}
 
 
 def test_a_policy_that_fails_its_checks_stays_in_shadow_mode(
@@ -322,7 +322,7 @@ def test_a_new_policy_begins_in_shadow_mode(tmp_path: Path) -> None:
     assert configs.load(home).node.mode == "live"
     promotion = run("promote", "liquidation", "--home", str(home))
     assert (promotion["was"], promotion["mode"]) == ("live", "shadow")
-    assert promotion["replaces"] == "closer"
+    assert promotion["replaces"] == "pacing"
     assert "replaces" not in run("promote", "liquidation", "--home", str(home))
     assert "restart" in promotion["next"]
 

@@ -132,7 +132,7 @@ def test_devnet_commands_take_the_directory_in_both_forms(tmp_path: Path, comman
     assert run(*words).exit_code == run(*words, tmp_path, "--dir", tmp_path / "b").exit_code == 2
 
 
-@pytest.mark.parametrize("command", ["guard backtest", "policy backtest", "policy sweep --set a=1"])
+@pytest.mark.parametrize("command", ["guard backtest", "policy backtest"])
 def test_a_backtest_needs_a_file_or_a_scenario(command: str) -> None:
     done = run(*command.split())
     assert done.exit_code == 2

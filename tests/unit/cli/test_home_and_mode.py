@@ -186,14 +186,14 @@ def test_promote_warns_of_a_kind_that_a_standalone_keeper_does_not_run(home, kin
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        ("promote pacing", r"pacing does not load with the settings in \[policy.liquidation\]"),
-        ("swap pacing", r"pacing does not load with the settings in \[policy.liquidation\]"),
-        ("promote closer@bid_share_ppm=1", "bid_share_ppm has two values: 1 .* keeper.toml"),
+        ("promote closer", r"closer does not load with the settings in \[policy.liquidation\]"),
+        ("swap closer", r"closer does not load with the settings in \[policy.liquidation\]"),
+        ("promote pacing@step_ppm=1", "step_ppm has two values: 1 .* keeper.toml"),
     ],
 )
 def test_a_policy_that_cannot_use_the_homes_settings_is_refused(home, command, message):
     file = home / "keeper.toml"
-    file.write_text(before := file.read_text() + "\n[policy.liquidation]\nbid_share_ppm = 2\n")
+    file.write_text(before := file.read_text() + "\n[policy.liquidation]\nstep_ppm = 2\n")
     done = CliRunner().invoke(app, ["policy", *command.split(), "--home", str(home)])
     assert re.search(message, str(done.exception))
     assert file.read_text() == before

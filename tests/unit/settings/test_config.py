@@ -32,7 +32,7 @@ def test_a_rendered_file_is_read_back(tmp_path: Path) -> None:
     settings = read(tmp_path, TEXT)
     assert (settings.node.mode, settings.endpoints) == ("dry", ENDPOINTS)
     assert settings.password_file == Path.home() / "word"
-    assert settings.policies == {"liquidation": "closer"}
+    assert settings.policies == {"liquidation": "pacing"}
     assert template.file_text(settings) == TEXT
 
 

@@ -66,7 +66,7 @@ def test_an_invalid_bootstrap_option_is_not_stored(tmp_path, peer):
         ("tcp/4002", "udp/4002", "p2p.bootstrap has"),
         ("tcp/4001", "tcp/port", "p2p.listen has"),
         ("# announce = []", 'announce = ["host"]', "p2p.announce has"),
-        ('"closer"', '"missing"', "missing"),
+        ('"pacing"', '"missing"', "missing"),
     ],
 )
 @pytest.mark.slow
@@ -87,3 +87,16 @@ def test_no_bond_is_posted_if_the_keeper_cannot_run(tmp_path, monkeypatch, bond)
     monkeypatch.setattr(checks, "_bind_error", lambda *_: OSError(98, "in use"))
     assert "cannot listen on" in error_of(*JOIN)
     bond.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    ("tuned", "policy"), [("", "pacing"), ("[policy.liquidation]\nmin_profit = 5\n", "closer")]
+)
+def test_an_untuned_standalone_keeper_joins_with_a_members_policy(tmp_path, bond, tuned, policy):
+    assert not error_of(*INIT, "--standalone")
+    file = tmp_path / "home/keeper.toml"
+    file.write_text(f"{file.read_text()}\n{tuned}")
+    assert config.load(file.parent).policies["liquidation"] == "closer"
+    error_of(*JOIN, f"--bootstrap={PEER}")
+    joined = config.load(file.parent)
+    assert (joined.standalone, joined.policies["liquidation"]) == (False, policy)
