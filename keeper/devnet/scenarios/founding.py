@@ -70,7 +70,7 @@ restores only the target health, so each small fall starts another auction."""
 WAIT_S = 10
 """The defaults are a day between payouts and a timelock of 48 hours."""
 OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 990_000\n"
-"""The fifth keeper bids 99 % of the profit, where the default is 95 %."""
+"""The fifth keeper bids 99 % of the profit, where the default is 98 %."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -186,8 +186,14 @@ def test_promote_warns_of_a_kind_that_a_standalone_keeper_does_not_run(home, kin
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        ("promote closer", r"closer does not load with the settings in \[policy.liquidation\]"),
-        ("swap closer", r"closer does not load with the settings in \[policy.liquidation\]"),
+        (
+            "promote liquidation",
+            r"liquidation does not load with the settings in \[policy.liquidation\]",
+        ),
+        (
+            "swap liquidation",
+            r"liquidation does not load with the settings in \[policy.liquidation\]",
+        ),
         ("promote pacing@step_ppm=1", "step_ppm has two values: 1 .* keeper.toml"),
     ],
 )
