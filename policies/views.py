@@ -26,7 +26,7 @@ Sample = tuple[int, tuple[tuple[bytes, int], ...]]
 """(time in ms, (market, price) of every market)."""
 
 _ALL = frozenset(MarketView.__struct_fields__)
-_COMMON = frozenset({"view", "now_ms", "seed", "prices", "gas", "breakers", "heads", "history"})
+_COMMON = frozenset({"view", "now_ms", "seed", "prices", "gas", "breakers", "heads", "history", "signals"})
 _BONDS = frozenset({"bond_free", "bond", "rival_bonds", "lock_ms"})
 _EMPTY = MarketView(0, 0, 0)
 

@@ -21,6 +21,7 @@ import trio
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
+from keeper.policy_runtime.home_paths import absolute_target
 from keeper.policy_runtime.reload import refusal_of, settings_stamp
 from keeper.policy_runtime.swap import ShadowRun, SwapAnswer, SwapRequest, run_shadows
 from keeper.policy_runtime.versions import CodeVersion, SourceWatch, VersionStore, is_built_in
@@ -312,7 +313,7 @@ class PolicyControl:
         except LookupError:
             with suppress(OSError):
                 recorded = VersionStore(settings.home).deployment(kind).versions.values()
-                names = {name, str(settings.home / name)}
+                names = {name, absolute_target(name, settings.home)}
                 copies = [one for one in recorded if names & {one.name, one.source}]
                 if len(copies) == 1:
                     return PolicySpec(_label(copies[0]), copies[0].source, values)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import structlog
 import trio
 
@@ -19,7 +20,9 @@ from keeper.common.metrics import Metrics
 from keeper.common.schedule import Schedule
 from keeper.common.store import Store
 from keeper.policy_runtime.control import POLL_S, control_of
+from keeper.policy_runtime.home_paths import moved_target, stored_target
 from keeper.policy_runtime.price_store import PriceStore
+from keeper.policy_runtime.signal_store import SignalStore
 from keeper.policy_runtime.swap import ShadowRun
 from keeper.policy_runtime.versions import is_built_in
 from policies.api import Act, Kind, MarketView, Skip
@@ -71,11 +74,12 @@ class PolicyInstance:
         store.table(
             "policy_state", 1, "CREATE TABLE policy_state (place TEXT PRIMARY KEY, state BLOB)"
         )
-        rows = store.read("SELECT state FROM policy_state WHERE place = ?", (self._state_key,))
+        self._home, self._signals = home.resolve(), SignalStore(home)
+        self._saved, self._save_failed = self._stored_state(), False
         on_venue = kind == Kind.LIQUIDATION and venue
         self.host = PolicyHost(
             policy,
-            state=rows[0][0] if rows else b"",
+            state=self._saved[1],
             absent=NOT_ON_VENUES if on_venue else NOT_IN_NETWORK,
         )
         self.host.on_output = _OutputLog(kind).write
@@ -83,12 +87,25 @@ class PolicyInstance:
         """New code that receives the same views, during a swap."""
         self._prices = PriceStore(store, f"{kind}/{venue}")
         self.host.feed.samples.extend(self._prices.load())
-        self._saved, self._save_failed = (self._state_key, self.host.state), False
         self._calls, self._starved = Schedule(), 0
 
     @property
     def _state_key(self) -> str:
-        return f"{self._kind}/{self.label}/{self._control.version.source}"
+        source = stored_target(self._control.version.source, self._home)
+        return f"{self._kind}/{self.label}/{source}"
+
+    def _stored_state(self) -> tuple[str, bytes]:
+        """Return the policy's state with its key, which may hold a path in a former home."""
+        states: dict[str, bytes] = dict(self._store.read("SELECT place, state FROM policy_state"))
+        prefix, target = f"{self._kind}/{self.label}/", self._control.version.source
+        former = (
+            key
+            for key in states
+            if key.startswith(prefix)
+            and moved_target(key.removeprefix(prefix), self._home) == moved_target(target, self._home)
+        )
+        key = self._state_key if self._state_key in states else next(former, self._state_key)
+        return key, states.get(key, b"")
 
     @property
     def follows_every_view(self) -> bool:
@@ -116,6 +133,8 @@ class PolicyInstance:
         if self._kind == Kind.LIQUIDATION and not has_work(view) and not self.is_due():
             return Outcome(view.view, (), host.state, host.spec.name, "", 0)
         self._calls.start()
+        if signals := self._signals.signals_at(view.now_ms):
+            view = msgspec.structs.replace(view, signals=signals)
         samples = host.feed.samples
         newest = samples[-1] if samples else None
         outcome = await host.outcome(view)

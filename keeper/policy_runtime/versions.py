@@ -11,7 +11,7 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,12 +20,17 @@ from typing import TypeVar
 import msgspec
 
 from keeper.common.files import replace_file
+from keeper.policy_runtime.home_paths import (
+    VERSIONS_FOLDER,
+    absolute_target,
+    moved_target,
+    stored_target,
+)
 from policies.sandbox.discovery import installed
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import PolicySpec
 
 T = TypeVar("T")
-FOLDER = "policy-versions"
 HASH_DIGITS = 16
 KEPT_COPIES = 10
 """Copies that are kept although no file names them, because a running keeper may use one."""
@@ -55,6 +60,18 @@ class DeployedCode(msgspec.Struct, frozen=True):
     checked: dict[str, CodeVersion] = {}
     """By source, the checked version that an edit has replaced in a mode that sends nothing."""
 
+    def with_sources(self, change: Callable[[str], str]) -> "DeployedCode":
+        """Return the same versions with changed sources."""
+
+        def changed(version: CodeVersion) -> CodeVersion:
+            return msgspec.structs.replace(version, source=change(version.source))
+
+        return DeployedCode(
+            {one.source: one for one in map(changed, self.versions.values())},
+            self.previous and changed(self.previous),
+            {one.source: one for one in map(changed, self.checked.values())},
+        )
+
 
 def is_built_in(target: str) -> bool:
     """Return whether a policy is part of the release."""
@@ -83,7 +100,7 @@ class VersionStore:
     """The copies and deployments in one home. Every method may raise `OSError`."""
 
     def __init__(self, home: Path) -> None:
-        self.folder = home.absolute() / FOLDER
+        self.home, self.folder = home, home.absolute() / VERSIONS_FOLDER
 
     def copy(self, name: str, target: str) -> CodeVersion:
         """Copy a policy's code as it is now. The hash is that of the copy."""
@@ -114,8 +131,26 @@ class VersionStore:
         return replace(spec, target=version.source, root=str(copy) if version.hash else "")
 
     def deployment(self, kind: str) -> DeployedCode:
-        """Return the recorded versions of a kind."""
-        return self.read(f"{kind}.json", DeployedCode) or DeployedCode()
+        """Return the recorded versions of a kind, with absolute sources."""
+        stored = self.read(f"{kind}.json", DeployedCode) or DeployedCode()
+        code = stored.with_sources(lambda source: absolute_target(source, self.home))
+        previous = code.with_sources(lambda source: moved_target(source, self.home)).previous
+        return DeployedCode(self._with_moved(code.versions), previous, self._with_moved(code.checked))
+
+    def _with_moved(self, versions: dict[str, CodeVersion]) -> dict[str, CodeVersion]:
+        """Add each version under its other path, if the home was moved or copied.
+
+        `keeper.toml` may name the file in this home, or still the one in the former home.
+        """
+        found = dict(versions)
+        for version in versions.values():
+            here = moved_target(version.source, self.home)
+            found.setdefault(here, msgspec.structs.replace(version, name=here, source=here))
+            former = version.name
+            still_exists = os.path.isabs(former) and os.path.isfile(former.rpartition(":")[0])
+            if still_exists and moved_target(former, self.home) == here:
+                found.setdefault(former, msgspec.structs.replace(version, source=former))
+        return found
 
     def deploy(
         self,
@@ -133,7 +168,8 @@ class VersionStore:
         kept = {source: one for source, one in before.checked.items() if source != version.source}
         kept |= {version.source: checked} if checked else {}
         previous = replaces if is_new and not checked else before.previous
-        self.write(f"{kind}.json", DeployedCode(versions, previous, kept))
+        code = DeployedCode(versions, previous, kept)
+        self.write(f"{kind}.json", code.with_sources(lambda one: stored_target(one, self.home)))
         named = b"".join(path.read_bytes() for path in self.folder.glob("*.json"))
         copies = (path for path in self.folder.glob("[0-9a-f]*") if path.is_dir())
         for copy in sorted(copies, key=lambda path: path.stat().st_mtime)[:-KEPT_COPIES]:

@@ -35,6 +35,8 @@ HOME_FILES = {
     "policy-versions/*.answer": Backup.SKIP,
     "policy-versions/.*": Backup.SKIP,  # a copy in progress
     "policy-versions": Backup.COPY,  # the code that runs, the code before it, and pauses
+    "signals.json": Backup.COPY,  # the newest outside signals for policies
+    "signals.lock": Backup.SKIP,
     "keys/operator.key": Backup.COPY,
     "keys/identity.key": Backup.COPY,
     "keys/share-*.key": Backup.COPY,

@@ -255,6 +255,7 @@ def extreme_views(view: api.MarketView) -> list[api.MarketView]:
         replace_fields(view, prices=tuple(replace_fields(price, price=0) for price in view.prices)),
         replace_fields(view, accounts=()),
         replace_fields(view, history=(), auctions=(), bond=None, rival_bonds=(), lock_ms=0),
+        replace_fields(view, signals=()),
         replace_fields(view, gas=(), inventory=(), bond_free=0),
         replace_fields(view, accounts=huge),
         replace_fields(view, accounts=zero, duties=unread),

@@ -43,7 +43,7 @@ WICK_MAX_STEP_MS = 3_600_000
 Rows = np.ndarray[Any, np.dtype[np.int64]]
 """One row per bar, with the columns 0 time, 1 open, 2 low, 3 high and 4 close."""
 
-_TIMES = [
+TIME_COLUMNS = [
     "unix",
     "unixtime",
     "unixtimestamp",
@@ -205,7 +205,7 @@ def _layout(header: Sequence[str]) -> _Layout:
     def first(names: Sequence[str]) -> int | None:
         return next((folded.index(name) for name in names if name in folded), None)
 
-    time = first(_TIMES)
+    time = first(TIME_COLUMNS)
     if time is None and folded[0] in ("", "unnamed0", "index"):
         time = 0
     time_of_day = folded.index("time") if "time" in folded and "date" in folded else None

@@ -12,6 +12,7 @@ MAX_HISTORY = 1_440
 """Past prices per market in one view: a day of minutes."""
 MAX_AUCTIONS = 64
 """Past auctions in one view: more than one view can award."""
+MAX_SIGNALS = 64
 MAX_RIVAL_BONDS = 64
 """Rivals' bonds in one view. Anyone can post a bond, but only the largest enter an auction."""
 
@@ -307,6 +308,14 @@ class Bond(msgspec.Struct, frozen=True, array_like=True):
     """The earliest end first. A node joins neighbouring locks if there are more than 64."""
 
 
+class Signal(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The newest value that the operator has supplied under a name, and its age at `now_ms`."""
+
+    name: str
+    value: float
+    age_ms: int
+
+
 class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """Everything that a policy may know: the sealed snapshot and this keeper's own funds."""
 
@@ -344,6 +353,12 @@ class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """The bonds of the other keepers that may bid, the largest free bond first."""
     lock_ms: int = 0
     """How long a win is expected to lock its price: the time to finality; 0: unknown."""
+    signals: tuple[Signal, ...] = ()
+    """The operator's outside signals, by name."""
+
+    def signal(self, name: str) -> Signal | None:
+        """Return an outside signal, or None if it has no value yet."""
+        return next((one for one in self.signals if one.name == name.lower()), None)
 
 
 def recent_prices(view: MarketView, market: bytes | str) -> tuple[int, ...]:

@@ -19,7 +19,7 @@ from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
-from keeper.cli.policy import backtest, compare, control, convert, new, records, sweep
+from keeper.cli.policy import backtest, compare, control, convert, download, new, records, signal, sweep
 from keeper.cli.policy.options import (
     ColumnOption,
     ConfigFile,
@@ -50,9 +50,9 @@ from policies.views import DEFINITIONS, has_work
 
 SECTIONS = {
     "Write a policy": ("new", "check", "schema", "list"),
-    "Test it on prices or on a fork": ("backtest", "compare", "sweep", "days", "convert", "drill"),
+    "Test it on prices or on a fork": ("backtest", "compare", "sweep", "days", "download", "convert", "drill"),
     "Study a keeper's record": ("tasks", "explain", "rivals", "shadow", "replay", "view"),
-    "Run it on a keeper": ("promote", "swap", "rollback", "pause", "resume", "versions"),
+    "Run it on a keeper": ("promote", "swap", "rollback", "pause", "resume", "versions", "signal"),
 }
 
 
@@ -214,6 +214,7 @@ def check(
         raise typer.Exit(1)
 
 
+app.command()(download.download)
 app.command()(convert.convert)
 app.command()(backtest.backtest)
 app.command()(compare.compare)
@@ -226,6 +227,7 @@ app.command()(records.explain)
 app.command()(records.tasks)
 app.command()(records.view)
 app.command()(records.drill)
+app.command()(signal.signal)
 app.command()(control.swap)
 app.command()(control.rollback)
 app.command()(control.pause)
