@@ -17,6 +17,7 @@ import msgspec
 from policies.interface.frames import Ready
 from policies.interface.policy import Kind
 from policies.interface.view import MAX_HISTORY, MarketView, PastPrices
+from policies.signals import SignalHistory
 
 DEFAULT_STEP_MS = 60_000
 """The sampling step of prices while the policy asks for no history, so that a later one is warm."""
@@ -26,7 +27,9 @@ Sample = tuple[int, tuple[tuple[bytes, int], ...]]
 """(time in ms, (market, price) of every market)."""
 
 _ALL = frozenset(MarketView.__struct_fields__)
-_COMMON = frozenset({"view", "now_ms", "seed", "prices", "gas", "breakers", "heads", "history", "signals"})
+_COMMON = frozenset(
+    {"view", "now_ms", "seed", "prices", "gas", "breakers", "heads", "history", "signals"}
+)
 _BONDS = frozenset({"bond_free", "bond", "rival_bonds", "lock_ms"})
 _EMPTY = MarketView(0, 0, 0)
 
@@ -104,6 +107,8 @@ class ViewFeed:
 
     def __init__(self, ready: Ready | None = None, samples: Iterable[Sample] = ()) -> None:
         self.samples = deque(samples, maxlen=MAX_HISTORY)
+        self.signals: SignalHistory | None = None
+        """A backtest's outside signals. A node's views and recorded ones bring their own."""
         self._blank: dict[str, object] = {}
         self._points = self._interval_ms = 0
         self._step_ms = DEFAULT_STEP_MS
@@ -159,7 +164,8 @@ class ViewFeed:
         """Return a view as the policy would receive it, without adding it to the history."""
         if self._history is None:
             self._history = self._resampled()
-        return msgspec.structs.replace(view, history=self._history, **self._blank)
+        signals = self.signals.signals_at(view.now_ms) if self.signals else view.signals
+        return msgspec.structs.replace(view, history=self._history, signals=signals, **self._blank)
 
     def _restore(self, history: tuple[PastPrices, ...]) -> None:
         if history == self._history:

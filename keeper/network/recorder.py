@@ -56,6 +56,8 @@ class CompetitionRecorder(Recorder):
         """Receives the address that each bidder for an awarded order is paid at."""
         self.on_lost_race: Callable[[], None] = lambda: None
         """Is called when another filler has delivered an early order ahead of this keeper."""
+        self.on_failure: Callable[[bytes, str], None] = lambda *_: None
+        """Receives a position or an order, and why this keeper has failed to execute it."""
         self.mode_of: Callable[[str], str] = lambda _: ""
         """Returns the mode of this keeper's policy of a kind."""
         stored = archive.state()
@@ -118,9 +120,10 @@ class CompetitionRecorder(Recorder):
             native_price: the native token's price in 10**-8 USD, or 0 if it is unknown.
             predicted: the expected profit, µUSD.
         """
+        target = award.task.target
+        self.on_failure(target.subject, outcome.failure)
         if not outcome.transaction:
             return
-        target = award.task.target
         receipt = await self._receipt(award, outcome)
         place = (target.subject, "execute", int(target.chain), outcome.transaction)
         self.put(Sent(*place))

@@ -102,7 +102,8 @@ class PolicyInstance:
             key
             for key in states
             if key.startswith(prefix)
-            and moved_target(key.removeprefix(prefix), self._home) == moved_target(target, self._home)
+            and moved_target(key.removeprefix(prefix), self._home)
+            == moved_target(target, self._home)
         )
         key = self._state_key if self._state_key in states else next(former, self._state_key)
         return key, states.get(key, b"")

@@ -16,6 +16,7 @@ from keeper.common.store import Store
 from policies.api import Act, Kind
 from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
 from policies.records.bid_steps import BidSteps
+from policies.records.endings import AwardEnded
 from policies.records.format import (
     Decided,
     Entry,
@@ -96,6 +97,14 @@ class PolicyResults:
                 self._on_award(entry)
             case ReceiptEntry():
                 self._on_receipt(entry)
+            case AwardEnded():
+                log.info(
+                    "award_ended",
+                    kind=str(_KIND_OF_LABEL[entry.desk]),
+                    task=entry.task.hex()[:12],
+                    outcome=entry.outcome.value,
+                    cause=entry.cause,
+                )
             case _:
                 pass
 

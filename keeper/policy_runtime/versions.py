@@ -135,7 +135,9 @@ class VersionStore:
         stored = self.read(f"{kind}.json", DeployedCode) or DeployedCode()
         code = stored.with_sources(lambda source: absolute_target(source, self.home))
         previous = code.with_sources(lambda source: moved_target(source, self.home)).previous
-        return DeployedCode(self._with_moved(code.versions), previous, self._with_moved(code.checked))
+        return DeployedCode(
+            self._with_moved(code.versions), previous, self._with_moved(code.checked)
+        )
 
     def _with_moved(self, versions: dict[str, CodeVersion]) -> dict[str, CodeVersion]:
         """Add each version under its other path, if the home was moved or copied.

@@ -62,6 +62,8 @@ def _options_of(settings: Settings, rivals: str) -> list[str]:
     )
     for option, number in numbers:
         words += [option, f"{number:.12g}"] if number else []
+    if settings.signals:
+        words += ["--signals", settings.signals.file]
     if settings.finality_s != usual.finality_s:
         words += ["--finality", f"{settings.finality_s}s"]
     return words + (["--chain", settings.chain or NO_CHAIN] if settings.kind in WITH_GAS else [])

@@ -119,6 +119,8 @@ class CrashWorlds:
         prices: Sequence[Path | str],
         folder: Path,
     ) -> None:
+        if options.settings.signals and not prices:
+            raise ValueError("invented crashes have no real dates, so --signals needs --prices")
         self._options = options
         self._given, notes = read_crashes(prices, options.how, options.data)
         self._accounts = accounts_or_count(options.accounts, options.how)

@@ -22,6 +22,7 @@ from policies.backtest.charts import COLOURS, Chart, Trace, html_of
 from policies.backtest.network_terms import bond_value
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
+from policies.signals import SignalHistory
 
 UUSD_PER_USD = 1_000_000
 PLOTS = (
@@ -253,6 +254,8 @@ def as_json(
             names = [name for name, _, _ in (*ROWS, *_rows_of(settings, scores))]
             row["seeds"] = {name: [getattr(seed, name) for seed in seeds] for name in names}
         policies.append(row)
+    if settings is not None and settings.signals:  # its file stands for the values
+        settings = msgspec.structs.replace(settings, signals=SignalHistory(settings.signals.file))
     return {
         "record": record,
         "settings": None if settings is None else msgspec.to_builtins(settings),

@@ -346,6 +346,7 @@ class Trial:
         """Run a policy on every tick and send progress. Return the score or the policy's fault."""
         job, simulator, caller = self._job, self._simulator, PolicyCaller(policy, hook)
         feed = ViewFeed(sandbox.ready_of(policy.manifest))
+        feed.signals = job.settings.signals
         for tick in self._earlier:
             for observer in (feed, *(rival.feed for rival in self._rivals)):
                 observer.observe(tick.at_ms, tick.prices)

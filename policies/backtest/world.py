@@ -134,6 +134,8 @@ class WorldOptions:
             raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
         if self.against:
             raise ValueError(f"{name} holds the bids of the real rivals; omit --against")
+        if settings.signals:
+            raise ValueError(f"{name} holds the signals that its node saw; omit --signals")
         if settings.bond:
             raise ValueError(f"{name} holds the bonds that its node saw; omit --bond")
 

@@ -80,7 +80,9 @@ def _read(path: Path, how: ReadOptions) -> dict[str, dict[int, float]]:
         except ValueError as error:
             if how.skip_bad:
                 continue
-            raise ValueError(f"row {line}: {name} {error}; correct it, or pass --skip-bad") from None
+            raise ValueError(
+                f"row {line}: {name} {error}; correct it, or pass --skip-bad"
+            ) from None
         known = by_name.setdefault(name, {})
         check_signal(name, dated, len(by_name))
         if known.setdefault(dated.at_ms, dated.value) != dated.value:

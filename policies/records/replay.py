@@ -20,6 +20,7 @@ from policies.api import Act, Decision, MarketView
 from policies.backtest.recorded import length_of, require_decisions
 from policies.records.auction import AuctionBid, AuctionRecord, OwnBids, OwnRounds
 from policies.records.bid_steps import BidSteps
+from policies.records.endings import AwardEnded
 from policies.records.format import (
     Decided,
     ReceiptEntry,
@@ -56,6 +57,8 @@ class TaskHistory:
     """The address of the keeper that wrote the record."""
     bid_steps: tuple[BidSteps | None, ...] = ()
     """For each of `awards`, the steps of this keeper's bid if the record has them."""
+    endings: tuple[AwardEnded, ...] = ()
+    """How the awards that this keeper won have ended."""
 
 
 def tasks_with_prefix(path: Path, prefix: bytes | str) -> list[bytes]:
@@ -80,7 +83,7 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
     decisions: list[tuple[Decided, Decision]] = []
     hashes: dict[tuple[str, int], bytes] = {}
     bids: list[AuctionBid | RecordedBid] = []
-    awards, sent, received, uncertified = [], [], [], []
+    awards, sent, received, uncertified, endings = [], [], [], [], []
     keeper, rounds, bid_steps = keeper_of(path), OwnRounds(), []
     for entry in entries_with_auctions(path):
         match entry:
@@ -98,6 +101,8 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
                 awards.append(entry)
                 bid_steps.append(rounds.steps_in(entry, keeper))
                 bids += entry.bids if entry.id else ()
+            case AwardEnded() if entry.task == task:
+                endings.append(entry)
             case OwnBids():
                 rounds.add(entry)
             case Sent() if entry.task == task:
@@ -120,6 +125,7 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
         tuple(uncertified),
         keeper,
         tuple(bid_steps),
+        tuple(endings),
     )
 
 

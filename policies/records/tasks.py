@@ -7,6 +7,7 @@ from policies.api import Act, Decision
 from policies.backtest.recorded import require_decisions
 from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
 from policies.records.bid_steps import BidSteps
+from policies.records.endings import AwardEnded, Ending
 from policies.records.format import Decided, ReceiptEntry, UncertifiedBid
 from policies.records.losses import Loss, loss_before, loss_in
 from policies.records.older_auctions import entries_with_auctions, keeper_of
@@ -38,6 +39,9 @@ class TaskSummary:
     """What the record of the auction lacks."""
     lost: Loss | None = None
     """Why the keeper's bid did not win."""
+    outcome: Ending | None = None
+    """How a won award ended; None while it is open, and in records of releases up to 0.7.0."""
+    cause: str = ""
 
     def add_decision(self, decision: Decision) -> None:
         """Count a decision."""
@@ -67,6 +71,7 @@ def tasks_of(path: Path) -> list[TaskSummary]:
     waiting: dict[bytes, TaskSummary] = {}
     awarded: dict[bytes, tuple[int, TaskSummary]] = {}
     executable: dict[bytes, TaskSummary] = {}
+    won: dict[tuple[bytes, str, int], TaskSummary] = {}
     rounds = OwnRounds()
 
     def waiting_row(task: bytes, desk: str, view: int) -> TaskSummary:
@@ -85,8 +90,12 @@ def tasks_of(path: Path) -> list[TaskSummary]:
             row = waiting_row(entry.task, entry.desk, entry.view)
             row.add_auction(entry, keeper, rounds.steps_in(entry, keeper))
             awarded[entry.task] = entry.view, waiting.pop(entry.task)
+            won[entry.task, entry.desk, entry.view] = row
             if keeper in entry.ranks or entry.task not in executable:
                 executable[entry.task] = row
+        elif isinstance(entry, AwardEnded):
+            if row := won.get((entry.task, entry.desk, entry.view)):
+                row.outcome, row.cause = entry.outcome, entry.cause
         elif isinstance(entry, OwnBids):
             rounds.add(entry)
         elif isinstance(entry, UncertifiedBid) and entry.task in waiting:

@@ -49,6 +49,9 @@ def _sentence(event: Mapping[str, Any]) -> str:
             bids = f" with ${own} against ${best}" if own and best else ""
             why = loss_text(Loss(cause), tied=event.get("tied", False))
             return f"Lost {_SUBJECTS.get(kind, kind)} {task}{bids}. {why}.{steps}"
+        case {"event": "award_ended", "kind": kind, "task": task, "outcome": outcome}:
+            subject = f"{_SUBJECTS.get(kind, kind)} {task}"
+            return f"The award of {subject} ended as {outcome}: {event['cause']}."
         case {"event": "race_lost", "order": order, "status": status}:
             cost = ", and paid gas for a reverted fill" if status == "reverted" else ""
             return f"Lost the race for early order {order[:12]}{cost}."

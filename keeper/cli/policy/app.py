@@ -19,7 +19,17 @@ from typer.core import TyperGroup
 
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
-from keeper.cli.policy import backtest, compare, control, convert, download, new, records, signal, sweep
+from keeper.cli.policy import (
+    backtest,
+    compare,
+    control,
+    convert,
+    download,
+    new,
+    records,
+    signal,
+    sweep,
+)
 from keeper.cli.policy.options import (
     ColumnOption,
     ConfigFile,
@@ -50,7 +60,15 @@ from policies.views import DEFINITIONS, has_work
 
 SECTIONS = {
     "Write a policy": ("new", "check", "schema", "list"),
-    "Test it on prices or on a fork": ("backtest", "compare", "sweep", "days", "download", "convert", "drill"),
+    "Test it on prices or on a fork": (
+        "backtest",
+        "compare",
+        "sweep",
+        "days",
+        "download",
+        "convert",
+        "drill",
+    ),
     "Study a keeper's record": ("tasks", "explain", "rivals", "shadow", "replay", "view"),
     "Run it on a keeper": ("promote", "swap", "rollback", "pause", "resume", "versions", "signal"),
 }

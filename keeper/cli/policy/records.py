@@ -40,6 +40,7 @@ from keeper.cli.policy.options import (
     with_progress,
 )
 from keeper.common.errors import ConfigError
+from keeper.common.text import printable
 from keeper.devnet.drill.report import Drill
 from keeper.settings.config import load as load_config
 from keeper.settings.network import load as load_network
@@ -50,6 +51,7 @@ from policies.data.sources import as_record
 from policies.records import replay
 from policies.records.auction import AuctionRecord
 from policies.records.bid_steps import BidSteps
+from policies.records.endings import Ending
 from policies.records.format import Decided, Entry, RecordReader, files_in
 from policies.records.losses import is_tie, loss_in, loss_text
 from policies.records.older_auctions import keeper_of
@@ -58,6 +60,8 @@ from policies.records.tasks import TaskSummary, tasks_of
 from policies.sandbox import discovery
 from policies.sandbox.host import PolicySpec
 from policies.views import DEFINITIONS
+
+NO_OUTCOME = "The record has no outcome yet. It follows once the award's end is final"
 
 
 def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[ProgressCallback], Drill]:
@@ -297,7 +301,7 @@ def explain(
         print_json(_history_json(history, replayed))
         return
     for line in _history_lines(history):
-        console().print(line, highlight=False)
+        console().print(line, highlight=False, markup=False)
     if replayed is not None:
         console().print(_replay_text(policy, history, replayed))
 
@@ -323,6 +327,10 @@ def _history_json(history: replay.TaskHistory, replayed: replay.Replay | None) -
             for bid in history.uncertified
         ],
         "awards": list(map(_auction_json, history.awards, history.bid_steps)),
+        "outcomes": [
+            {"view": ended.view, "outcome": ended.outcome, "cause": ended.cause}
+            for ended in history.endings
+        ],
         "transactions": [sending.hash for sending in history.sent],
         "receipts": [
             {
@@ -374,8 +382,11 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {history.task.hex()}"
     lines: list[tuple[int, str]] = []
+    endings = {ended.view: f"The award ended as {ended.describe()}" for ended in history.endings}
     for auction, steps in zip(history.awards, history.bid_steps, strict=True):
         lines += ((auction.view, line) for line in _auction_lines(auction, history.keeper, steps))
+        if auction.winner == history.keeper:
+            lines.append((auction.view, f"  {endings.get(auction.view, NO_OUTCOME)}."))
     for summary, group in groupby(history.decisions, key=lambda pair: (pair[0].source, pair[1])):
         entries = [entry for entry, _ in group]
         first, last = entries[0].view, entries[-1].view
@@ -442,17 +453,25 @@ def tasks(
                 usd(listing.bid if listing.has_bid else None),
                 usd(listing.rival_bid),
                 usd(listing.price),
-                "-" if listing.winner is None else "yes" if listing.won else _lost_text(listing),
+                _won_text(listing),
                 usd(listing.realised),
             )
             for listing in listings
         ],
         "money in USD",
     )
+    for listing in listings:
+        if listing.outcome not in (None, Ending.EXECUTED):
+            line = f"{listing.task.hex()[:12]} ended as {listing.outcome}: {listing.cause}."
+            console().print(printable(line), markup=False, soft_wrap=True)
     _print_lacks(listing.lacks for listing in listings)
 
 
-def _lost_text(listing: TaskSummary) -> str:
+def _won_text(listing: TaskSummary) -> str:
+    if listing.winner is None:
+        return "-"
+    if listing.won:
+        return f"yes: {listing.outcome or 'no outcome yet'}"
     return "no" if listing.lost is None else f"no: {listing.lost.replace('_', ' ')}"
 
 

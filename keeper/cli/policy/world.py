@@ -20,6 +20,7 @@ from keeper.cli.policy.options import (
     PathOption,
     SkipBad,
     read_options_of,
+    user_errors,
 )
 from keeper.cli.policy.orders import FeeOption, FillingOption, HomeOption, OrdersOption
 from keeper.guard.chain_names import chain_id
@@ -31,6 +32,7 @@ from policies.backtest.notebook import kind_of
 from policies.backtest.routing.flow import RoutingOptions
 from policies.backtest.trial import Settings
 from policies.backtest.world import CHAIN, ON_ORDERS, WorldOptions
+from policies.data.signals import read_signals
 from policies.sandbox.discovery import describe, spec_of
 from policies.sandbox.process import PolicySpec
 
@@ -114,6 +116,9 @@ def _world(
     seed: Annotated[
         int, typer.Option(help="Seed of the random draws. Further worlds and runs follow it.")
     ] = 1,
+    signals: Annotated[
+        Path | None, typer.Option(help="A table of outside signals: a time, and a column for each.")
+    ] = None,
     home: HomeOption = None,
     orders: OrdersOption = None,
     filling: FillingOption = "",
@@ -125,6 +130,9 @@ def _world(
     skip_bad: SkipBad = False,
     columns: ColumnOption = None,
 ) -> WorldOptions:
+    how = read_options_of(market, decimal, dates, skip_bad, columns)
+    with user_errors():
+        history = None if signals is None else read_signals(signals, how)
     known = (name for name in CHAINS if chain_id(name) == chain_id(chain) is not None)
     settings = Settings(
         delay=delay,
@@ -138,6 +146,7 @@ def _world(
         bond=bond_value(bond or 0),
         rival_bond=bond_value(rival_bond or 0),
         finality_s=FINALITY_S if finality is None else finality,
+        signals=history,
     )
     return WorldOptions(
         against=against or (),
@@ -146,7 +155,7 @@ def _world(
         unlimited_bond=unlimited_bond,
         random_path=path is CandlePath.RANDOM,
         accounts=accounts,
-        how=read_options_of(market, decimal, dates, skip_bad, columns),
+        how=how,
         data=data,
         orders=RoutingOptions(orders, filling, fee, home),
     )
@@ -172,7 +181,8 @@ def with_world(command: Callable[..., None]) -> Callable[..., None]:
 
 def inputs_of(world: WorldOptions) -> tuple[Path | str | None, ...]:
     """Return the options that may name files."""
-    return str(world.accounts), world.rivals, world.orders.file, world.orders.limits
+    signals = world.settings.signals.file if world.settings.signals else None
+    return str(world.accounts), world.rivals, world.orders.file, world.orders.limits, signals
 
 
 def at_home(

@@ -75,6 +75,8 @@ class LivePage:
         self._readings = Schedule()
         parts.recorder.on_auctions = self._on_auctions
         parts.recorder.on_lost_race = self._scoreboard.on_lost_race
+        parts.recorder.on_failure = self._scoreboard.on_failure
+        self._scoreboard.on_ended = parts.recorder.put
         name_payees = self._scoreboard.state.direct_fills.name_payees
         name_payees({parts.keys.address: account_of(parts.keys, SenderRole.SETTLEMENT)})
         parts.recorder.on_payees = name_payees

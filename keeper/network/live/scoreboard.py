@@ -33,6 +33,7 @@ from keeper.network.live.income import (
     delivery_entry,
 )
 from keeper.network.live.objects import AuctionStage, AuctionSubject, LiveRanking
+from keeper.network.live.own_awards import OwnDuties, end_duties, ending_of
 from keeper.network.live.ranking import NetHistory, scores
 from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import NetworkSpec
@@ -44,6 +45,7 @@ from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import Snapshot
 from policies.api import Bond, Kind
 from policies.records.auction import AuctionRecord
+from policies.records.endings import AwardEnded
 from policies.records.format import DUTIES, ORDERS
 from policies.records.income import IncomeEntry, IncomeKind
 
@@ -62,6 +64,7 @@ class FollowedAuction(msgspec.Struct):
     `transfers` are the decisions that pay the loss, as (chain, contract, leaf). `is_older` marks an
     award from a release up to 0.4.0, which has booked its own receipt under another key.
     `priced_size` is the awarded size, if the venue lowers the price for a smaller close.
+    `failure` is why this keeper's last attempt to execute it failed.
     """
 
     id: bytes
@@ -88,6 +91,7 @@ class FollowedAuction(msgspec.Struct):
     paid_view: int | None = None
     is_older: bool = True
     priced_size: int = 0
+    failure: str = ""
 
     @property
     def is_running(self) -> bool:
@@ -117,6 +121,7 @@ class StoredScoreboard(msgspec.Struct):
     history: NetHistory = msgspec.field(default_factory=NetHistory)
     direct_fills: DirectFills = msgspec.field(default_factory=DirectFills)
     lost_races: int = 0
+    own_duties: OwnDuties = {}
 
 
 class LiveScoreboard:
@@ -152,6 +157,8 @@ class LiveScoreboard:
         self.revision = 0
         """Counts the changes of `state`'s auctions and results."""
         self._has_unsaved_race = False
+        self.on_ended: Callable[[AwardEnded], None] = lambda _: None
+        """Receives the end of each award that this keeper has won."""
         self._income = PublicIncome(network, self._ledger, me, self.state.income)
         if self.state.hub_block >= 0:
             self._book_older_sums()
@@ -198,6 +205,12 @@ class LiveScoreboard:
         self.state.lost_races += 1
         self._has_unsaved_race = True
 
+    def on_failure(self, subject: bytes, failure: str) -> None:
+        """Keep why this keeper has failed to execute the award of a position or an order."""
+        for auction in self.state.auctions:
+            if auction.subject == subject and auction.stage is AuctionStage.AWARDED:
+                auction.failure = failure
+
     def on_final(self, snapshot: Snapshot, recorded: Iterable[AuctionRecord]) -> None:
         """Apply a final view, with the auctions that the record has taken from it."""
         state, view, revision = self.state, snapshot.header.view, self.revision
@@ -214,8 +227,12 @@ class LiveScoreboard:
             if auction.id not in known:
                 known.add(auction.id)
                 self._add(auction, tables)
+                self._add_own_duty(auction, awards)
         self._follow_liquidations(snapshot, awards, tables)
         self._follow_orders(awards.orders, tables)
+        for ended in end_duties(state.own_duties, awards.standby, self._me):
+            self.on_ended(ended)
+            self.revision += 1
         self._add_direct_fills(snapshot, tables)
         if self.state.rewards and tables:
             self._income.add_older_payouts(self.state.rewards, tables)
@@ -229,6 +246,10 @@ class LiveScoreboard:
             self._has_unsaved_race = False
 
     def _advance(self, auction: FollowedAuction, stage: AuctionStage) -> None:
+        if auction.stage is AuctionStage.AWARDED and auction.winner == self._me:
+            desk = ORDERS if auction.kind is AuctionSubject.ORDER else ""
+            ending = ending_of(stage, auction.executor, self._me, auction.failure)
+            self.on_ended(AwardEnded(auction.subject, auction.award_view, desk, *ending))
         auction.stage = stage
         if stage is AuctionStage.EXECUTED:
             auction.executed_view = self.state.view
@@ -275,6 +296,12 @@ class LiveScoreboard:
         self.state.auctions.append(auction)
         self.state.results.setdefault(auction.winner, KeeperResults()).wins += 1
         self.revision += 1
+
+    def _add_own_duty(self, recorded: AuctionRecord, awards: AwardState) -> None:
+        if recorded.desk == DUTIES and recorded.winner == self._me:
+            for duty in awards.standby.roster.of(recorded.task):
+                if duty.id == recorded.id:
+                    self.state.own_duties[duty.id] = duty.order, duty.start, recorded.view
 
     # liquidations
 

@@ -53,10 +53,14 @@ class CandleSource:
         """
         client, step_ms = self._client, self.step_ms
         # This machine's clock may be ahead, and would then take the open candle for finished.
-        now_ms = self._ask(client.fetch_time if client.has.get("fetchTime") else client.milliseconds)
+        now_ms = self._ask(
+            client.fetch_time if client.has.get("fetchTime") else client.milliseconds
+        )
         until_ms = min(until_ms, now_ms - step_ms + 1)
         while since_ms < until_ms:
-            rows = self._ask(partial(client.fetch_ohlcv, self._pair, self._timeframe, since_ms, PAGE))
+            rows = self._ask(
+                partial(client.fetch_ohlcv, self._pair, self._timeframe, since_ms, PAGE)
+            )
             page = {row[0]: tuple(row[:5]) for row in rows if row[0] >= since_ms}
             yield [page[at] for at in sorted(page) if at < until_ms and all(page[at])]
             # Some exchanges answer only for the asked window, so an empty page may be a gap.

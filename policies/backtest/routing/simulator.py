@@ -86,6 +86,8 @@ class OrderSimulator:
         roles = [one.role for one in settings.against]
         own = dict(zip(roles, others, strict=True))
         rivals = [one for one in zip(roles, others, strict=True) if one[0] not in (FILLER, ROUTER)]
+        for role in own.keys() & {FILLER, ROUTER}:
+            own[role].feed.signals = settings.signals
         funds = partial(SimulatedFunds, flow, settings.funds, self._finality_ms)
         self._own = SimulatedFiller(name, b"0", funds(), own.get(FILLER))
         self._fillers = [self._own] + [

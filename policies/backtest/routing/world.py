@@ -42,6 +42,8 @@ class OrderSetUp:
     def __init__(
         self, options: RoutingOptions, settings: Settings, against: Sequence[str] | str
     ) -> None:
+        if settings.signals and options.file is None:
+            raise ValueError("invented orders have no real dates, so --signals needs --orders")
         self._options, self.keeper = options, read_keeper(options.limits)
         self.settings = replace(settings, on_orders=True, funds=settings.funds or FUNDS)
         settings.costs()  # refuses an unknown chain

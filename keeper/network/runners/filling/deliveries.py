@@ -88,6 +88,8 @@ class Deliveries:
         """Receives the income of each mined delivery."""
         self.on_lost_race: Callable[[], None] = lambda: None
         """Is called when another filler has delivered an early order first."""
+        self.on_failure: Callable[[bytes, str], None] = lambda *_: None
+        """Receives an order, and why its delivery has failed."""
         self._attempts = metrics.counter(
             "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
         )
@@ -184,6 +186,7 @@ class Deliveries:
             log.warning("order_not_delivered", order=order.hex(), error=str(fault))
             self._attempts.labels("fault").inc()
             self._errors.finish(chain, str(fault))
+            self.on_failure(order, str(fault))
             if early:  # the executor raises only before it has stored the fill
                 early.release(order, offer_again=True)
             return  # the next view may try again
@@ -202,6 +205,7 @@ class Deliveries:
             self.on_income(income)
         else:
             self._failures[order] += 1
+            self.on_failure(order, outcome.failure)
             if early and outcome.status in _UNSENT:
                 early.release(order)
         self._attempts.labels(outcome.status.value).inc()

@@ -70,6 +70,7 @@ def build_filler(
     )
     auction.filler.deliveries.on_income = node.recorder.income.book
     auction.filler.deliveries.on_lost_race = node.recorder.on_lost_race
+    auction.filler.deliveries.on_failure = node.recorder.on_failure
     return auction.filler
 
 
