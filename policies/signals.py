@@ -3,6 +3,7 @@
 import math
 import re
 from bisect import bisect_right
+from datetime import UTC, datetime
 
 import msgspec
 
@@ -49,6 +50,13 @@ class SignalHistory(msgspec.Struct, frozen=True):
 
     file: str
     series: tuple[tuple[str, tuple[int, ...], tuple[float, ...]], ...] = ()
+
+    def describe(self) -> str:
+        """Return the names under which a policy reads the signals, and their period."""
+        names = ", ".join(f"`{name}`" for name, _, _ in self.series)
+        ends = sorted(at_ms for _, times, _ in self.series for at_ms in (times[0], times[-1]))
+        first, last = (datetime.fromtimestamp(ends[at] / 1000, UTC) for at in (0, -1))
+        return f"the signals {names} from {first:%Y-%m-%d %H:%M} to {last:%Y-%m-%d %H:%M}"
 
     def signals_at(self, now_ms: int) -> tuple[Signal, ...]:
         """Return the newest value of each signal that is not dated after a time."""

@@ -313,8 +313,9 @@ class PolicyControl:
         except LookupError:
             with suppress(OSError):
                 recorded = VersionStore(settings.home).deployment(kind).versions.values()
-                names = {name, absolute_target(name, settings.home)}
-                copies = [one for one in recorded if names & {one.name, one.source}]
+                source = absolute_target(name, settings.home)
+                copies = [one for one in recorded if one.source == source]
+                copies = copies or [one for one in recorded if one.name in (name, source)]
                 if len(copies) == 1:
                     return PolicySpec(_label(copies[0]), copies[0].source, values)
             raise

@@ -95,18 +95,14 @@ class PolicyInstance:
         return f"{self._kind}/{self.label}/{source}"
 
     def _stored_state(self) -> tuple[str, bytes]:
-        """Return the policy's state with its key, which may hold a path in a former home."""
-        states: dict[str, bytes] = dict(self._store.read("SELECT place, state FROM policy_state"))
-        prefix, target = f"{self._kind}/{self.label}/", self._control.version.source
-        former = (
-            key
-            for key in states
-            if key.startswith(prefix)
-            and moved_target(key.removeprefix(prefix), self._home)
-            == moved_target(target, self._home)
-        )
-        key = self._state_key if self._state_key in states else next(former, self._state_key)
-        return key, states.get(key, b"")
+        """Return the policy's newest state with its key, which may hold a path in a former home."""
+        prefix = f"{self._kind}/{self.label}/"
+        target = moved_target(self._control.version.source, self._home)
+        rows = self._store.read("SELECT place, state FROM policy_state ORDER BY rowid DESC")
+        for key, state in rows:
+            if key.startswith(prefix) and moved_target(key[len(prefix) :], self._home) == target:
+                return key, state
+        return self._state_key, b""
 
     @property
     def follows_every_view(self) -> bool:

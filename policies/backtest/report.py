@@ -289,7 +289,11 @@ def path_text(is_random: bool) -> str:
 
 def world_text(settings: Settings, rivals: str = "") -> str:
     """Return the words that name a simulated world. `rivals` replaces those for its rivals."""
-    rivals = rivals or _rivals_text(settings)
+    signals = f"; {settings.signals.describe()}" if settings.signals else ""
+    return _market_text(settings, rivals or _rivals_text(settings)) + signals
+
+
+def _market_text(settings: Settings, rivals: str) -> str:
     gas = f"the gas of {settings.chain.title()}" if settings.chain else "constant gas"
     if settings.kind is Kind.HEDGING:
         return "holdings drift for hours, and three venues hedge them"

@@ -16,6 +16,7 @@ from keeper.settings import config as configs
 from keeper.settings import template
 from policies.api import Act
 from policies.liquidation import Liquidation
+from policies.records.endings import AwardEnded, Ending
 from policies.records.format import (
     Awarded,
     Decided,
@@ -176,6 +177,21 @@ def test_explain_shows_a_tasks_history_and_replays_it(node_record: tuple[Path, A
     assert (history["replay"]["views"], history["replay"]["different"]) == (5, [])
     other = run("explain", act.task.hex(), str(path), "--policy", "observer")
     assert other["replay"]["different"] == [1, 2, 3, 4, 5]
+
+
+def test_tasks_and_explain_give_the_outcome_of_a_won_award(node_record: tuple[Path, Act]) -> None:
+    path, act = node_record
+    commands = ["tasks", str(path)], ["explain", act.task.hex(), str(path)]
+    assert "no outcome yet" in CliRunner().invoke(app, commands[1]).stdout
+    with RecordWriter(path) as record:
+        record.append(AwardEnded(act.task, 1, "", Ending.MISSED, "it expired"))
+    for command in commands:
+        assert "ended as missed: it expired." in CliRunner().invoke(app, command).stdout
+    (row,) = (row for row in run(*commands[0]) if row["won"])
+    assert (row["outcome"], row["cause"]) == ("missed", "it expired")
+    assert run(*commands[1])["outcomes"] == [
+        {"view": 1, "outcome": "missed", "cause": "it expired"}
+    ]
 
 
 def test_replay_compares_byte_for_byte(node_record: tuple[Path, Act]) -> None:

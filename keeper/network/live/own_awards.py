@@ -16,7 +16,7 @@ _DUTY_ENDINGS = {
     DutyOutcome.MISSED: (Ending.MISSED, "a request for a rescue was not met in time"),
     DutyOutcome.VOID: (
         Ending.VOIDED,
-        "its order ended, its lock was not covered, consensus stalled or an earlier duty was missed",
+        "its order ended, the bond fell short, consensus stalled or an earlier duty was missed",
     ),
 }
 

@@ -111,6 +111,7 @@ class OrderSetUp:
         names = ", ".join(dict.fromkeys(f"`{rival.name}`" for rival in self._rivals))
         rivals = f"{count(len(self._rivals), 'rival')} with {names}, equal funds and no routing"
         parts.append(rivals if self._rivals else "no rival")
+        parts += [self.settings.signals.describe()] if self.settings.signals else []
         return "; ".join((*parts, f"{self.settings.finality_s:,} s to finality"))
 
     def assumptions(self, flow: OrderFlow) -> tuple[str, ...]:

@@ -14,6 +14,7 @@ from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.policy_runtime.results import PolicyResults
 from keeper.snapshot.archive import Archive
 from policies.records.auction import AuctionBid, AuctionRecord
+from policies.records.endings import AwardEnded, Ending
 from policies.records.income import IncomeKind, income_in
 from tests.support.order_model import OrderEnv
 
@@ -34,9 +35,11 @@ def test_a_win_has_its_price_and_a_loss_its_cause():
     with capture_logs() as events:
         results.on_entry(AuctionRecord(b"a", TASK, 3, 0, (ME,), 5 * USD))
         results.on_entry(AuctionRecord(b"b", TASK, 3, 0, (RIVAL,), 8 * USD, bids, max_bid=10 * USD))
+        results.on_entry(AwardEnded(TASK, 3, "", Ending.MISSED, "it expired"))
     assert lines(events) == [
         "Won liquidation abababababab at a price of $5.00.",
         "Lost liquidation abababababab with $8.00 against $9.00. Another keeper bid more.",
+        "The award of liquidation abababababab ended as missed: it expired.",
     ]
 
 

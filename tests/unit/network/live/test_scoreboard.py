@@ -39,6 +39,7 @@ from tests.support.clearing_model import (
     trader,
 )
 from tests.support.order_model import CURRENT, KEEPERS, OUTSIDER, OrderEnv, payee
+from tests.support.standby_model import StandbyEnv
 
 FIRST, SECOND, THIRD = KEEPERS
 
@@ -52,7 +53,11 @@ class WatchedEnv(OrderEnv):
         self.store = store
         minimum = self.parameters.clearing.transfer_minimum
         self.board = LiveScoreboard(self.network, store, self.at, minimum, FIRST)
-        self.income = IncomeLedger(store)
+        self.income, self.ended = IncomeLedger(store), []
+        self.board.on_ended = self.ended.append
+
+    def endings(self) -> list[str]:
+        return [ended.describe() for ended in self.ended]
 
     def view(self, mine: bool = True, skip: int = 0) -> Snapshot:
         previous, snapshot = self.snapshot, super().view(mine, skip)
@@ -150,10 +155,13 @@ def test_no_bid_is_shown_before_the_award_even_if_a_rival_has_revealed(env):
 def test_a_missed_award_counts_its_penalty_once_it_is_taken(env):
     (task,) = env.fall()
     env.auction({FIRST: {task: 20 * USD}})
+    env.board.on_failure(task, "no gas")
     while env.competition.awards:
         env.view()
     env.view()
     assert env.rows()[-1]["stage"] == "missed"
+    assert env.endings() == ["missed: it expired; this keeper's attempt failed: no gas"]
+    assert (env.ended[0].task, env.ended[0].view) == (task, env.board.state.auctions[0].award_view)
     assert env.scores()[FIRST] == (1, 0, 0)
     env.relay("Penalty")
     env.view()
@@ -172,6 +180,7 @@ def test_the_award_of_a_recovered_account_is_voided(env):
     env.view()
     env.relay("Attestation")
     assert [row["stage"] for row in env.rows()] == ["voided"]
+    assert env.endings() == ["voided: the account became healthy before an execution"]
 
 
 @pytest.mark.parametrize(
@@ -192,6 +201,7 @@ def test_a_filler_earns_the_spread_less_its_rebate_when_the_origin_pays(env, fil
     assert (row["stage"], row["payment_chain"]) == ("paid", f"chain {A}")
     assert env.scores()[FIRST] == (1, earned, 0)
     assert env.income.recent_net("filling") == earned
+    assert [ended.outcome for ended in env.ended] == ["executed" if earned else "taken"]
 
 
 def test_a_restart_keeps_the_results_and_follows_every_running_auction(env):
@@ -205,6 +215,25 @@ def test_a_restart_keeps_the_results_and_follows_every_running_auction(env):
     earned = env.chains[B].realised[env.network.account(FIRST)]
     assert env.scores()[FIRST] == (MAX_KEPT, earned, 0)
     assert len(env.rows()) <= 3 * auctions.MAX_ROWS
+    assert {one.task: one.outcome for one in env.ended} == dict.fromkeys(tasks, "executed")
+
+
+@pytest.mark.parametrize("outcome", ["executed", "missed"])
+def test_an_own_duty_ends_once_with_its_outcome_also_after_a_restart(outcome):
+    class WatchedDuties(WatchedEnv, StandbyEnv):
+        pass
+
+    with closing(Store(":memory:")) as store:
+        env = WatchedDuties()
+        env.start(store)
+        duty = env.guarded({FIRST: 0})
+        env.start(store)
+        if outcome == "missed":
+            env.request(duty.order, 100 * USD)
+        while not env.standby.results:
+            env.wait(30)
+        env.view()
+        assert [(one.task, one.outcome) for one in env.ended] == [(duty.order, outcome)]
 
 
 def test_an_auction_that_ends_behind_many_newer_awards_is_still_shown(env):
