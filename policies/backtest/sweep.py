@@ -145,9 +145,10 @@ def sweep(
             periods = Periods(start, end, stretches, seeds)
             searched = of_record(run, Path(source).name, desk, options, periods, runner)
         others: Worlds | None = None
-        if unseen and kind in RANKED_KINDS:
-            test_prices = tests if source is None else ()
-            is_invented = bool(source or prices) and not test_prices
+        test_prices = tests if source is None else ()
+        is_invented = bool(source or prices) and not test_prices
+        lacks_signals = is_invented and options.settings.signals is not None
+        if unseen and kind in RANKED_KINDS and not lacks_signals:
             test_options = _for_invented(options, searched) if is_invented else options
             others = write_worlds(test_options, kind, unseen, test_prices, folder)
         total = (guided or len(configs)) * len(searched.cases)

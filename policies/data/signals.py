@@ -70,7 +70,8 @@ def _cells(path: Path) -> tuple[list[tuple[int, str, str, str]], str]:
 
 def _read(path: Path, how: ReadOptions) -> dict[str, dict[int, float]]:
     cells, separator = _cells(path)
-    times, values = (((cell[0], cell[at]) for cell in cells) for at in (1, 3))
+    times = ((line, time) for line, time, _, _ in cells)
+    values = ((line, text) for line, _, _, text in cells)
     days_first = how.dates == "day-first" or (not how.dates and day_first(times))
     mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(values, separator)
     by_name: dict[str, dict[int, float]] = {}

@@ -126,23 +126,17 @@ def test_compare_and_sweep_take_signals_only_with_real_dates(home):
     options = "--signals", "fear.csv", "--worlds", 2, "--jobs", 1, "--rivals", "one"
     assert "needs --prices" in run("compare", *policies, *options)
     run("compare", *policies, *options, "--prices", "eth.csv", "--out", "worlds.csv")
-    print((home / "worlds.csv").read_text())
-    print(
-        run(
-            "sweep",
-            "eth.csv",
-            "--policy",
-            "mine.py:Mine",
-            "--set",
-            "share=90,99",
-            "--signals",
-            "fear.csv",
-            "--rivals",
-            "one",
-            "--jobs",
-            1,
-        )
-    )
+    with (home / "worlds.csv").open() as file:
+        assert [int(row["profit"]) > 0 for row in csv.DictReader(file)] == [
+            True,
+            True,
+            False,
+            False,
+        ]
+    search = "--policy", "mine.py:Mine", "--set", "share=90,99", "--prices", "eth.csv"
+    run("sweep", *search, *options, "--out", "runs.csv")
+    with (home / "runs.csv").open() as file:
+        assert [int(row["net"]) > 0 for row in csv.DictReader(file)] == [True] * 4
 
 
 def test_a_filler_on_orders_reads_signals(home):
@@ -150,8 +144,8 @@ def test_a_filler_on_orders_reads_signals(home):
     (home / "orders.csv").write_text("time,origin,destination,amount,fee\n" + "".join(orders))
     options = "--policy", "mine.py:Filler", "--against", "none", "--signals", "fear.csv"
     assert "needs --orders" in run("backtest", *options)
-    print(run("backtest", *options, "--orders", "orders.csv"))
-    assert 0
+    mine, built_in = run("backtest", *options, "--orders", "orders.csv")["policies"]
+    assert (mine["filled"], built_in["filled"]) == (1, 2)
 
 
 @pytest.mark.parametrize(
@@ -160,7 +154,12 @@ def test_a_filler_on_orders_reads_signals(home):
         "time,funding rate,fear\n2024-08-05,-0.5,\n2024-08-05T00:01,,70\n",
         "My signals\n\nDatum;Funding Rate;FEAR;\n05.08.2024 00:01;;70\n\n05.08.2024;-0,5\n",
         f"name\ttimestamp\tvalue\nfear\t{START_S + 60}\t70\nfunding_rate\t{START_S}000\t-.5\n",
-        json.dumps([{"time": START_S, "funding_rate": -0.5}, {"time": START_S + 60, "fear": 70}]),
+        json.dumps(
+            [
+                {"time": START_S, "funding_rate": -0.5, "fear": None},
+                {"time": START_S + 60, "fear": 70},
+            ]
+        ),
     ],
 )
 def test_files_as_people_save_them_read_alike(tmp_path, text):
