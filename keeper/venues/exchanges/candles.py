@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.text import printable
+from keeper.web.pause import retry_after_s
 
 PAGE = 300
 """Candles per request. OKX and Coinbase give no more."""
@@ -78,8 +79,9 @@ class CandleSource:
                 return request()
             except self._ccxt.BaseError as error:
                 pause_s = next(pauses_s, None)
-                asked = (self._client.last_response_headers or {}).get("Retry-After", "")
-                asked_s = int(asked) if asked.isdecimal() else 0
+                headers = (self._client.last_response_headers or {}).items()
+                raw = ((name.lower().encode(), value.encode()) for name, value in headers)
+                asked_s = retry_after_s(raw) or 0
                 may_pass = isinstance(error, self._ccxt.NetworkError) and asked_s <= MAX_PAUSE_S
                 if pause_s is None or not may_pass:
                     detail = printable(str(error)[:300])
