@@ -42,7 +42,7 @@ class ColumnChoices:
             role, _, name = (part.strip() for part in text.partition("="))
             if not name or role.casefold() not in (*roles, *others):
                 raise ValueError(
-                    f"--column takes ROLE=NAME with a role among {', '.join(roles)}, not {text!r}"
+                    f"--column takes ROLE=COLUMN, not {text!r}; the roles are {', '.join(roles)}"
                 )
             if role.casefold() in roles:
                 self.names[role.casefold()] = name

@@ -146,5 +146,5 @@ def test_a_user_can_say_that_no_column_has_a_role(tmp_path):
     found, notes = read(tmp_path, CLEAN, how=ReadOptions(columns=("fee=none",)))
     assert found[0].fee == 3_001_000
     assert "It ignores `fee`" in notes[0]
-    with pytest.raises(ValueError, match="ROLE=NAME"):
+    with pytest.raises(ValueError, match="ROLE=COLUMN"):
         read(tmp_path, CLEAN, how=ReadOptions(columns=("price=fee",)))
