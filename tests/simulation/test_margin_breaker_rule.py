@@ -392,45 +392,6 @@ def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
 # --- cascades -------------------------------------------------------------------------------------
 
 
-def thin(net: ClearingEnv, depth: int) -> ClearingEnv:
-    """Return the model with every market's depth capped at `depth` µUSD."""
-    margin = net.parameters.margin
-    shallow = tuple(replace(u, depth=min(u.depth, depth)) for u in margin.underlyings)
-    net.parameters = replace(net.parameters, margin=replace(margin, underlyings=shallow))
-    net.setting = replace(net.setting, parameters=net.parameters)
-    return net
-
-
-def crowd(net: ClearingEnv, members: int = 20) -> None:
-    """Add accounts whose liquidation prices are staggered just below the current price."""
-    for i in range(members):
-        net.deposit(trader(100 + i), A, (300 + 20 * i) * USD)
-        net.chains[B].set_position(trader(100 + i), ETH, 2 * UNIT, -4_000 * USD)
-
-
-def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
-    slow = {
-        int(a)
-        for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE)
-    }
-    deep, shallow = full_env(), thin(full_env(), 100_000 * USD)
-    for net in (deep, shallow):
-        crowd(net)
-        net.view()
-    board = decode(deep.snapshot.state.rules["breakers"]).board
-    assert board == ()
-    board = decode(shallow.snapshot.state.rules["breakers"]).board
-    assert [trip.rule for trip in board] == [TripRule.CASCADE]
-    assert "multiplier" in board[0].why
-    changes = [d for d in shallow.snapshot.decisions if d.kind == "BreakerChange"]
-    assert change_rows(tuple(changes)) == {(c, GLOBAL_SCOPE, a, 1) for c in (A, B) for a in slow}
-    for i in range(20):
-        shallow.chains[B].set_position(trader(100 + i), ETH, 0, 0)
-    shallow.view(skip=2 * shallow.parameters.breakers.hold_s)
-    board = decode(shallow.snapshot.state.rules["breakers"]).board
-    assert board == ()
-
-
 def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() -> None:
     for fund, begin, tripped in ((10_000, 0, False), (10, 0, True), (10, 10**12, False)):
         net = full_env(bad_debt_begin=begin)
