@@ -89,15 +89,3 @@ SECTIONS: dict[str, dict[str, Command]] = {
 COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}
 SHORTCUTS: Mapping[tuple[str, ...], str] = {("policy", "new"): "policy.new"}
 """A subcommand → a module whose `app` has only that one, because its whole group loads slowly."""
-_RELEASED_AS = {"pool": "house", "bitcoin": "coins", "solvency": "standing", "view": "explain"}
-_NEVER_TOP_LEVEL = {"governor", "page"}
-ALIASES = {
-    _RELEASED_AS.get(name, name): (f"{group} {name}", command)
-    for group, parent in SECTIONS["Networks"].items()
-    for name, command in parent.members.items()
-    if name not in _NEVER_TOP_LEVEL
-}
-"""Up to 0.2.0, each member of these groups was a top-level command, some under another name.
-These names still work, and the help omits them. The value is the present path, and the command."""
-HIDDEN_OPTIONS = frozenset({"--alone", "--desk", "--slip", "--wallet", "--weather"})
-"""Released names of options that have another name now."""

@@ -108,7 +108,6 @@ def init(
         bool,
         typer.Option(
             "--standalone",
-            "--alone",
             help="Work without a network; `keeper network join` joins one later.",
         ),
     ] = False,
@@ -157,7 +156,7 @@ def init(
         raise ConfigError(
             "these options exclude each other",
             where="--network, --standalone",
-            remedy="name the network.json of a network, or use --standalone (--alone) without one",
+            remedy="name the network.json of a network, or use --standalone without one",
         )
     home, endpoints = home or home_folder.default_home(), parse_endpoints(rpc or [])
     unreachable = _check_chain_ids(endpoints, network_file)

@@ -5,7 +5,6 @@ import gc
 import os
 import re
 import sys
-from copy import copy
 from difflib import get_close_matches
 from functools import cache
 from importlib import import_module
@@ -16,7 +15,7 @@ import typer
 from typer.core import TyperGroup
 
 from keeper import __version__
-from keeper.cli.commands import ALIASES, COMMANDS, HIDDEN_OPTIONS, SECTIONS, SHORTCUTS, Command
+from keeper.cli.commands import COMMANDS, SECTIONS, SHORTCUTS, Command
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.text import printable
 
@@ -73,7 +72,7 @@ class LazyGroup(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         """Import one command's module and return the command."""
-        entry = ALIASES[cmd_name][1] if cmd_name in ALIASES else COMMANDS.get(cmd_name)
+        entry = COMMANDS.get(cmd_name)
         if entry is None:
             return None
         return _Members(cmd_name, entry) if entry.members else _load(cmd_name, entry)
@@ -82,7 +81,9 @@ class LazyGroup(TyperGroup):
         """Suggest a command for a mistyped name."""
         if module := SHORTCUTS.get(tuple(args[:2])):
             return args[0], _load(args[0], COMMANDS[args[0]]._replace(module=module)), args[1:]
-        paths = {name: path for name, (path, _) in ALIASES.items()}
+        paths = {
+            name: f"{group} {name}" for group, entry in COMMANDS.items() for name in entry.members
+        }
         _suggest(ctx, args[0], paths | {name: name for name in COMMANDS})
         return super().resolve_command(ctx, args)
 
@@ -133,7 +134,7 @@ def _built(name: str, source: typer.Typer, summary: str) -> Any:
 
 def _suggest(ctx: Any, typed: str, paths: dict[str, str]) -> None:
     """Fail with the path of a similar name. Typer suggests only imported commands."""
-    unknown = typed not in paths and not ctx.resilient_parsing
+    unknown = paths.get(typed) != typed and not ctx.resilient_parsing
     if unknown and (similar := get_close_matches(typed.lower(), paths, 1)):
         ctx.fail(f"No such command {typed!r}. Did you mean {paths[similar[0]]!r}?")
 
@@ -143,10 +144,6 @@ def _use_plain_help(command: Any) -> None:
     command.rich_markup_mode = None
     for param in command.params:
         _name_value(param)
-        if HIDDEN_OPTIONS.intersection(param.opts) and len(param.opts) > 1:
-            shown = copy(param)
-            shown.opts = [name for name in param.opts if name not in HIDDEN_OPTIONS]
-            param.get_help_record = shown.get_help_record
     for subcommand in getattr(command, "commands", {}).values():
         # Click shortens a summary that it derives itself to one line, but wraps a given one.
         text = " ".join((subcommand.help or "").split("\n\n")[0].split())

@@ -1,6 +1,6 @@
 """Start a local network: its chains, contracts and keeper processes.
 
-    anvils ─▶ contracts ─▶ network.json ─▶ per keeper: `keeper init`, `keeper bond join`,
+    anvils ─▶ contracts ─▶ network.json ─▶ per keeper: `keeper init`, its bond,
                                                        `keeper run` (own process, home, ports)
     every keeper has generated the same key ─▶ Committee.genesis on every chain
 
@@ -399,7 +399,7 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
 async def join(
     cluster: Cluster, keepers: Sequence[KeeperProcess], bond_wei: int = BOND_WEI
 ) -> None:
-    """Post every keeper's bond, as `keeper bond join` does."""
+    """Post every keeper's bond, as `keeper network bond register` does."""
     hub = cluster.hub
     bonds = cluster.spec.chain(cluster.spec.hub).contract("Bonds")
     admin = cluster.wallets[cluster.spec.hub].address

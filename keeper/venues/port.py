@@ -230,10 +230,6 @@ def int_arg(step: Step, name: str) -> int:
     return value
 
 
-named, counted = bytes_arg, int_arg
-"""Released names, which venue plug-ins may import."""
-
-
 async def outputs(chain: Chain, reads: Sequence[Read], at: BlockRef) -> list[bytes]:
     """Return the outputs of reads at one block; a call that failed gives an empty one.
 

@@ -338,7 +338,7 @@ class Market:
         user.home.mkdir()
         async with provider.socket() if pushed else serve(provider) as url:
             await user.types(
-                f"keeper init ~/keeper --alone --rpc {CHAIN}={url} --mode {mode} --quick-keys"
+                f"keeper init ~/keeper --standalone --rpc {CHAIN}={url} --mode {mode} --quick-keys"
                 f" --http-port {user.port}"
                 f" && keeper venue add {self.place} {options} --home ~/keeper"
             )

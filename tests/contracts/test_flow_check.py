@@ -48,11 +48,20 @@ class PlanFiles:
     def plan(self, *makers: str, **rates: int) -> None:
         """Write plan.json, and flow.json with another two legs in it."""
         self.write("offers", [self.offer(maker, **rates) for maker in makers or ("bob", "carol")])
-        arguments = ["flow", "plan", str(self.file("offers")), "--out", str(self.file("route"))]
+        arguments = [
+            "trade",
+            "flow",
+            "plan",
+            str(self.file("offers")),
+            "--out",
+            str(self.file("route")),
+        ]
         arguments += ["--from", f"{FIRST}:USDC", "--to", f"{FIRST + 1}:USDC", "--account", ACCOUNT]
         arguments += ["--payer", self.who("alice"), "--amount", str(WANTED)]
         self.home.run(*arguments, "--plan", str(self.file("plan")))
-        self.home.run("flow", "draft", *map(str, map(self.file, ("route", "legs"))), *self.out())
+        self.home.run(
+            "trade", "flow", "draft", *map(str, map(self.file, ("route", "legs"))), *self.out()
+        )
         self.write("offers", [self.offer(maker) for maker in ("bob", "carol")])
 
     def out(self) -> tuple[str, str]:
@@ -70,7 +79,17 @@ class PlanFiles:
     def check(self, *more: str) -> tuple[int, Any]:
         """Return the exit status and the JSON output."""
         names = [str(self.file(name)) for name in ("flow", "plan", "offers")]
-        arguments = ["flow", "check", names[0], "--plan", names[1], "--offers", names[2], *more]
+        arguments = [
+            "trade",
+            "flow",
+            "check",
+            names[0],
+            "--plan",
+            names[1],
+            "--offers",
+            names[2],
+            *more,
+        ]
         arguments += ["--home", str(self.home.folder)]
         result = CliRunner().invoke(app, [*arguments, "--json"])
         plain = CliRunner().invoke(app, arguments)
@@ -150,7 +169,9 @@ def test_funds_locked_for_the_flow_itself_still_count_for_the_maker(files: PlanF
         assert files.check()[0] == 0
     assert net.held(1, "bob") == FUNDS - WANTED - WANTED // 100
     # The control: for another flow with the same legs, the maker has no funds left.
-    files.home.run("flow", "draft", str(files.file("route")), *files.out(), "--number", "1")
+    files.home.run(
+        "trade", "flow", "draft", str(files.file("route")), *files.out(), "--number", "1"
+    )
     assert "but the funds and its capacity allow" in files.fault()
 
 

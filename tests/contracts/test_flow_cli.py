@@ -99,7 +99,7 @@ class Home:
         """Write flow.json from legs.json, with a deposit in every leg; return its path."""
         legs, out = self.folder / "legs.json", str(self.folder / "flow.json")
         legs.write_text(json.dumps([row | {"deposit": deposit} for row in rows(self.net)]))
-        drafted = self.run("flow", "draft", str(legs), "--out", out)
+        drafted = self.run("trade", "flow", "draft", str(legs), "--out", out)
         assert drafted["flow"] == hexed(self.flow.id)
         return out
 
@@ -193,31 +193,31 @@ def stages(home: Home) -> list[int]:
 
 def test_open_locks_the_legs_of_one_payer(home: Home) -> None:
     flow, key = home.draft(), str(home.folder / "alice.key")
-    assert home.run("flow", "open", flow)["flow"] == hexed(home.flow.id)
+    assert home.run("trade", "flow", "open", flow)["flow"] == hexed(home.flow.id)
     assert home.sent == []
-    home.run("flow", "open", flow, "--key", key)
+    home.run("trade", "flow", "open", flow, "--key", key)
     del home.sent[1:]  # `run` executes each command twice
     home.play("alice")
     assert stages(home) == [2, 0]
-    home.run("flow", "open", flow, "--key", key)
+    home.run("trade", "flow", "open", flow, "--key", key)
     assert home.sent == []  # nothing is left to do
 
 
 def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> None:
     flow = home.draft(deposit=5)
     keys = {payer: str(home.folder / f"{payer}.key") for payer in ("alice", "bob")}
-    home.run("flow", "open", flow, "--key", keys["alice"])
+    home.run("trade", "flow", "open", flow, "--key", keys["alice"])
     del home.sent[1:]
     home.play("alice")
     assert stages(home) == [1, 0]
-    arguments = ["flow", "lock", flow, "--key", keys["alice"], "--home", str(home.folder)]
+    arguments = ["trade", "flow", "lock", flow, "--key", keys["alice"], "--home", str(home.folder)]
     early = CliRunner().invoke(app, arguments)
     assert isinstance(early.exception, ConfigError)
     assert "the deposit of leg 1 is not placed" in str(early.exception)
-    home.run("flow", "open", flow, "--key", keys["bob"])
+    home.run("trade", "flow", "open", flow, "--key", keys["bob"])
     del home.sent[1:]
     home.play("bob")
-    home.run("flow", "lock", flow, "--key", keys["alice"])
+    home.run("trade", "flow", "lock", flow, "--key", keys["alice"])
     del home.sent[1:]
     home.play("alice")
     assert stages(home) == [2, 1]
@@ -226,10 +226,10 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     for decision in home.net.outstanding():
         home.net.bring(decision)
     home.view()
-    (shown,) = home.run("flow", "status")
+    (shown,) = home.run("trade", "flow", "status")
     assert (shown["outcome"], shown["late"]) == ("abort", [1])
     assert [leg["state"] for leg in shown["legs"]] == ["locked", "deposit lost"]
-    home.run("flow", "pay", shown["flow"], "--key", keys["alice"])
+    home.run("trade", "flow", "pay", shown["flow"], "--key", keys["alice"])
     assert [chain for chain, _, _ in home.sent[:2]] == [FIRST, FIRST + 1]
     del home.sent[2:]
     home.play("alice")
@@ -248,33 +248,48 @@ def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     drafted = json.loads(Path(flow).read_text())
     first = rows(home.net)[0]
     for arguments, text in (
-        (("flow", "open", flow, "--key", str(outsider)), ""),
-        (("flow", "open", flow, "--key", str(bad)), ""),
-        (("flow", "open", str(bad)), "{"),
-        (("flow", "open", str(bad)), "[]"),
-        (("flow", "open", str(bad)), json.dumps(drafted | {"number": -1})),
-        (("flow", "open", str(bad)), json.dumps(drafted | {"epoch": 1 << 32})),
-        (("flow", "open", str(bad)), json.dumps(drafted | {"lock_by": "soon"})),
-        (("flow", "open", str(bad)), json.dumps(drafted | {"arm_by": drafted["lock_by"] - 60})),
-        (("flow", "draft", str(bad), "--out", out), "[]"),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"amount": 1.5}])),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"deposit": -1}])),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"chain": 5}])),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"token": "EUR"}])),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"receiver": "11" * 32}])),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first] * 17)),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"into": "Bank"}])),
-        (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"market": "x" * 33}])),
+        (("trade", "flow", "open", flow, "--key", str(outsider)), ""),
+        (("trade", "flow", "open", flow, "--key", str(bad)), ""),
+        (("trade", "flow", "open", str(bad)), "{"),
+        (("trade", "flow", "open", str(bad)), "[]"),
+        (("trade", "flow", "open", str(bad)), json.dumps(drafted | {"number": -1})),
+        (("trade", "flow", "open", str(bad)), json.dumps(drafted | {"epoch": 1 << 32})),
+        (("trade", "flow", "open", str(bad)), json.dumps(drafted | {"lock_by": "soon"})),
         (
-            ("flow", "draft", str(bad), "--out", out),
+            ("trade", "flow", "open", str(bad)),
+            json.dumps(drafted | {"arm_by": drafted["lock_by"] - 60}),
+        ),
+        (("trade", "flow", "draft", str(bad), "--out", out), "[]"),
+        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first | {"amount": 1.5}])),
+        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first | {"deposit": -1}])),
+        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first | {"chain": 5}])),
+        (
+            ("trade", "flow", "draft", str(bad), "--out", out),
+            json.dumps([first | {"token": "EUR"}]),
+        ),
+        (
+            ("trade", "flow", "draft", str(bad), "--out", out),
+            json.dumps([first | {"receiver": "11" * 32}]),
+        ),
+        (("trade", "flow", "draft", str(bad), "--out", out), json.dumps([first] * 17)),
+        (
+            ("trade", "flow", "draft", str(bad), "--out", out),
+            json.dumps([first | {"into": "Bank"}]),
+        ),
+        (
+            ("trade", "flow", "draft", str(bad), "--out", out),
+            json.dumps([first | {"market": "x" * 33}]),
+        ),
+        (
+            ("trade", "flow", "draft", str(bad), "--out", out),
             json.dumps([first | {"market": "ETH-USD", "account": -1}]),
         ),
         (
-            ("flow", "draft", str(bad), "--out", out, "--within", "300"),
+            ("trade", "flow", "draft", str(bad), "--out", out, "--within", "300"),
             json.dumps([first | {"deposit": 1}]),
         ),
-        (("flow", "trace", "ff"), ""),
-        (("intent", "status", "ff"), ""),
+        (("trade", "flow", "trace", "ff"), ""),
+        (("trade", "intent", "status", "ff"), ""),
     ):
         bad.write_text(text)
         home.view()
@@ -289,22 +304,22 @@ def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
     prepare(home)
     home.net.mine()
     home.view()
-    (flow,) = home.run("flow", "status")
+    (flow,) = home.run("trade", "flow", "status")
     assert flow["outcome"] == "commit"
     assert [leg["state"] for leg in flow["legs"]] == ["locked", "locked"]
     assert [leg["settled"] for leg in flow["legs"]] == ["waiting", "waiting"]
     for decision in home.net.outstanding():
         home.net.bring(decision)
     home.view()
-    traced = home.run("flow", "trace", flow["flow"][:12])
+    traced = home.run("trade", "flow", "trace", flow["flow"][:12])
     assert [row["outcome"] for row in traced["decisions"]] == ["commit", "commit"]
     assert {leg["settled"] for leg in traced["legs"]} == {"commit"}
-    home.run("flow", "pay", flow["flow"], "--key", str(home.folder / "alice.key"))
+    home.run("trade", "flow", "pay", flow["flow"], "--key", str(home.folder / "alice.key"))
     assert {chain for chain, _, _ in home.sent} == {FIRST, FIRST + 1}
     del home.sent[2:]
     home.play("alice")
     home.view()
-    (flow,) = home.run("flow", "status", flow["flow"])
+    (flow,) = home.run("trade", "flow", "status", flow["flow"])
     assert [leg["state"] for leg in flow["legs"]] == ["paid", "paid"]
 
 
@@ -323,6 +338,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     offers, out = home.folder / "offers.json", home.folder / "planned.json"
     offers.write_text(json.dumps(rows))
     arguments = [
+        "trade",
         "flow",
         "plan",
         str(offers),
@@ -387,7 +403,7 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     account = account_id(net.envs[0].actor("alice"))
 
     def does(*arguments: str) -> int:
-        home.run("account", *arguments, *place)
+        home.run("trade", "account", *arguments, *place)
         del home.sent[1:]  # `run` executes each command twice
         home.play("alice")
         return int(net.envs[0].call("Perps", "position", account, ETH_USD).value[0])
@@ -395,11 +411,11 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     give_credit(net.envs[0], "alice", 100_000 * USD)
     home.view()
     assert does("order", "ETH-USD", "1.5", "--short", "--worst", "1900") == 0
-    shown = home.run("account", "show", "0x" + account.hex())
+    shown = home.run("trade", "account", "show", "0x" + account.hex())
     assert shown["orders"] == []  # not final yet
     assert {pool["yield_ppm"] for pool in home.run("trade", "pool", "show")} == {0}
     home.view()
-    shown = home.run("account", "show", "0x" + account.hex())
+    shown = home.run("trade", "account", "show", "0x" + account.hex())
     assert shown["orders"] == [{"chain": FIRST, "waiting": 1}]
     republish_prices(net.envs[0])
     assert does("fill") == -150_000_000
@@ -414,11 +430,21 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
         ["1", "--worst", "x"],
     ):
         result = CliRunner().invoke(
-            app, ["account", "order", "ETH-USD", *arguments, *place, "--home", str(home.folder)]
+            app,
+            [
+                "trade",
+                "account",
+                "order",
+                "ETH-USD",
+                *arguments,
+                *place,
+                "--home",
+                str(home.folder),
+            ],
         )
         assert isinstance(result.exception, ConfigError), arguments
     result = CliRunner().invoke(
-        app, ["account", "order", "ETH–USD", "1", *place, "--home", str(home.folder)]
+        app, ["trade", "account", "order", "ETH–USD", "1", *place, "--home", str(home.folder)]
     )
     assert "there is no market 'ETH–USD' on chain" in str(result.exception)
 
@@ -426,7 +452,7 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
 def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> None:
     net, place = home.net, ["--chain", str(FIRST), "--key", str(home.folder / "alice.key")]
     for arguments in (("lend", "1_250.5"), ("leave", "12.5%"), ("leave", " All ")):
-        home.run("house", *arguments, *place)
+        home.run("trade", "pool", *arguments, *place)
         del home.sent[1:]
         home.play("alice")
     home.view()
@@ -439,7 +465,7 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
         (0, 10**6),
     ]
     assert {request.account for request in requests} == {account_id(net.envs[0].actor("alice"))}
-    shown = home.run("house", "show", hexed(net.envs[0].actor("alice")))
+    shown = home.run("trade", "pool", "show", hexed(net.envs[0].actor("alice")))
     assert [(row["chain"], row["lenders"], row["yours_uusd"]) for row in shown] == [
         (FIRST, 0, 0),
         (FIRST + 1, 0, 0),
@@ -450,7 +476,7 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
     }
     net.snapshot = replace(net.snapshot, state=replace(net.snapshot.state, rules=rules))
     home.archive.add(net.snapshot.header.hash(), net.snapshot, 0)
-    account = home.run("account", "show", hexed(net.envs[0].actor("alice")))
+    account = home.run("trade", "account", "show", hexed(net.envs[0].actor("alice")))
     assert account["lent"] == [{"chain": FIRST, "part_ppm": 250_000, "leaving_ppm": 100_000}]
     place[1] = "7"
     for arguments in (
@@ -460,7 +486,9 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
         ("leave", "101%"),
         ("lend", "1"),
     ):
-        result = CliRunner().invoke(app, ["house", *arguments, *place, "--home", str(home.folder)])
+        result = CliRunner().invoke(
+            app, ["trade", "pool", *arguments, *place, "--home", str(home.folder)]
+        )
         assert isinstance(result.exception, ConfigError), arguments
 
 
@@ -470,7 +498,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     home.network_file.write_text(json.dumps(net.spec.to_json()))
     alice, key = net.envs[0].actor("alice"), str(home.folder / "alice.key")
     legs, out = home.folder / "reduce.json", str(home.folder / "flow.json")
-    arguments = ["flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
+    arguments = ["trade", "flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
 
     def refused(*more: str) -> str:
         result = CliRunner().invoke(app, [*arguments, *more, "--home", str(home.folder)])
@@ -499,11 +527,13 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     assert [row["market"] for row in reduction["legs"]] == ["ETH-USD", "ETH-USD"]
     closes = [row["amount"] for row in reduction["legs"]]
     assert closes[0] - closes[1] == 6 * E8  # the net exposure, and then equal sizes
-    both = home.run("flow", "draft", str(legs), str(home.folder / "legs.json"), "--out", out)
+    both = home.run(
+        "trade", "flow", "draft", str(legs), str(home.folder / "legs.json"), "--out", out
+    )
     assert [leg["amount"] for leg in both["legs"]] == [*closes, 100, 70]  # and payments with it
-    drafted = home.run("flow", "draft", str(legs), "--out", out)
+    drafted = home.run("trade", "flow", "draft", str(legs), "--out", out)
     assert [leg["market"] for leg in drafted["legs"]] == ["ETH-USD", "ETH-USD"]
-    home.run("flow", "open", out, "--key", key)
+    home.run("trade", "flow", "open", out, "--key", key)
     assert [len(sends) for _, _, sends in home.sent] == [1, 1, 1, 1]  # nothing to approve
     del home.sent[2:]
     home.play("alice")
@@ -512,14 +542,14 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     for decision in net.outstanding():
         net.bring(decision)
     home.view()
-    home.run("flow", "pay", drafted["flow"], "--key", key)
+    home.run("trade", "flow", "pay", drafted["flow"], "--key", key)
     del home.sent[2:]
     home.play("alice")
     for at in range(2):
         net.fill(at, "alice")
     assert "is not final yet" in refused()
     home.view()
-    (flow,) = home.run("flow", "status", drafted["flow"])
+    (flow,) = home.run("trade", "flow", "status", drafted["flow"])
     assert [leg["state"] for leg in flow["legs"]] == ["reduced", "reduced"]
     assert flow["legs"][0]["does"] == "reduces ETH-USD of account 0"
     left = [env.call("Perps", "position", account_id(alice), ETH_USD).value[0] for env in net.envs]
@@ -541,9 +571,9 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
     }
     path, key = home.folder / "order.json", str(home.folder / "alice.key")
     path.write_text(json.dumps(row))
-    dry_run = home.run("intent", "open", str(path), "--key", key, "--dry")
+    dry_run = home.run("trade", "intent", "open", str(path), "--key", key, "--dry")
     assert home.sent == []
-    home.run("intent", "open", str(path), "--key", key)
+    home.run("trade", "intent", "open", str(path), "--key", key)
     (_, _, (*_, call)) = home.sent[0]
     here.send(call.to or b"", call.data, here.actor("alice"))
     terms = OrderTerms(
@@ -557,17 +587,17 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
     struct = (onchain_order.fill_deadline, onchain_order.order_data_type, onchain_order.order_data)
     home.net.send(0, "Intents", "open", struct, sender="alice")
     home.view()
-    (shown,) = home.run("intent", "status")
+    (shown,) = home.run("trade", "intent", "status")
     assert shown["state"] == "open"
     data = terms.origin_data(onchain_order.fill_deadline)
     payee = word(here.actor("bob"))
     order_id = bytes.fromhex(shown["order"][2:])
     home.net.send(1, "Intents", "fill", order_id, data, payee, sender="bob")
     home.view()
-    assert home.run("intent", "status", shown["order"])[0]["state"] == "paying the filler"
+    assert home.run("trade", "intent", "status", shown["order"])[0]["state"] == "paying the filler"
     home.net.bring(home.net.outstanding()[0])
     home.view()
-    assert home.run("intent", "status")[0]["state"] == "filled and paid"
+    assert home.run("trade", "intent", "status")[0]["state"] == "filled and paid"
 
 
 @pytest.mark.parametrize(
@@ -611,7 +641,16 @@ def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> No
         "health_ppm": 1_050_000,
     }
     path.write_text(json.dumps(row))
-    arguments = ["intent", "open", str(path), "--key", str(key), "--home", str(home.folder)]
+    arguments = [
+        "trade",
+        "intent",
+        "open",
+        str(path),
+        "--key",
+        str(key),
+        "--home",
+        str(home.folder),
+    ]
     result = CliRunner().invoke(app, arguments)
     assert isinstance(result.exception, ConfigError)
     assert "health" in str(result.exception)
@@ -622,7 +661,7 @@ def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> No
 @pytest.mark.slow
 def test_a_payer_sees_that_the_other_leg_uses_an_unlisted_contract(home: Home, field: str) -> None:
     path, unlisted = Path(home.draft()), hexed(b"\x11" * 20)
-    arguments = ["flow", "open", str(path), "--home", str(home.folder)]
+    arguments = ["trade", "flow", "open", str(path), "--home", str(home.folder)]
     shown = CliRunner().invoke(app, arguments, env={"COLUMNS": "200"})
     assert "USDC" in shown.stdout
     assert "WARNING" not in shown.stderr

@@ -51,22 +51,26 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
     home.net.mine(LAG)
     home.view()
     key = str(home.folder / "alice.key")
-    listed = home.run("snapshot", "bring")
+    listed = home.run("audit", "snapshot", "relay")
     assert [(row["kind"], row["sealed"]) for row in listed] == [("FlowOutcome", False)] * 2
-    assert "no seal or votes" in refused(home, "snapshot", "bring", listed[0]["leaf"], "--key", key)
+    assert "no seal or votes" in refused(
+        home, "audit", "snapshot", "relay", listed[0]["leaf"], "--key", key
+    )
     seal_all(home)
-    assert {row["sealed"] for row in home.run("snapshot", "bring")} == {True}
-    assert "0 pending decisions" in refused(home, "snapshot", "bring", "ffff", "--key", key)
-    assert "2 pending decisions" in refused(home, "snapshot", "bring", "--key", key)
+    assert {row["sealed"] for row in home.run("audit", "snapshot", "relay")} == {True}
+    assert "0 pending decisions" in refused(
+        home, "audit", "snapshot", "relay", "ffff", "--key", key
+    )
+    assert "2 pending decisions" in refused(home, "audit", "snapshot", "relay", "--key", key)
     for row in listed:
-        home.run("snapshot", "bring", row["leaf"][:14], "--key", key)
+        home.run("audit", "snapshot", "relay", row["leaf"][:14], "--key", key)
         del home.sent[1:]
         home.play("alice")
-    assert home.run("flow", "status")[0]["outcome"] == "commit"
+    assert home.run("trade", "flow", "status")[0]["outcome"] == "commit"
     outcomes = [w.call("Escrow", "outcome", home.flow.id).value for w in home.net.envs]
     assert outcomes == [1, 1]
     home.view()
-    assert home.run("snapshot", "bring") == []
+    assert home.run("audit", "snapshot", "relay") == []
 
 
 @pytest.mark.parametrize("signers", [3, 2], ids=["a quorum", "too few"])
@@ -79,7 +83,14 @@ def test_votes_relay_a_decision_that_has_no_seal(
     home.net.mine(LAG)
     home.view()
     log, decision = StoreLog(Store(home.store_file)), home.net.outstanding()[0]
-    arguments = ("snapshot", "bring", decision.leaf.hex(), "--key", str(home.folder / "alice.key"))
+    arguments = (
+        "audit",
+        "snapshot",
+        "relay",
+        decision.leaf.hex(),
+        "--key",
+        str(home.folder / "alice.key"),
+    )
     assert "no seal or votes" in refused(home, *arguments, "--votes")
 
     _, view, root, *_ = home.net.sealed[decision.leaf][0]
@@ -125,7 +136,14 @@ def test_an_unpayable_leg_does_not_block_the_others(
         return ["0x01"]
 
     monkeypatch.setattr(Connection, "transact", send)
-    arguments = ["flow", "pay", hexed(home.flow.id), "--key", str(home.folder / "alice.key")]
+    arguments = [
+        "trade",
+        "flow",
+        "pay",
+        hexed(home.flow.id),
+        "--key",
+        str(home.folder / "alice.key"),
+    ]
     result = CliRunner().invoke(app, [*arguments, "--home", str(home.folder), "--json"])
     assert result.exit_code == 1
     (row,) = json.loads(result.stdout)["refused"]
@@ -135,10 +153,10 @@ def test_an_unpayable_leg_does_not_block_the_others(
 
 def test_a_payer_escapes_when_no_outcome_comes(home: Home) -> None:
     flow, key = home.draft(), str(home.folder / "alice.key")
-    home.run("flow", "escape", flow, "--key", key)
+    home.run("trade", "flow", "escape", flow, "--key", key)
     assert home.sent == []  # nothing of it is locked
     prepare(home)
-    home.run("flow", "escape", flow, "--key", key)
+    home.run("trade", "flow", "escape", flow, "--key", key)
     del home.sent[1:]
     with pytest.raises(Reverted, match="delay not over"):
         home.play("alice")
@@ -168,16 +186,18 @@ def order(home: Home, **changes: Any) -> Path:
 def test_anyone_can_open_a_signed_order(home: Home) -> None:
     signed, env = home.folder / "signed.json", home.net.envs[0]
     alice, bob = (str(home.folder / f"{who}.key") for who in ("alice", "bob"))
-    signed_json = home.run("intent", "sign", str(order(home)), "--key", alice, "--out", str(signed))
+    signed_json = home.run(
+        "trade", "intent", "sign", str(order(home)), "--key", alice, "--out", str(signed)
+    )
     assert home.sent == []
     signed_json = json.loads(signed.read_text())
-    shown = home.run("intent", "open-for", str(signed), "--key", bob)
+    shown = home.run("trade", "intent", "open-for", str(signed), "--key", bob)
     del home.sent[1:]
     home.play("bob")
     (seen,) = orders(home.net.spec.chains[0], home.net.tables[0])
     assert hexed(seen.id) == shown["order"]
     assert (seen.user, home.net.held(0, "alice")) == (env.actor("alice"), START_BALANCE - 100)
-    home.run("intent", "open-for", str(signed), "--key", bob)
+    home.run("trade", "intent", "open-for", str(signed), "--key", bob)
     del home.sent[1:]
     with pytest.raises(Reverted, match="nonce used"):
         home.play("bob")
@@ -192,13 +212,15 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
         {"nonce": "7"},
     ):
         signed.write_text(json.dumps(signed_json | change))
-        assert "signed order" in refused(home, "intent", "open-for", str(signed), "--key", bob)
+        assert "signed order" in refused(
+            home, "trade", "intent", "open-for", str(signed), "--key", bob
+        )
     for text in ("{", "[]"):
         signed.write_text(text)
-        refused(home, "intent", "open-for", str(signed), "--key", bob)
+        refused(home, "trade", "intent", "open-for", str(signed), "--key", bob)
     env.call("DevToken", "approve", env.at["Intents"], 99, sender="alice")
     signed.write_text(json.dumps(signed_json))
-    error = refused(home, "intent", "open-for", str(signed), "--key", bob)
+    error = refused(home, "trade", "intent", "open-for", str(signed), "--key", bob)
     assert "allowance is 99, but the order's input is 100" in error
     elsewhere, signature = gasless.parse_signed_order(signed_json, "signed.json")
     assert gasless.signed_order_to_json(elsewhere, signature) == signed_json
@@ -208,7 +230,14 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Connection, "resumes", lambda *_: True)
-    arguments = ["intent", "open", str(order(home)), "--key", str(home.folder / "alice.key")]
+    arguments = [
+        "trade",
+        "intent",
+        "open",
+        str(order(home)),
+        "--key",
+        str(home.folder / "alice.key"),
+    ]
     shown = home.run(*arguments)
     _, secret, sends = home.sent[0]
     offer = FeeOffer(Wei(1), Wei(1))
@@ -235,24 +264,24 @@ def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key, env = str(home.folder / "alice.key"), home.net.envs[0]
-    home.run("intent", "open", str(order(home)), "--key", key)
+    home.run("trade", "intent", "open", str(order(home)), "--key", key)
     del home.sent[1:]
     home.play("alice")
     home.view()
-    (shown,) = home.run("intent", "status")
-    home.run("intent", "escape", shown["order"][:10], "--key", key)
+    (shown,) = home.run("trade", "intent", "status")
+    home.run("trade", "intent", "escape", shown["order"][:10], "--key", key)
     del home.sent[1:]
     with pytest.raises(Reverted, match="delay not over"):
         home.play("alice")
     env.mine(1, 9 * 86_400)
     home.play("alice")
     assert home.net.held(0, "alice") == START_BALANCE
-    refused(home, "intent", "escape", "ff" * 32, "--key", key)
-    arguments = ["intent", "collect", hexed(env.actor("alice")), "--chain", str(FIRST)]
+    refused(home, "trade", "intent", "escape", "ff" * 32, "--key", key)
+    arguments = ["trade", "intent", "collect", hexed(env.actor("alice")), "--chain", str(FIRST)]
     assert home.run(*arguments, "--token", "USDC") == {"owed": 0}
     assert "nothing is owed" in refused(home, *arguments, "--token", "USDC", "--key", key)
     refused(home, *arguments, "--token", "EUR")
-    refused(home, "intent", "collect", "0x11", "--chain", str(FIRST), "--token", "USDC")
+    refused(home, "trade", "intent", "collect", "0x11", "--chain", str(FIRST), "--token", "USDC")
     monkeypatch.setattr(Connection, "read", lambda *_: (5,))
     home.run(*arguments, "--token", "USDC", "--key", key)
     token = env.at["DevToken"]

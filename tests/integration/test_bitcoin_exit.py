@@ -29,7 +29,7 @@ def _daemon() -> None:
 
 async def keeper(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run a command as its user does."""
-    command = [sys.executable, "-m", "keeper", "coins", *arguments]
+    command = [sys.executable, "-m", "keeper", "trade", "bitcoin", *arguments]
     return await trio.run_process(
         command, cwd=ROOT, capture_stdout=True, capture_stderr=True, check=False
     )

@@ -76,7 +76,7 @@ class Operator:
 
     async def invoke(self, *options: str, code: int = 0) -> Any:
         """Run `keeper network bond` in a thread, because it runs its own event loop."""
-        arguments = ["bond", *options, "--home", str(self.home), "--json"]
+        arguments = ["network", "bond", *options, "--home", str(self.home), "--json"]
         result = await trio.to_thread.run_sync(partial(CliRunner().invoke, app, arguments))
         assert result.exit_code == code, result.output or repr(result.exception)
         return json.loads(result.stdout) if code == 0 else result
@@ -95,16 +95,20 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         await anvil.rpc.call("anvil_setBalance", funds)
         admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
         assert (await operator.invoke("status"))["status"] == "none"
-        too_small = await operator.refused("join", "--admin", "0x" + admin.hex(), "--amount", "0.5")
+        too_small = await operator.refused(
+            "register", "--admin", "0x" + admin.hex(), "--amount", "0.5"
+        )
         assert "below the minimum of 1" in too_small
-        too_large = await operator.refused("join", "--admin", "0x" + admin.hex(), "--amount", "11")
+        too_large = await operator.refused(
+            "register", "--admin", "0x" + admin.hex(), "--amount", "11"
+        )
         assert f"send more of the native token to {funds[0]}" in too_large
         await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "0.4")
         with pytest.raises(ConfigError, match=f"needs 11 plus fees on chain {HUB}, .* holds 10;"):
             await trio.to_thread.run_sync(run_async, check_funds, operator.home, "9", "1")
         await trio.to_thread.run_sync(run_async, fund_senders, operator.home, "1")
         await trio.to_thread.run_sync(run_async, check_funds, operator.home, "7.9", "1")
-        joined = await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
+        joined = await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
         assert joined["competes"] is True
         assert joined["admin"].lower() == "0x" + admin.hex()
@@ -164,7 +168,7 @@ async def test_an_outsiders_locks_do_not_keep_a_bond(anvil_binary, tmp_path, is_
         keeper = operator.made.address
         await anvil.rpc.call("anvil_setBalance", ["0x" + keeper.hex(), hex(10 * ETHER)])
         admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
-        await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2")
+        await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "2")
         await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"1"), is_hidden=False)
         await lock_as_outsider(anvil, spec.chain(HUB), keeper, keccak(b"2"), is_hidden=is_hidden)
         block = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
@@ -193,7 +197,7 @@ async def test_a_pending_transaction_is_not_sent_twice(
             "anvil_setBalance", ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
         )
         admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
-        await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
+        await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "1")
         await anvil.rpc.call("evm_setAutomine", [False])
         monkeypatch.setattr(session_sender, "WAIT_S", 0.5)
         for _ in range(2):
@@ -216,7 +220,7 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
         funds = ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
         await anvil.rpc.call("anvil_setBalance", funds)
         admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
-        await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
+        await operator.invoke("register", "--admin", "0x" + admin.hex(), "--amount", "1")
         outsider = ("--admin-key", str(operator.admin))
         assert "reverted" in await operator.refused("leave", *outsider)
         bonds = spec.chain(HUB).contract("Bonds")
@@ -238,8 +242,8 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
             "not 32 bytes",
         ),
         (("claim", "--to", "nobody"), "not an address"),
-        (("join", "--admin", "0x1", "--amount", "1"), "not an address"),
-        (("join", "--admin", "0x" + "11" * 20, "--amount", "NaN"), "not a valid amount"),
+        (("register", "--admin", "0x1", "--amount", "1"), "not an address"),
+        (("register", "--admin", "0x" + "11" * 20, "--amount", "NaN"), "not a valid amount"),
         (("post", "--amount", "Infinity"), "not a valid amount"),
         (("post", "--amount", "-1"), "not a valid amount"),
     ],
@@ -249,6 +253,6 @@ def test_a_wrong_argument_is_named_before_anything_is_sent(
 ) -> None:
     (tmp_path / "key").write_text("11" * 32)
     arguments = [template.format(key=tmp_path / "key") for template in words]
-    result = CliRunner().invoke(app, ["bond", *arguments, "--home", str(tmp_path)])
+    result = CliRunner().invoke(app, ["network", "bond", *arguments, "--home", str(tmp_path)])
     assert result.exit_code != 0
     assert said in str(result.exception) or said in result.output

@@ -89,7 +89,9 @@ async def until(
 @contextmanager
 def joining(folder: Path) -> Iterator[None]:
     """Let one more keeper join for the length of the block."""
-    joiner = subprocess.Popen([sys.executable, "-m", "keeper", "join", str(folder)], cwd=ROOT)
+    joiner = subprocess.Popen(
+        [sys.executable, "-m", "keeper", "network", "join", str(folder)], cwd=ROOT
+    )
     try:
         yield
     finally:
@@ -171,7 +173,7 @@ async def prove_solvency(control: Control, folder: Path) -> None:
 
 async def keeper(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run `keeper trade solvency` as a user does."""
-    command = [sys.executable, "-m", "keeper", "standing", *arguments]
+    command = [sys.executable, "-m", "keeper", "trade", "solvency", *arguments]
     return await trio.to_thread.run_sync(
         partial(subprocess.run, command, cwd=ROOT, capture_output=True, text=True, check=False)
     )

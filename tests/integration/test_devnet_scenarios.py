@@ -118,7 +118,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
 
 @pytest.mark.long
 def test_the_liquidations_succeed_behind_rpc_providers(tmp_path: Path) -> None:
-    status, report = up(tmp_path / "net", "--weather", "mainnet", "--faster", "300")
+    status, report = up(tmp_path / "net", "--rpc-profile", "mainnet", "--faster", "300")
     check_liquidations(report)
     assert status == 0
     assert left_behind(tmp_path / "net") == []
@@ -163,7 +163,7 @@ def test_a_standalone_keeper_saves_an_account_and_earns_behind_providers(
     tmp_path: Path, program: str
 ) -> None:
     status, report = up(
-        tmp_path / "net", "--scenario", "guard", "--weather", "mainnet", program=program
+        tmp_path / "net", "--scenario", "guard", "--rpc-profile", "mainnet", program=program
     )
     assert (status, report["failed"]) == (0, [])
     assert (report["guarded_saved"], report["guarded_liquidated"]) == (1, 0)

@@ -46,7 +46,7 @@ def make_home(folder: Path, index: int, port: int) -> Path:
 
 def start(*arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "keeper", "committee", *arguments],
+        [sys.executable, "-m", "keeper", "network", "committee", *arguments],
         cwd=ROOT,
         env={**os.environ, "NO_COLOR": "1", "COLUMNS": "200"},
         stdout=subprocess.PIPE,
@@ -80,7 +80,7 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
     cards = [folder / f"card{i}.json" for i in range(3)]
     for place, card in zip(homes, cards, strict=True):
         card_options = ["--address", address(place), "--out", str(card)]
-        keeper("join", "--home", str(place), *card_options)
+        keeper("card", "--home", str(place), *card_options)
     plan_file = folder / "committee.json"
     arguments = [*map(str, cards), "--home", str(homes[0]), "--out", str(plan_file), "--json"]
     config = json.loads(keeper("create", *arguments))["config"]

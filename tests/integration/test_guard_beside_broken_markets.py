@@ -46,7 +46,7 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
         await aave_market.aave.borrow(outsider, token, 10 * ETHER, aave_market.usdc, 10_000 * USD)
 
         home = "--home ~/keeper"
-        init = "keeper init ~/keeper --alone --rpc 8453=https://… --mode live --quick-keys"
+        init = "keeper init ~/keeper --standalone --rpc 8453=https://… --mode live --quick-keys"
         address = re.findall("0x[0-9a-fA-F]{40}", await user.types(user.init(init)))[0]
         await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
         await user.types(

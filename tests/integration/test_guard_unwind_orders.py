@@ -262,7 +262,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         await harness.send(
             "0x" + CREATE2_DEPLOYER.hex(), "0x" + helper_data(env.aave.pool.raw, 1).hex()
         )
-        arguments = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
+        arguments = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slippage", "0.75")
         assert (await printed(*arguments))["order"]["domain"]["version"] == "1"
         assert "no maximum amount" in await run(*arguments, "--max-amount", "5")
         operator = "0x" + keys.load(home / "keys", "guard").address.hex()

@@ -237,7 +237,7 @@ def test_a_nodes_record_is_backtested_against_its_recorded_bids(
     assert (idle["executed"], idle["lost"], idle["net"]) == (0, 1, 0)
     assert 0 < liquidation["regret"] < idle["regret"]
     assert "5 views of a node" in page.read_text()
-    done = CliRunner().invoke(app, ["backtest", str(node_record[0]), "--desk", "aave"])
+    done = CliRunner().invoke(app, ["backtest", str(node_record[0]), "--venue", "aave"])
     assert "no views of venue 'aave'" in str(done.exception)
 
 

@@ -83,7 +83,7 @@ def test_the_chains_come_with_a_plan_a_faucet_prices_and_a_clock(net):
     for chain in ("chain 31501", "chain 31502"):
         skipped = datetime.fromisoformat(second[chain]) - datetime.fromisoformat(first[chain])
         assert round(skipped.total_seconds() / 86_400) == 14
-    for arguments in (("devnet", "status", net), ("join", net)):
+    for arguments in (("devnet", "status", net), ("network", "join", net)):
         assert "runs only chains" in str(keeper(*arguments).exception)
 
 

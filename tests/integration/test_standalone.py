@@ -29,8 +29,8 @@ from tests.support.web3signer import Web3Signer
 
 
 def init(home: Path, *more: str) -> dict[str, object]:
-    """Run `keeper init --alone` and return what it prints."""
-    options = ["init", str(home), "--alone", "--quick-keys", "--json", *more]
+    """Run `keeper init --standalone` and return what it prints."""
+    options = ["init", str(home), "--standalone", "--quick-keys", "--json", *more]
     done = CliRunner().invoke(app, options, env={"KEEPER_PASSWORD": "alone"})
     if done.exception is not None and not isinstance(done.exception, SystemExit):
         raise done.exception
@@ -165,7 +165,7 @@ def test_invalid_options_are_refused_before_anything_is_written(tmp_path: Path) 
             init(home, *more)
         assert not home.exists()
     runner = CliRunner()
-    options = ["init", str(home), "--alone", good]
+    options = ["init", str(home), "--standalone", good]
     refused = runner.invoke(app, options, env={"KEEPER_PASSWORD": " "})
     assert isinstance(refused.exception, ConfigError)
     assert "password is empty" in str(refused.exception)
@@ -191,7 +191,7 @@ def test_a_standalone_home_can_join_a_network(tmp_path: Path) -> None:
     descriptor = tmp_path / "network.json"
     descriptor.write_text(json.dumps(spec.to_json()))
     (home / "keeper.toml").write_text((home / "keeper.toml").read_text() + "\n# my own words\n")
-    join = ["join", str(descriptor), "--home", str(home)]
+    join = ["network", "join", str(descriptor), "--home", str(home)]
     refused = CliRunner().invoke(app, join)
     assert "no endpoint for chain 10" in str(refused.exception)
     assert config.load(home).standalone

@@ -38,7 +38,7 @@ def net(chains, tmp_path, monkeypatch):
     client = Client(folder, KEY)
 
     def keeper(line, key=("--key", str(folder / "key"))):
-        return CliRunner().invoke(app, [*line.split(), "--network", str(folder), *key])
+        return CliRunner().invoke(app, ["trade", *line.split(), "--network", str(folder), *key])
 
     with reverting(client):
         yield SimpleNamespace(client=client, keeper=keeper, folder=folder, urls=urls)
@@ -197,7 +197,7 @@ def test_without_any_keeper_the_network_file_and_a_key_get_orders_refunded(
 
 def test_pool_requests_and_flows_need_no_home(net, tmp_path):
     for request in ("lend $1,000", "leave 50%"):
-        assert net.keeper(f"house {request} --chain {VENUE}").exit_code == 0
+        assert net.keeper(f"pool {request} --chain {VENUE}").exit_code == 0
     leg = {"payer": net.client.address, "token": "USDC", "amount": USD, "receiver": PAYEE}
     legs, flow = tmp_path / "legs.json", tmp_path / "flow.json"
     legs.write_text(json.dumps([leg | {"chain": chain} for chain in (HUB, VENUE)]))

@@ -94,8 +94,8 @@ class Member:
         )
 
     async def run(self, *options: str, code: int = 0) -> str:
-        """Run `keeper vault WORDS` in a thread, as it runs its own loop."""
-        arguments = ["vault", *options, "--home", str(self.home)]
+        """Run `keeper network vault WORDS` in a thread, as it runs its own loop."""
+        arguments = ["network", "vault", *options, "--home", str(self.home)]
         env = {"KEEPER_PASSWORD": "secret", "COLUMNS": "200"}
         run = partial(CliRunner().invoke, app, arguments, env=env)
         result = await trio.to_thread.run_sync(run)

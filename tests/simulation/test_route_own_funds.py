@@ -27,7 +27,7 @@ from keeper.bridges.statistics import LaneTraffic
 from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Chain, Level
 from keeper.chain.simulated import Reverted
-from keeper.cli.route.app import app
+from keeper.cli.bridge.app import app
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
@@ -450,11 +450,11 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
     assert "and not late" in str(refused.exception)
     async with node_process(env, tmp_path, clock) as node:
         await node.round(clock, seconds=300)
-    (row,) = command(tmp_path, "shipments", "--open")
+    (row,) = command(tmp_path, "transfers", "--open")
     assert (row["state"], row["late"], row["shipment"]) == ("sent", True, name)
     assert command(tmp_path, "forget", name[:8])["state"] == "forgotten"
-    assert command(tmp_path, "shipments", "--open") == []
-    assert "forgotten" in CliRunner().invoke(app, ["shipments", "--home", str(tmp_path)]).output
+    assert command(tmp_path, "transfers", "--open") == []
+    assert "forgotten" in CliRunner().invoke(app, ["transfers", "--home", str(tmp_path)]).output
     assert "0 shipments" in str(CliRunner().invoke(
         app, ["forget", "ffff", "--home", str(tmp_path)]
     ).exception)  # fmt: skip

@@ -14,7 +14,7 @@ from typing import Any, Union, get_args, get_origin
 import msgspec
 import typer
 
-from keeper.cli.commands import HIDDEN_OPTIONS, SECTIONS
+from keeper.cli.commands import SECTIONS
 from keeper.cli.main import app
 from keeper.common.json_object import ApiObject, Json
 from keeper.common.reasons import TEXTS
@@ -134,8 +134,7 @@ def _argument(parameter: Any) -> str:
 
 
 def _option(option: Any) -> str:
-    shown = [name for name in option.opts if name not in HIDDEN_OPTIONS] or option.opts
-    names = ", ".join((*shown, *option.secondary_opts))
+    names = ", ".join((*option.opts, *option.secondary_opts))
     if option.is_flag:
         return names
     value = option.default

@@ -14,7 +14,7 @@ def test_a_record_of_the_first_release_replays(tmp_path: Path) -> None:
     packed = FORMAT_1 / "files/flight.bin.xz"
     record = tmp_path / "flight.bin"
     record.write_bytes(lzma.decompress(packed.read_bytes()))
-    result = CliRunner().invoke(app, ["replay", str(record), "--json"])
+    result = CliRunner().invoke(app, ["audit", "replay", str(record), "--json"])
     report = json.loads(result.stdout)
     assert (report["identical"], report["difference"]) == (True, "")
     assert report["final_blocks"] == 12

@@ -7,8 +7,7 @@
     AMOUNT     1250.5, 1,250.5 or 1_250.5, with an optional $
 
 Use them as `timeout: Annotated[int, duration_option("Time to wait.")] = 600`. A bare number has the
-unit of the option's value, so options that were released as plain numbers keep their meaning.
-An option that was released as text keeps that type: it names the kind as its `metavar`, and calls
+unit of the option's value. An option of the type `str` names the kind as its `metavar`, and calls
 the parser in `amounts.py` itself.
 """
 

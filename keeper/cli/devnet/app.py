@@ -100,13 +100,12 @@ SCENARIOS = {
 MIN_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """Extra policies that a scenario needs besides the bidding policy."""
-_RPC_PROFILE = "--rpc-profile (--weather)"
 STANDALONE = {
     "guard": ("--light-client",),
-    "crash-night": ("--keep", _RPC_PROFILE, "--light-client"),
-    "protect": ("--keep", _RPC_PROFILE, "--prices", "--light-client"),
-    "founding": ("--keep", _RPC_PROFILE, "--prices", "--light-client"),
-    "basis": ("--keep", _RPC_PROFILE, "--prices", "--light-client"),
+    "crash-night": ("--keep", "--rpc-profile", "--light-client"),
+    "protect": ("--keep", "--rpc-profile", "--prices", "--light-client"),
+    "founding": ("--keep", "--rpc-profile", "--prices", "--light-client"),
+    "basis": ("--keep", "--rpc-profile", "--prices", "--light-client"),
 }
 """Scenarios that start and stop their own two chains, with the options that they do not support."""
 AT_SIZE = ("cross-chain-liquidation", "calm", "idle")
@@ -114,7 +113,7 @@ AT_SIZE = ("cross-chain-liquidation", "calm", "idle")
 WITH_FINALITY = (*AT_SIZE, "flows", "founding", "trader")
 ON_ANVIL = ("arena", "basis", "crash-night", "guard", "protect", "standby")
 """The scenarios that save their chains, or set code and balances on them."""
-NOT_IN_REPLAYS = (_RPC_PROFILE, "--light-client", "--coins", "--shock")
+NOT_IN_REPLAYS = ("--rpc-profile", "--light-client", "--coins", "--shock")
 
 
 SCENARIO_HELP = "\n\n".join(
@@ -170,7 +169,6 @@ def up(
         str,
         typer.Option(
             "--rpc-profile",
-            "--weather",
             help="Simulate an RPC provider's limits and faults: " + ", ".join(PROFILE_SETS) + ".",
         ),
     ] = "",
@@ -262,7 +260,7 @@ def up(
         f"more than {KEYED_TRADERS} traders": traders > KEYED_TRADERS,
         "--aave": aave,
         "--light-client": light_client,
-        _RPC_PROFILE: rpc_profile,
+        "--rpc-profile": rpc_profile,
         "a saved devnet": directory is not None and saved.read(directory) is not None,
     }
     require_anvil(client, needs_anvil)
@@ -286,7 +284,7 @@ def up(
         )
     given = {
         "--keep": keep,
-        _RPC_PROFILE: rpc_profile,
+        "--rpc-profile": rpc_profile,
         "--prices": prices,
         "--light-client": light_client,
         "--coins": coins,

@@ -82,9 +82,7 @@ async def order(
     ] = "1.2",
     slip: Annotated[
         str,
-        typer.Option(
-            "--slippage", "--slip", metavar=PERCENT, help="Maximum cost above the oracle price."
-        ),
+        typer.Option("--slippage", metavar=PERCENT, help="Maximum cost above the oracle price."),
     ] = "1",
     max_amount: Annotated[
         str,

@@ -217,7 +217,6 @@ class _Bonds:
 
 
 @app.command("register")
-@app.command("join", hidden=True)
 @asynchronous
 async def join(
     admin: Annotated[str, typer.Option(help="The only address that may leave and withdraw.")],

@@ -91,7 +91,6 @@ def _write(path: Path, text: str) -> None:
 
 
 @app.command("card")
-@app.command("join", hidden=True)
 def join(
     home: Home,
     address: Annotated[

@@ -88,7 +88,6 @@ VenueOption = Annotated[
     str,
     typer.Option(
         "--venue",
-        "--desk",
         help="Third-party venue in a keeper's record; default: the network's tasks.",
     ),
 ]

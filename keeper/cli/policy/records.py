@@ -215,7 +215,7 @@ def replay_(
     config: ConfigFile = None,
     venue: Annotated[
         str,
-        typer.Option("--venue", "--desk", help="Third-party venue; default: the network's tasks."),
+        typer.Option("--venue", help="Third-party venue; default: the network's tasks."),
     ] = "",
     as_json: JsonFlag = False,
 ) -> None:

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.bridge import shipments
 from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.options import amount_option, duration_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
@@ -26,8 +25,6 @@ app.command("lanes")(lanes.lanes)
 app.command("pools")(pools.pools)
 app.command("check")(check.check)
 app.command("rebalance")(rebalance.plan)
-app.command("shipments", hidden=True)(shipments.shipments)
-app.command("forget", hidden=True)(shipments.forget)
 
 _ANY_GAP_PPB = 10**9
 """A gap of 100 %: `explain` verifies the bound, and reports the gap without limiting it."""

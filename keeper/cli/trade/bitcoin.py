@@ -54,9 +54,7 @@ P2WPKH_SCRIPT_BYTES = 22
 PLACEHOLDER_RECEIVER = b"\x01" * 20
 WalletKey = Annotated[
     Path,
-    typer.Option(
-        "--key", "--wallet", envvar="KEEPER_TRADER_KEY", help="The owner's keystore or key file."
-    ),
+    typer.Option("--key", envvar="KEEPER_TRADER_KEY", help="The owner's keystore or key file."),
 ]
 UtxoChain = Annotated[
     int, chain_option("The Bitcoin or Litecoin chain, if the network has several.")

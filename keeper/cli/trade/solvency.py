@@ -172,7 +172,7 @@ def prove(
     except ValueError as error:
         raise ConfigError(str(error), where=str(folder)) from error
     out.write_text(files.file_text(proof))
-    check = ["keeper", "standing", "verify", str(out), "--network", "network.json"]
+    check = ["keeper", "trade", "solvency", "verify", str(out), "--network", "network.json"]
     check += ["--max-age", "24h", *(f"--{name}={text}" for name, text in claim.texts.items())]
     value = {
         "file": str(out),

@@ -208,7 +208,6 @@ async def _report(
     report: dict[str, Any] = {
         "auctions": len(executed),
         "last_third_auctions": in_last_third,
-        "late_auctions": in_last_third,
         "winners": len({log.topics[3] for log in executed}),
         "orders": sum(len(chain.events("Intents", OPEN_TOPIC)) for chain in facts),
         "orders_filled": sum(len(chain.events("Intents", FILLED_TOPIC)) for chain in facts),

@@ -282,8 +282,6 @@ _TRADER: Lines = {
     "lowest_equity_usd": ("Lowest equity left", _dollars),
     "bad_debt_usd": ("Bad debt", _dollars),
 }
-ALIAS_KEYS = ("late_auctions",)
-"""Released names of figures that a report also has under a clearer one."""
 _NODES: Lines = {
     "client": ("Chains' node", str),
     "unexpected_rpc_errors": (
@@ -319,6 +317,6 @@ def report_rows(scenario: str, report: Mapping[str, Any]) -> Iterator[tuple[str,
     A figure without a line is shown as JSON under its key, so that no result of a run is lost.
     """
     for key, value in report.items():
-        if key not in (*VERDICT_KEYS, *ALIAS_KEYS):
+        if key not in VERDICT_KEYS:
             label, format_value = {**_NODES, **LINES[scenario]}.get(key, (key, json.dumps))
             yield label, format_value(value)

@@ -267,8 +267,8 @@ async def _migrate_other_chain(
 
 
 async def _keeper(keeper: KeeperProcess, *arguments: str) -> dict[str, Any]:
-    """Run a command in a keeper's home and return its JSON output."""
-    command = [*keeper_command(), *arguments, "--home", str(keeper.home), "--json"]
+    """Run a command of `keeper network` in a keeper's home and return its JSON output."""
+    command = [*keeper_command(), "network", *arguments, "--home", str(keeper.home), "--json"]
     result = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if result.returncode:
         raise LocalError(f"{' '.join(arguments)}: {result.stderr.decode().strip()}")

@@ -64,7 +64,7 @@ def test_the_faucet_accepts_thousands_separators(tmp_path):
 
 @pytest.mark.parametrize("size", ["-1", "-0.5"])
 def test_a_negative_size_names_the_flag_for_a_short(size):
-    result = CliRunner().invoke(app, ["account", "order", "ETH-USD", size])
+    result = CliRunner().invoke(app, ["trade", "account", "order", "ETH-USD", size])
     assert result.exit_code == 2
     assert "--short" in result.output
 

@@ -86,5 +86,12 @@ def test_init_and_join_check_the_endpoints_of_a_network(tmp_path):
         offline = CliRunner().invoke(app, [*arguments, f"--rpc={first.id}=http://127.0.0.1:1/a"])
         assert offline.exit_code == 0
         swap(tmp_path, a=base)
-        join = ["join", str(file), f"--home={tmp_path / 'home'}", "--bond=1", f"--admin={BORROWER}"]
+        join = [
+            "network",
+            "join",
+            str(file),
+            f"--home={tmp_path / 'home'}",
+            "--bond=1",
+            f"--admin={BORROWER}",
+        ]
         assert "serves Base (8453), not" in str(CliRunner().invoke(app, join).exception)

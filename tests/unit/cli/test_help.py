@@ -1,13 +1,12 @@
 """`keeper --help` groups the commands by audience and shows help texts unchanged."""
 
-import inspect
 import re
 
 import typer
 from typer.testing import CliRunner
 
 from keeper.cli import main
-from keeper.cli.commands import ALIASES, COMMANDS, HIDDEN_OPTIONS, SECTIONS
+from keeper.cli.commands import COMMANDS, SECTIONS
 from tests.support.reference_pages import below
 
 
@@ -19,40 +18,6 @@ def test_the_help_lists_at_most_22_names_in_the_order_of_the_readme():
     assert len(names) <= 22
     uses = ["run", "devnet", "policy", "trade", "guard", "venue"]
     assert [name for name in names if name in uses] == uses
-
-
-RELEASED_PATHS = {name: path for name, (path, _) in ALIASES.items()} | {
-    "bond join": "network bond register",
-    "committee join": "network committee card",
-    "route shipments": "bridge transfers",
-    "route forget": "bridge forget",
-    "snapshot bring": "audit snapshot relay",
-}
-
-
-def test_a_released_path_is_a_hidden_alias():
-    root = typer.main.get_command(main.app)
-    visible = dict(below(root, ""))
-
-    def functions(command):
-        if hasattr(command, "commands"):
-            return {name: functions(member) for name, member in command.commands.items()}
-        return inspect.unwrap(command.callback)
-
-    assert len(RELEASED_PATHS) == 26
-    assert {"house", "coins", "standing", "explain"} < set(RELEASED_PATHS)
-    for released, path in RELEASED_PATHS.items():
-        command = root
-        for name in released.split():
-            command = command.get_command(None, name)
-        assert functions(command) == functions(visible[f" {path}"]), released
-        assert f" {released}" not in visible
-
-
-def test_a_released_option_name_works_and_is_not_listed():
-    assert "--alone" not in CliRunner().invoke(main.app, ["init", "--help"]).stdout
-    done = CliRunner().invoke(main.app, ["init", "--alone", "--nothing"])
-    assert "No such option: --nothing" in done.stderr
 
 
 def test_text_in_square_brackets_is_shown(monkeypatch):
@@ -73,7 +38,7 @@ def test_no_option_name_or_summary_is_truncated_at_80_columns():
         text = command.get_help(context)
         options = [param for param in command.params if param.param_type_name == "option"]
         for flag in (flag for param in options if not param.hidden for flag in param.opts):
-            assert flag in text or flag in HIDDEN_OPTIONS, name
+            assert flag in text, name
         assert "..." not in text.partition("\nCommands:\n")[2], name
 
 
@@ -85,8 +50,12 @@ def test_a_mistyped_command_gets_a_suggestion():
     )
 
 
-def test_a_suggestion_names_the_present_path():
-    for words, path in ((["acount"], "trade account"), (["network", "deplo"], "deploy")):
+def test_a_suggestion_names_the_whole_path():
+    for words, path in (
+        (["acount"], "trade account"),
+        (["bond"], "network bond"),
+        (["network", "deplo"], "deploy"),
+    ):
         assert f"Did you mean {path!r}?" in CliRunner().invoke(main.app, words).stderr
 
 

@@ -159,7 +159,7 @@ def test_peer_ids_stay_distinct_in_a_narrow_terminal(
             monkeypatch.setenv("COLUMNS", columns)
         else:
             monkeypatch.delenv("COLUMNS")
-        out = CliRunner().invoke(app, ["peers", "--home", str(tmp_path)]).output
+        out = CliRunner().invoke(app, ["network", "peers", "--home", str(tmp_path)]).output
         assert "aaaaaaaa" in out
         assert "bbbbbbbb" in out
 

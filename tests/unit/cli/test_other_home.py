@@ -53,8 +53,8 @@ def home(
         "status",
         "status --json",
         "top --once",
-        "peers",
-        f"snapshot prove 0x{'11' * 20}",
+        "network peers",
+        f"audit snapshot prove 0x{'11' * 20}",
         f"portfolio 0x{'11' * 20} --venue flowkeeper",
     ],
 )
@@ -119,5 +119,5 @@ def test_init_names_an_existing_keeper_and_the_option_of_a_bad_url(home: Path) -
 
 
 def test_risk_reads_the_tick_file_of_the_home_by_default(home: Path) -> None:
-    done = CliRunner().invoke(main.app, ["risk", f"--home={home}"])
+    done = CliRunner().invoke(main.app, ["audit", "risk", f"--home={home}"])
     assert str(home / "tick") in str(done.exception)

@@ -65,12 +65,12 @@ def test_a_missing_file_gives_no_traceback(
 ) -> None:
     lost = home / "no" / "folder"
     for arguments in (
-        ["committee", "recover", lost],
-        ["committee", "join", "--address", "/ip4/203.0.113.7/tcp/4001", "--out", lost],
+        ["network", "committee", "recover", lost],
+        ["network", "committee", "card", "--address", "/ip4/203.0.113.7/tcp/4001", "--out", lost],
         ["network", "new", lost, "--chain", "1=" + URL],
         ["backup", "create", lost],
     ):
-        at = [] if arguments[0] == "network" else ["--home", home]
+        at = [] if arguments[1] == "new" else ["--home", home]
         monkeypatch.setattr("sys.argv", ["keeper", *map(str, [*arguments, *at])])
         with pytest.raises(SystemExit, match="1"):
             main.main()
@@ -110,10 +110,10 @@ def test_an_interrupted_join_can_be_repeated(
     file.write_text(json.dumps(NETWORK.to_json()))
     first, *others = (f"{chain.id}={URL}" for chain in NETWORK.chains)
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
-    init = ["init", str(alone), "--alone", "--rpc", first, "--quick-keys"]
+    init = ["init", str(alone), "--standalone", "--rpc", first, "--quick-keys"]
     assert CliRunner().invoke(main.app, init).exit_code == 0
     rpc = [argument for endpoint in others for argument in ("--rpc", endpoint)]
-    arguments = ["join", str(file), "--home", str(alone), *rpc]
+    arguments = ["network", "join", str(file), "--home", str(alone), *rpc]
 
     def stop(*_: object) -> None:
         raise KeyboardInterrupt
@@ -132,7 +132,7 @@ def test_an_interrupted_join_can_be_repeated(
 def test_a_chain_without_an_endpoint_gives_no_traceback(home: Path) -> None:
     first, file = NETWORK.chains[0].id, home / "keeper.toml"
     file.write_text(file.read_text().replace(f"[chains.{first}]", "[chains.7]"))
-    output = refused("vault", "show", "--chain", first, "--home", home)
+    output = refused("network", "vault", "show", "--chain", first, "--home", home)
     assert f"no endpoint for chain {first} ({file}); add [chains.{first}]" in output
 
 
@@ -141,17 +141,19 @@ def test_committee_setup_validates_its_input_and_uses_the_home(
 ) -> None:
     monkeypatch.chdir(home)
     assert "not a TCP multiaddr" in refused(
-        "committee", "join", "--home", ".", "--address", "203.0.113.7:4001"
+        "network", "committee", "card", "--home", ".", "--address", "203.0.113.7:4001"
     )
     address = "/ip4/203.0.113.7/tcp/4001"
-    card = ["committee", "join", "--home", ".", "--address", f" {address}/p2p/12D3KooW"]
+    card = ["network", "committee", "card", "--home", ".", "--address", f" {address}/p2p/12D3KooW"]
     assert CliRunner().invoke(main.app, card).exit_code == 0
     assert json.loads(Path("card.json").read_text())["listen"] == address
     assert "has rules 1, 2, 3, 4, 5, 6, 7, not 99" in refused(
-        "committee", "create", "card.json", "--home", ".", "--rules", 99
+        "network", "committee", "create", "card.json", "--home", ".", "--rules", 99
     )
     Path("other.bin").write_bytes(b"\0other")
-    assert "cannot recover a share" in refused("committee", "recover", "other.bin", "--home", ".")
+    assert "cannot recover a share" in refused(
+        "network", "committee", "recover", "other.bin", "--home", "."
+    )
 
 
 CCTP = """
@@ -255,13 +257,13 @@ def test_the_directory_for_proofs_is_created(home: Path, monkeypatch: pytest.Mon
         "keeper.cli.audit.snapshot.app.loads", lambda _: SimpleNamespace(tree="state")
     )
     out = home / "new" / "proofs"
-    arguments = ["snapshot", "prove", "0x" + "11" * 20, f"--home={home}", f"--out={out}"]
+    arguments = ["audit", "snapshot", "prove", "0x" + "11" * 20, f"--home={home}", f"--out={out}"]
     assert CliRunner().invoke(main.app, arguments).exception is None
     assert [path.read_text() for path in out.iterdir()] == ["proof"]
 
 
 def test_a_proof_needs_the_full_account_id(home: Path) -> None:
-    output = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
+    output = refused("audit", "snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
     assert "or the 64 digits of an account" in output
 
 
@@ -305,7 +307,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     monkeypatch.setattr(join, "join_bond", AsyncMock(side_effect=bond))
     monkeypatch.setattr(join, "run", lambda **_: did.append("run"))
     for _ in range(3):
-        CliRunner().invoke(main.app, ["join", str(tmp_path)])
+        CliRunner().invoke(main.app, ["network", "join", str(tmp_path)])
     assert did == ["bond", "bond", "run", "run"]
     admin_key = tmp_path / "joiner" / join.ADMIN_KEY
     assert mode(admin_key) == 0o600
@@ -322,9 +324,16 @@ def test_a_join_with_a_bond_can_be_repeated_with_the_same_options(
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     monkeypatch.setattr(join, "_post_bond", AsyncMock())
     monkeypatch.setattr(join, "run", lambda **_: None)
-    init = ["init", str(home), "--alone", first, "--quick-keys"]
+    init = ["init", str(home), "--standalone", first, "--quick-keys"]
     assert CliRunner().invoke(main.app, init).exit_code == 0
-    arguments = ["join", str(file), f"--home={home}", "--bond=1", "--admin=0x" + "11" * 20]
+    arguments = [
+        "network",
+        "join",
+        str(file),
+        f"--home={home}",
+        "--bond=1",
+        "--admin=0x" + "11" * 20,
+    ]
     peer = "/ip4/127.0.0.1/tcp/4002/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
     options = [*others, "--address=127.0.0.1", f"--bootstrap={peer}"]
     for _ in range(2):

@@ -40,7 +40,13 @@ def test_init_imports_a_wallet_keystore(tmp_path: Path) -> None:
     assert keys.read_secret(path, lambda: "of the wallet") == SECRET
     with pytest.raises(KeyFileError, match="invalid format or wrong password"):
         keys.read_secret(path, lambda: "another")
-    options = ["--alone", "--quick-keys", "--rpc=1=http://127.0.0.1:1", "--operator-key", str(path)]
+    options = [
+        "--standalone",
+        "--quick-keys",
+        "--rpc=1=http://127.0.0.1:1",
+        "--operator-key",
+        str(path),
+    ]
     done = CliRunner().invoke(
         app,
         ["init", str(tmp_path / "home"), *options, "--json"],

@@ -28,7 +28,6 @@ from keeper.snapshot.summary import summary
 
 app = typer.Typer(no_args_is_help=True, help="Certified margin snapshots.")
 app.command("relay")(bring.bring)
-app.command("bring", hidden=True)(bring.bring)
 _DOLLAR_LABELS = {"equity": "equity", "imr": "initial margin", "mmr": "maintenance margin"}
 _LABELS = _DOLLAR_LABELS | {
     "cut": "agreed blocks",

@@ -48,7 +48,7 @@ def test_a_temporary_directory_is_kept_only_after_a_failure(guard_runs, ok):
 
 
 def test_the_guard_scenario_gets_two_provider_profiles(guard_runs):
-    assert up("--scenario", "guard", "--weather", "mainnet", "--chains", "3").exit_code == 0
+    assert up("--scenario", "guard", "--rpc-profile", "mainnet", "--chains", "3").exit_code == 0
     assert len(guard_runs[1][0][3]) == 2
 
 
@@ -56,8 +56,7 @@ def test_the_guard_scenario_gets_two_provider_profiles(guard_runs):
     ("scenario", "option", "name"),
     [
         ("basis", "--keep", "--keep"),
-        ("founding", "--rpc-profile=mainnet", "--rpc-profile (--weather)"),
-        ("founding", "--weather=mainnet", "--rpc-profile (--weather)"),
+        ("founding", "--rpc-profile=mainnet", "--rpc-profile"),
         ("guard", "--light-client", "--light-client"),
     ],
 )

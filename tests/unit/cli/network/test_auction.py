@@ -76,7 +76,7 @@ def run(*arguments: str) -> str:
 
 
 def test_account_show_prints_legs_margin_and_certainty(home: Path) -> None:
-    out = run("account", "show", "0x" + ALICE.hex(), "--home", str(home), "--json")
+    out = run("trade", "account", "show", "0x" + ALICE.hex(), "--home", str(home), "--json")
     value = json.loads(out)
     assert value["certified"] is True
     assert value["healthy"] is False
@@ -89,8 +89,8 @@ def test_an_old_view_is_shown_with_a_warning(home, monkeypatch, age_s, stale):
     tick = certified_state.load_state(home).view.header.tick
     now = (NETWORK.genesis_time_ms + tick * NETWORK.tick_ms) / 1000 + age_s
     monkeypatch.setattr("time.time", lambda: now)
-    account = ("account", "show", "0x" + ALICE.hex(), "--home", str(home))
-    house = ("house", "show", "--home", str(home))
+    account = ("trade", "account", "show", "0x" + ALICE.hex(), "--home", str(home))
+    house = ("trade", "pool", "show", "--home", str(home))
     for value in (json.loads(run(*account, "--json")), json.loads(run(*house, "--json"))[0]):
         assert (value["age_s"], value["stale"]) == (age_s, stale)
     for command in (account, house):
@@ -100,7 +100,7 @@ def test_an_old_view_is_shown_with_a_warning(home, monkeypatch, age_s, stale):
 
 def test_account_by_owner_and_as_a_table(home: Path) -> None:
     owner = (1_001).to_bytes(20, "big").hex()
-    out = run("account", "show", owner, "--home", str(home))
+    out = run("trade", "account", "show", owner, "--home", str(home))
     assert "collateral" in out
     assert "$" in out
     assert not any(raw in out for raw in ("_ppm", "_uusd", "base units"))
@@ -108,9 +108,9 @@ def test_account_by_owner_and_as_a_table(home: Path) -> None:
 
 
 def test_account_trace_lists_decisions(home: Path) -> None:
-    out = run("account", "trace", ALICE.hex(), "--home", str(home), "--json")
+    out = run("trade", "account", "trace", ALICE.hex(), "--home", str(home), "--json")
     assert [row["kind"] for row in json.loads(out)] == ["Credit", "Award"]
-    assert "Credit" in run("account", "trace", ALICE.hex(), "--home", str(home))
+    assert "Credit" in run("trade", "account", "trace", ALICE.hex(), "--home", str(home))
 
 
 def test_a_recorded_auction_is_shown_by_the_id_that_policies_use(home: Path) -> None:
@@ -118,10 +118,12 @@ def test_a_recorded_auction_is_shown_by_the_id_that_policies_use(home: Path) -> 
     folder = RecordFolder(home / "records", {})
     folder.append(AuctionRecord(b"\xaa" * 32, b"\xbb" * 32, 3, 0, (KEEPER,), 7 * USD, bids))
     folder.close()
-    (shown,) = json.loads(run("auction", "show", "bbbbbb", "--home", str(home), "--json"))
+    (shown,) = json.loads(
+        run("network", "auction", "show", "bbbbbb", "--home", str(home), "--json")
+    )
     assert (shown["task"], shown["state"]) == ("0x" + "aa" * 32, "ended")
     assert [bid["price"] for bid in shown["bids"]] == [9 * USD, 7 * USD]
-    assert dollars(9 * USD) in run("auction", "show", "aaaaaa", "--home", str(home))
+    assert dollars(9 * USD) in run("network", "auction", "show", "aaaaaa", "--home", str(home))
 
 
 def test_a_keeper_without_a_seat_is_told_who_can_explain_a_view(home: Path) -> None:
@@ -133,18 +135,20 @@ def test_a_keeper_without_a_seat_is_told_who_can_explain_a_view(home: Path) -> N
 
 
 def test_auction_list_and_show(home: Path) -> None:
-    value = json.loads(run("auction", "list", "--home", str(home), "--json"))
+    value = json.loads(run("network", "auction", "list", "--home", str(home), "--json"))
     (award,) = value["awards"]
     assert award["ranks"] == ["0x" + KEEPER.hex()]
     assert award["last"] > award["open_at"]
-    text = run("auction", "list", "--home", str(home))
+    text = run("network", "auction", "list", "--home", str(home))
     assert "Open tasks: none\nAwards\n" in text
     assert f" {dollars(award['price_uusd'])} " in text
     task = award["task"].removeprefix("0x")
-    (shown,) = json.loads(run("auction", "show", task[:10], "--home", str(home), "--json"))
+    (shown,) = json.loads(
+        run("network", "auction", "show", task[:10], "--home", str(home), "--json")
+    )
     assert shown["state"] == "awarded"
     assert [row["kind"] for row in shown["decisions"]] == ["Award"]
-    assert "price_uusd" in run("auction", "show", ALICE.hex(), "--home", str(home))
+    assert "price_uusd" in run("network", "auction", "show", ALICE.hex(), "--home", str(home))
 
 
 @pytest.mark.slow
@@ -163,7 +167,9 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
     archive.add(b"3" * 32, env.snapshot, 0)
     leaf = "0x" + release.leaf.hex()
     with pytest.raises(ConfigError, match="no sealed view"):
-        CliRunner().invoke(app, ["challenge", leaf, "--home", str(home)], catch_exceptions=False)
+        CliRunner().invoke(
+            app, ["audit", "challenge", leaf, "--home", str(home)], catch_exceptions=False
+        )
     archive.add_seal(env.snapshot.header.view, (1, 2, 3), 0)
     ref = env.snapshot.cut[A]
     sent = []
@@ -178,11 +184,11 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
 
     monkeypatch.setattr(challenge, "_block_hash", block_hash)
     monkeypatch.setattr(challenge, "send", send)
-    value = json.loads(run("challenge", leaf, "--home", str(home), "--json"))
+    value = json.loads(run("audit", "challenge", leaf, "--home", str(home), "--json"))
     assert value["contradicted"] is not true
     assert sent == []
     (home / "key").write_text("11" * 32)
-    out = run("challenge", leaf, "--home", str(home), "--key", str(home / "key"))
+    out = run("audit", "challenge", leaf, "--home", str(home), "--key", str(home / "key"))
     assert "0xabc" in out
     ((chain, to, called),) = sent
     assert (chain, to) == (A, release.contract)
@@ -196,7 +202,11 @@ def challenge_selector() -> bytes:
 
 
 def test_unknown_names_are_errors_with_a_remedy(home: Path) -> None:
-    wrong = (("auction", "show", "ff" * 9), ("account", "show", "zz"), ("challenge", ""))
+    wrong = (
+        ("network", "auction", "show", "ff" * 9),
+        ("trade", "account", "show", "zz"),
+        ("audit", "challenge", ""),
+    )
     for arguments in wrong:
         result = CliRunner().invoke(app, [*arguments, "--home", str(home)])
         assert result.exit_code != 0
@@ -205,8 +215,8 @@ def test_unknown_names_are_errors_with_a_remedy(home: Path) -> None:
 
 def test_snapshot_show_prints_words_and_cents(home: Path) -> None:
     view = str(certified_state.load_state(home).view.header.view)
-    text = " ".join(run("snapshot", "show", view, "--home", str(home)).split())
-    value = json.loads(run("snapshot", "show", view, "--home", str(home), "--json"))
+    text = " ".join(run("audit", "snapshot", "show", view, "--home", str(home)).split())
+    value = json.loads(run("audit", "snapshot", "show", view, "--home", str(home), "--json"))
     assert " sealed no " in text
     assert f" equity {truncated_dollars(value['equity_uusd'])} " in text
     assert f" root of prices {value['price_root']} " in text

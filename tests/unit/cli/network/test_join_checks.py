@@ -20,7 +20,7 @@ INIT = [
     "--quick-keys",
     *(f"--rpc={c.id}=http://127.0.0.1:1" for c in NETWORK.chains),
 ]
-JOIN = ["join", "network.json", "--home=home", "--bond=1", "--admin=0x" + "11" * 20]
+JOIN = ["network", "join", "network.json", "--home=home", "--bond=1", "--admin=0x" + "11" * 20]
 
 
 def error_of(*arguments):

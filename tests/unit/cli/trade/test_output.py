@@ -16,7 +16,7 @@ def open_order(tmp_path, monkeypatch):
 
     def run(network):
         env = {"KEEPER_TRADER_KEY": "trader.key", "KEEPER_NETWORK": network}
-        arguments = ["intent", "open", "order.json", "--home", str(tmp_path)]
+        arguments = ["trade", "intent", "open", "order.json", "--home", str(tmp_path)]
         return str(CliRunner().invoke(app, arguments, env=env).exception)
 
     return run

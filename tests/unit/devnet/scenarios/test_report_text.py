@@ -9,7 +9,7 @@ import pytest
 from keeper.cli.devnet.app import SCENARIOS
 from keeper.devnet import scenarios
 from keeper.devnet.progress import status_line
-from keeper.devnet.scenarios.report_text import ALIAS_KEYS, LINES, VERDICT_KEYS, report_rows
+from keeper.devnet.scenarios.report_text import LINES, VERDICT_KEYS, report_rows
 
 MODULES = {
     "arena": "arena",
@@ -86,7 +86,7 @@ def report_keys(module: str) -> set[str]:
             is_report = re.match(r"(report|value)\b|return .*'ok'", statement)
             if is_report and isinstance(node.value, ast.Dict):
                 keys |= {key.value for key in node.value.keys if isinstance(key, ast.Constant)}
-    return keys - {*VERDICT_KEYS, *ALIAS_KEYS}
+    return keys - set(VERDICT_KEYS)
 
 
 def test_every_figure_of_every_scenario_has_a_label():

@@ -335,7 +335,7 @@ def test_replay_reports_that_the_recorded_policy_is_not_installed(tmp_path: Path
     path = decided(tmp_path / "a.fkrec", "", market_view(1, accounts=1))
     with RecordWriter(path) as record:
         record.append(Decided(1, "mine", "mine", (), b"", desk="aave"))
-    done = CliRunner().invoke(app, ["replay", str(path), "--desk", "aave"])
+    done = CliRunner().invoke(app, ["replay", str(path), "--venue", "aave"])
     assert "mine decided, which is not installed here" in str(done.exception)
     assert "--policy" in str(done.exception)
 
