@@ -1,4 +1,4 @@
-"""Report an account's doubted or blocked stop losses and its expiring orders. No I/O."""
+"""Report an account's doubted or blocked stop losses, and orders that need a signature. No I/O."""
 
 import shlex
 from collections.abc import Iterator
@@ -8,6 +8,7 @@ from keeper.guard.port import FundingSource
 from keeper.guard.position import Position
 from keeper.guard.protection import Concern, ConcernKind, ProtectionState
 from keeper.guard.status import AccountStatus
+from keeper.guard.unwind.order import SIGN_AGAIN
 
 USED_UP_DIVISOR = 100
 """A stop loss has done its work once less than the debt over this is left of its limit."""
@@ -30,6 +31,9 @@ def order_concerns(status: AccountStatus) -> Iterator[Concern]:
             )
             cause = f"{source.due}, and the stop loss cannot sell: {obstacle}"
             yield Concern(ConcernKind.BLOCKED_STOP, cause, (remedy,), uusd=state.debt)
+        if source.unusable == SIGN_AGAIN:
+            cause = f"the unwind order cannot sell: {SIGN_AGAIN}"
+            yield Concern(ConcernKind.SIGN_AGAIN, cause, (_new_order(status),), uusd=state.debt)
         if source.unusable:
             continue
         if source.doubt and isinstance(state, Position):
@@ -73,6 +77,15 @@ def doubt_remedy(position: Position, venue: str, stop: FundingSource) -> Remedy:
         return Remedy(text, drop)
     text = f"Replace the stop loss by a last resort with `{drop}`, or confirm it for this loan:"
     return Remedy(text, confirm)
+
+
+def _new_order(status: AccountStatus) -> Remedy:
+    account = _arguments(status.account.owner, status.account.venue)
+    return Remedy(
+        f"Run `keeper guard deploy-helper --venue {shlex.quote(status.account.venue)}`, and sign"
+        " a new order with the loan's tokens:",
+        f"keeper guard order {account} --collateral TOKEN --debt TOKEN --browser",
+    )
 
 
 def _renewal(status: AccountStatus, source: FundingSource) -> Remedy:

@@ -32,6 +32,7 @@ class ConcernKind(StrEnum):
     DOUBT = "doubt"
     EXPIRY = "expiry"
     BLOCKED_STOP = "blocked_stop"
+    SIGN_AGAIN = "sign_again"
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,9 +31,6 @@ CREATE2_DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
 SALT = bytes(32)
 GAS_REFUND_PPM = 200_000
 """`Close` clears each allowance and balance it creates, which earns the full refund (EIP-3529)."""
-VERSION = 2
-V1_ADDRESS = bytes.fromhex("259aae6edb1b288a1c4493138327e0ff99988411")
-"""Where version 1 is. It sells along Uniswap paths only and has no pre-liquidations."""
 MAX_SWAPS, MAX_SWAP_DATA = 3, 12_288
 """Limits of `with_swaps`: calls of one sale, and bytes of one call."""
 _WITH_SWAPS = keccak(b"with_swaps((address,address,address,uint256,bytes)[],bytes)")[:4]
@@ -42,10 +39,6 @@ _MINIMAL_PROXY_CODE = "602d3d8160093d39f3363d3d373d3d3d363d73{}5af43d82803e903d9
 MISSING = (
     "this chain has no helper contract yet;"
     " to send without own funds, create it first: `keeper venue deploy-helper`"
-)
-OUTDATED = (
-    "this chain's helper contract sells on Uniswap only and cannot pre-liquidate;"
-    " `keeper venue deploy-helper` creates the current one"
 )
 
 
@@ -78,7 +71,7 @@ def create2_address(code: bytes, deployer: bytes = CREATE2_DEPLOYER, salt: bytes
 
 @cache
 def helper_address() -> bytes:
-    """Return the address of the current `Close` on every chain that has it (EIP-1014)."""
+    """Return the address of `Close` on every chain that has it (EIP-1014)."""
     return create2_address(artifact(NAME).bytecode)
 
 
@@ -95,7 +88,7 @@ def helper_code() -> bytes:
 
 @cache
 def helper_read() -> Read:
-    """Return a read that succeeds only if the current `Close` is deployed."""
+    """Return a read that succeeds only if `Close` is deployed."""
     return Read(helper_address(), encode_call(NAME, "version"))
 
 
@@ -130,52 +123,13 @@ def uses_sandbox(data: bytes) -> bool:
     return data[:4] == _WITH_SWAPS
 
 
-@dataclass(frozen=True, slots=True)
-class Helper:
-    """The newest version of `Close` on a chain; 0 if there is none."""
+def with_sale(call: Call, swaps: Sequence[Swap]) -> Call:
+    """Return a call in which `swaps`, if there are any, replace the Uniswap path.
 
-    version: int = 0
-
-    @staticmethod
-    def reads() -> list[Read]:
-        """Return the reads that show which version is deployed; `decode` decodes them."""
-        return [helper_read(), replace(helper_read(), to=V1_ADDRESS)]
-
-    @classmethod
-    def decode(cls, responses: Sequence[bytes]) -> "Helper":
-        """Return which version responded."""
-        current, first = responses
-        return cls(VERSION if current else 1 if first else 0)
-
-    def __bool__(self) -> bool:
-        return self.version > 0
-
-    @property
-    def outdated(self) -> bool:
-        """Whether only version 1 is deployed."""
-        return self.version == 1
-
-    @property
-    def address(self) -> bytes:
-        """The address to call."""
-        return V1_ADDRESS if self.outdated else helper_address()
-
-    @property
-    def state_override_code(self) -> bytes:
-        """The code that a simulation must place at `address`; empty if it is deployed."""
-        return b"" if self else helper_code()
-
-    def addressed_call(self, call: Call, swaps: Sequence[Swap] = ()) -> Call:
-        """Address a call to this version; with `swaps`, they replace the call's Uniswap path.
-
-        Raises:
-            ValueError: the contract cannot run these swaps.
-        """
-        if not swaps:
-            return replace(call, to=self.address)
-        if self.outdated:
-            raise ValueError(OUTDATED)
-        return replace(call, data=with_swaps(swaps, call.data))
+    Raises:
+        ValueError: the contract cannot run these swaps.
+    """
+    return replace(call, data=with_swaps(swaps, call.data)) if swaps else call
 
 
 def deploy(chain: ChainId) -> Call:

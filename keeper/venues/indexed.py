@@ -28,7 +28,6 @@ from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.book_scores import BookScores
 from keeper.venues.candidates import CandidateSelector, top_rows
-from keeper.venues.close_contract import Helper
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.lending_tasks import LendingTasks, sale_of
 from keeper.venues.liquidation_gas import LiquidationGas
@@ -87,7 +86,7 @@ class IndexedVenue(ABC):
         self.unconfirmed = False
         """Whether the last view came from the book alone."""
         self.gas, self.gas_cost_uusd = LiquidationGas(gas_units), 0
-        self.helper = Helper()
+        self.has_helper = False
         self.scores = BookScores(book)
         self.tasks = LendingTasks(place, self.account, sales, self._examine_again)
         self.revision = 0
@@ -353,7 +352,7 @@ class IndexedVenue(ABC):
         def curves(subset: list[bytes]) -> tuple[api.Depth, ...] | None:
             return self._sales.cached(self._needed_sales(subset)[0], now_s) if self._sales else None
 
-        if not (self.helper or self.shadow):  # own funds are spent only after a confirmation
+        if not (self.has_helper or self.shadow):  # own funds are spent only after a confirmation
             return [], ()
         if (depth := curves(keys)) is not None:
             return keys, depth
@@ -392,18 +391,21 @@ class IndexedVenue(ABC):
         self._has_terms = True
 
     def _set_helper(self, responses: Sequence[bytes]) -> None:
-        """Decode the responses to `Helper.reads`, which are part of each block's read of prices."""
-        helper = Helper.decode(responses)
-        if helper != self.helper:  # positions that waited for it are candidates again at once
-            self.helper, self._selector = helper, CandidateSelector()
+        """Take the response to `helper_read`, which is part of each block's read of prices."""
+        has_helper = any(responses)
+        if has_helper != self.has_helper:  # positions that waited for it are candidates at once
+            self.has_helper, self._selector = has_helper, CandidateSelector()
         if self._sales is not None:
-            self._sales.sandbox = not self.helper.outdated and (self.shadow or bool(self.helper))
+            self._sales.sandbox = self.shadow or has_helper
+
+    @property
+    def _helper_override(self) -> bytes:
+        """The code that a simulation must place at the helper's address; empty if it is there."""
+        return b"" if self.has_helper else close_contract.helper_code()
 
     def _helper_note(self) -> str:
-        """Return what the helper contract lacks. Live mode warns before the first candidate."""
-        if self._sales is not None and self.helper.outdated:
-            return close_contract.OUTDATED
-        missing = self._sales is not None and not self.helper
+        """Return a note if the helper is missing. Live mode warns before the first candidate."""
+        missing = self._sales is not None and not self.has_helper
         return close_contract.MISSING if missing and (self.tasks.keys or not self.shadow) else ""
 
     async def maintain(self, head: Header) -> None:

@@ -37,7 +37,6 @@ COSTLY = (
 """A case of these stories takes several times longer, so they come last."""
 VARIANTS = (
     "free-loan-sale",
-    "first-unwind",
     "share-liquidation",
     "lent-out-liquidation",
     "flash-swap-unwind",

@@ -92,12 +92,6 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
         swap = (await env.dex.pool(env.weth, env.usdc)).address
         await env.fall(1_900)
 
-        unwind = await harness.deploy_own("Unwind", pool)
-        signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
-        await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
-        args = (signed.order.row(), signed.signature, 500 * USD, (swap, b""))
-        sent["Unwind"] = await unwind.tx("unwind", *args, sender=guard)
-
         unwind = await harness.deploy_own("UnwindV2", pool)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         signed = await signed_by(env, OWNER, v2_order(env), unwind)
@@ -159,7 +153,7 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
         direct = BridgeCall(chain, pool.raw, data)
         conditional = await conditional_repayment(env, debtor)
         deposit = await across_deposit(env, sender)
-        unwind = await harness.deploy_own("Unwind", pool.address)
+        unwind = await harness.deploy_own("UnwindV2", pool.address)
         signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
         swap = (await env.dex.pool(env.weth, env.usdc)).raw
         block = await harness.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])

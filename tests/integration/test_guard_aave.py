@@ -53,7 +53,7 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
         book = GuardStore(store)
         guarded = GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS)
         book.save_account(guarded)
-        unwind = await env.harness.deploy_own("Unwind", env.aave.pool.address)
+        unwind = await env.harness.deploy_own("UnwindV2", env.aave.pool.address)
         book.save_order(guarded, await signed_by(env, OWNER, order_of(env, OWNER), unwind))
         guard, executor, chains = guard_of(env, {}, (), book, store)
         debt = (await inspected(guard)).state.debts[0]
@@ -111,8 +111,8 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
             bytes.fromhex(owner[2:]), "aave", GuardSettings(1_010_000, 1_100_000, 10**12)
         )
         book.save_account(guarded)
-        unwind = await harness.deploy_own("Unwind", aave.pool.address)
-        order = order_of(env, OWNER, collateral=staked.raw, debt=env.weth.raw)
+        unwind = await harness.deploy_own("UnwindV2", aave.pool.address)
+        order = order_of(env, OWNER, collateral=staked.raw, debt=env.weth.raw, allow_full=True)
         book.save_order(guarded, await signed_by(env, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(env, {}, (), book, store)
         planned = await inspected(guard)
@@ -140,7 +140,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         assert signed is not None
         await harness.send("0x" + signed.share.hex(), "0x" + permit_call(signed).hex())
         for amount, refused in ((20 * ETHER, True), (200 * ETHER, False)):
-            call = signed.order.row(), signed.signature, amount, (swap.address, b"")
+            call = signed.order.row(), signed.signature, amount, (swap.address, b"", True), b""
             reason = await refusal(unwind, "unwind", *call, sender=outsider)
             assert bool(reason) == refused, "a part is refused, all of it is not"
         await closed(chains)

@@ -2,7 +2,6 @@
 
 import json
 from contextlib import suppress
-from dataclasses import replace
 from http.client import HTTPException
 from pathlib import Path
 
@@ -15,13 +14,11 @@ from vyper import compile_code
 from keeper.common.errors import LocalError
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.unwind.order import helper_data
 from keeper.guard.unwind.routes import QUOTE_LIFETIME_S, SaleAttempt
 from keeper.settings import keys
-from keeper.venues.close_contract import CREATE2_DEPLOYER
 from tests.integration.test_guard_cli import create_home, keeper
 from tests.support.browser_wallet import page_request
-from tests.support.guard_chains import order_of, refusal, signed_by, undone
+from tests.support.guard_chains import refusal, signed_by, undone
 from tests.support.lending import E8, ETHER, USD, lending
 from tests.support.order_setup import with_page
 from tests.support.safe import deploy_safe, safe_signature
@@ -195,9 +192,7 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         await env.aave.list_reserve(staked, feed, (8000, 8300, 10500))
         await env.aave.borrow(owner, staked, 50 * ETHER, env.usdc, 90_000 * USD)
-        old, new = [
-            await harness.deploy_own(name, env.aave.pool.address) for name in ("Unwind", "UnwindV2")
-        ]
+        new = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         order = v2_order(env, collateral=staked.raw)
         signed = await signed_by(env, OWNER, order, new, staked)
         assert "no route" in (await quoted(env, signed, staked, 2_400))[1].reason
@@ -210,23 +205,12 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
 
         # The oracle falls and the pools lag, so selling is cheaper than the oracle price.
         await feed.tx("set_answer", 2_220 * E8)
-        first = await signed_by(
-            env, OWNER, order_of(env, OWNER, collateral=staked.raw), old, staked
-        )
-        low_v = [
-            signature[:64] + bytes([signature[64] - 27])
-            for signature in (first.signature, first.permit)
-        ]
-        for variant, router, transactions in (
-            (signed, env.dex.router02, 1),
-            (signed, env.dex.router, 1),
-            (replace(first, signature=low_v[0], permit=low_v[1]), env.dex.router02, 2),
-        ):
+        for router in (env.dex.router02, env.dex.router):
             async with undone(harness):
-                position, quote = await quoted(env, variant, staked, 2_220, router=router)
+                position, quote = await quoted(env, signed, staked, 2_220, router=router)
                 assert not quote.reason
                 calls = await quote.calls(position, 80_000 * USD)
-                assert len(calls) == transactions
+                assert len(calls) == 1
                 await send(env, calls)
                 assert 1.13 < await env.aave.health(owner) / ETHER <= 1.15
 
@@ -259,12 +243,8 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         for borrower in (owner, safe):
             await env.aave.borrow(borrower, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
             await run("add", borrower, "--venue", "aave")
-        await harness.send(
-            "0x" + CREATE2_DEPLOYER.hex(), "0x" + helper_data(env.aave.pool.raw, 1).hex()
-        )
         arguments = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slippage", "0.75")
-        assert (await printed(*arguments))["order"]["domain"]["version"] == "1"
-        assert "no maximum amount" in await run(*arguments, "--max-amount", "5")
+        assert "there is no helper contract" in await run(*arguments)
         operator = "0x" + keys.load(home / "keys", "guard").address.hex()
         await harness.anvil.rpc.call("anvil_setBalance", [operator, hex(ETHER)])
         await harness.anvil.mine()

@@ -125,7 +125,7 @@ async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_pat
             bytes.fromhex(borrower[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
         )
         book.save_account(guarded)
-        unwind = await harness.deploy_own("Unwind", market.aave.pool.address)
+        unwind = await harness.deploy_own("UnwindV2", market.aave.pool.address)
         wanted = {"collateral": staked.raw, "debt": ether.raw}
         order = order_of(market, OWNER, **wanted)
         book.save_order(guarded, await signed_by(market, OWNER, order, unwind, staked))

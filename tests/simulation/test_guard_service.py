@@ -27,7 +27,8 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, Res
 from keeper.guard.status import as_reported
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
 from keeper.node.api.status import json_response
-from keeper.node.monitoring.alerts import Urgency
+from keeper.node.monitoring.alerts import Readiness, Urgency
+from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.transactions.request import Mode
 from tests.support import guard_memory_chains
 from tests.support.guard_memory_chains import (
@@ -889,11 +890,30 @@ async def test_the_first_check_of_an_order_reaches_the_plan_before_the_next_idle
     autojump_clock,
 ):
     env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
-    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40)
+    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40, 2)
     env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
     async with env.run():
         await trio.sleep(3)
         assert "has no Uniswap" in env.guard.statuses()[0].planned.sources[-1].unusable
+
+
+@pytest.mark.parametrize(("until", "is_raised"), [(2**40, True), (1, False)])
+async def test_a_stored_order_for_the_first_helper_fails_readiness_until_it_is_replaced(
+    autojump_clock, until, is_raised
+):
+    env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
+    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, until, 1)
+    env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
+    async with env.run():
+        await trio.sleep(40)
+        assert ("sign_again" in kinds(env)) is is_raised
+        alerts = (change.alert for change in env.changes if change.alert.kind == "sign_again")
+        for alert in alerts:
+            assert ALERT_KINDS[alert.kind].readiness is Readiness.FAILS
+            assert "keeper guard order" in alert.remedies[0].command
+        env.store.save_order(env.accounts[0], SignedOrder(replace(order, version=2), b"", b"", b""))
+        await trio.sleep(60)
+        assert "sign_again" not in kinds(env)
 
 
 async def test_an_unwind_that_endpoints_would_refuse_in_a_crash_has_a_warning(
@@ -901,7 +921,7 @@ async def test_an_unwind_that_endpoints_would_refuse_in_a_crash_has_a_warning(
 ):
     env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
     monkeypatch.setitem(FACTS, guard_memory_chains.HOME, FACTS[137])
-    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40)
+    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40, 2)
     env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
     async with env.run():
         await trio.sleep(3)

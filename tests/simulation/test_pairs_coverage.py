@@ -13,7 +13,7 @@ from tests.support.pairs.worlds import WORLDS
 
 EXCUSED_CONTRACTS = {
     "Only devnets deploy it.": "DevCctp DevFeed DevHookMessenger DevToken",
-    "It acts on third-party loans.": "Close ConditionalRepay Protect Repay Unwind UnwindV2",
+    "It acts on third-party loans.": "Close ConditionalRepay Protect Repay UnwindV2",
     "It holds no collateral, and serves the founder, the governor or the members.": (
         "Bonds Breaker Committee Factory Insurance Snapshots"
     ),

@@ -1,4 +1,4 @@
-"""Guard fixtures for a lending market: `Unwind`, an owner that signs, and the guard's settings."""
+"""Guard fixtures for a lending market: an owner that signs, and the guard's settings."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -39,7 +39,7 @@ def order_of(env: Lending, account_index: int, **changes: Any) -> UnwindOrder:
     row = {
         "owner": bytes.fromhex(env.harness.accounts[account_index][2:]), "collateral": env.weth.raw,
         "debt": env.usdc.raw, "below_ppm": 105 * PPM // 100, "above_ppm": 115 * PPM // 100,
-        "slip_bps": 100, "until": 2**40,
+        "slip_bps": 100, "until": 2**40, "version": 2, "max_amount": 10**30, "nonce": 1,
     }  # fmt: skip
     return UnwindOrder(**{**row, **changes})
 

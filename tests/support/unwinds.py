@@ -41,8 +41,8 @@ def raw(address: str) -> bytes:
 
 def v2_order(env: Lending, **changes: Any) -> Any:
     """Return the owner's order for `UnwindV2`, which only the guard may execute."""
-    limits = {"version": 2, "max_amount": 10**12, "executor": raw(env.harness.accounts[GUARD])}
-    return order_of(env, OWNER, **(limits | {"nonce": 1} | changes))
+    limits = {"max_amount": 10**12, "executor": raw(env.harness.accounts[GUARD])}
+    return order_of(env, OWNER, **(limits | changes))
 
 
 async def quoted(

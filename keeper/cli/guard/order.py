@@ -39,7 +39,6 @@ from keeper.guard.setup.unwind_page import expiry_text, signing_page
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.draft import completed, draft_file, read_draft, write_draft
 from keeper.guard.unwind.order import (
-    CURRENT_VERSION,
     RECOMMENDED_BELOW_PPM,
     UNLIMITED,
     SignedOrder,
@@ -152,15 +151,10 @@ async def order(
         until=until or CLOCK.unix_s() + days * 86_400,
     )
     draft = draft_file(guard.settings.home, account.owner)
-    if inputs.version == CURRENT_VERSION:
-        units = (
-            parse_units(max_amount, inputs.debt.decimals, "--max-amount") if max_amount else None
-        )
-        terms = replace(unwind_order, allow_full=allow_full, executor=sender)
-        drafted = read_draft(draft, terms.until)
-        unwind_order = completed(terms, inputs, previous, drafted, max_amount=units, hedge=hedge)
-    else:
-        _report_old_helper("--hedge" if hedge else "--max-amount" if max_amount else "")
+    units = parse_units(max_amount, inputs.debt.decimals, "--max-amount") if max_amount else None
+    terms = replace(unwind_order, allow_full=allow_full, executor=sender)
+    drafted = read_draft(draft, terms.until)
+    unwind_order = completed(terms, inputs, previous, drafted, max_amount=units, hedge=hedge)
     if signature:
         signatures = hex_option(signature, "--signature"), hex_option(permit, "--permit")
     elif browser:
@@ -198,7 +192,7 @@ async def order(
 def _report_replaced(previous: SignedOrder, signed: SignedOrder, chain: ChainId) -> None:
     """Say that a replaced order is still valid, and how its owner can end it."""
     call, shared = unwind_cancel_call(chain, previous), previous.helper == signed.helper
-    first_use = " or the new one is first used" * (shared and signed.order.version > 1)
+    first_use = " or the new one is first used" * shared
     console().print(
         f"the replaced order stays valid until {expiry_text(previous.order.until)}{first_use}."
         f" To cancel it now, the owner sends 0x{call.data.hex()} to {to_checksum_address(call.to)}"
@@ -230,14 +224,6 @@ async def _on_chain(
         raise ConfigError(
             str(error), where=guard.where, remedy="`keeper guard explain` shows the position"
         ) from error
-
-
-def _report_old_helper(needed_by: str) -> None:
-    text = "the pool has only the first helper contract, whose orders have no maximum amount"
-    remedy = "`keeper guard deploy-helper` deploys the current one"
-    if needed_by:
-        raise ConfigError(text, where=needed_by, remedy=remedy)
-    console(err=True).print(f"note: {text}; {remedy}")
 
 
 def _approval(inputs: SigningInputs) -> dict[str, str]:
@@ -284,11 +270,10 @@ def _accept(
     )
     for warning in filter(None, (quote.warning, quote.unbound)):
         out.print(f"warning: {warning}", markup=False)
-    if unwind_order.version == CURRENT_VERSION:
-        out.print(
-            f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
-            f" to {to_checksum_address(inputs.helper)}"
-        )
+    out.print(
+        f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
+        f" to {to_checksum_address(inputs.helper)}"
+    )
 
 
 @asynchronous

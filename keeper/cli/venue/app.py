@@ -45,7 +45,6 @@ from keeper.transactions.accounts import sender_for
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
-from keeper.venues.close_contract import Helper
 from keeper.venues.contract_checks import contract_warnings
 from keeper.venues.kinds import kind_of, names
 from keeper.venues.port import outputs
@@ -244,7 +243,7 @@ async def _check(
                 where=f"{place} on chain {spec.chain}",
                 remedy=_address_remedy(str(error), row),
             ) from error
-        helper = Helper.decode(await outputs(chain, Helper.reads(), (await chain.head()).ref))
+        (helper,) = await outputs(chain, [close_contract.helper_read()], (await chain.head()).ref)
         try:
             scan = await estimate_scan(chain, venue, spec.first_block) if spec.liquidate else None
         except RemoteFault:

@@ -12,7 +12,6 @@ from keeper.common.units import PPM
 from keeper.guard.setup.requests import OwnerRequests
 from keeper.guard.setup.wallet import WalletPage, WalletRequest
 from keeper.guard.unwind.order import (
-    CURRENT_VERSION,
     UNLIMITED,
     UnwindOrder,
 )
@@ -38,15 +37,9 @@ def signing_page(
         ("Account", to_checksum_address(unwind_order.owner)),
         ("Sells", f"{inputs.collateral.symbol} to repay {inputs.debt.symbol}"),
         *bounds,
-        (
-            "May close the loan",
-            "yes" if unwind_order.allow_full or unwind_order.version == 1 else "no",
-        ),
+        ("May close the loan", "yes" if unwind_order.allow_full else "no"),
         ("Maximum slippage", f"{unwind_order.slip_bps / 100:g} %"),
-        (
-            "Maximum repaid in total",
-            limit if unwind_order.version == CURRENT_VERSION else "no limit",
-        ),
+        ("Maximum repaid in total", limit),
         ("Expires", expiry_text(unwind_order.until)),
     ]
 

@@ -39,7 +39,7 @@ from keeper.guard.sources.port import (
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind import watch
 from keeper.guard.unwind.check import quote_unwind
-from keeper.guard.unwind.order import SignedOrder
+from keeper.guard.unwind.order import CURRENT_VERSION, SIGN_AGAIN, SignedOrder
 from keeper.guard.unwind.quote import UnwindQuote, oracle_price
 from keeper.guard.unwind.routes import SaleAttempt, urgency_of
 from keeper.venues.underlyings import underlying_of
@@ -47,6 +47,7 @@ from keeper.venues.underlyings import underlying_of
 log = structlog.get_logger(__name__)
 
 UNWIND_ID = "unwind"
+EXPIRED = "the order has expired"
 HEDGE_S = 30
 """The age at which a usable hedge order is quoted again. Only a quote shows that a pool has left
 the oracle's price, and the other side is reduced on the strength of it."""
@@ -125,6 +126,10 @@ def _collateral_value(position: Position) -> int:
     return sum(part.value for part in position.collaterals)
 
 
+def _source(reading: LendingReading) -> FundingSource:
+    return FundingSource(RescueMethod.UNWIND, UNWIND_ID, "the unwind order", 0, reading.seconds)
+
+
 class UnwindOrders(LoanSource):
     """The unwind orders of the guarded accounts. `check` quotes and simulates one."""
 
@@ -159,6 +164,12 @@ class UnwindOrders(LoanSource):
             position.debts or signed.order.max_sold
         ):
             return
+        if signed.order.version < CURRENT_VERSION:
+            has_expired = signed.order.until < reading.funds.timestamp
+            yield SourceOffer(
+                replace(_source(reading), unusable=EXPIRED if has_expired else SIGN_AGAIN)
+            )
+            return
         conditions = watch.conditions(signed, loan.market, position, reading.outputs)
         seen = _Seen(loan, reading.funds.number, conditions)
         if key not in self._orders:
@@ -180,14 +191,12 @@ class UnwindOrders(LoanSource):
         self, position: Position, quote: UnwindQuote | None, reading: LendingReading
     ) -> FundingSource:
         balances, chain = self.balances, reading.chain
-        source = FundingSource(
-            RescueMethod.UNWIND, UNWIND_ID, "the unwind order", 0, reading.seconds
-        )
+        source = _source(reading)
         if quote is None or quote.reason:
             return replace(source, unusable=quote.reason if quote else NOT_CHECKED)
         order = quote.signed.order
         if (left_s := order.until - reading.funds.timestamp) < 0:
-            return replace(source, unusable="the order has expired")
+            return replace(source, unusable=EXPIRED)
         if left_s < funding.EXPIRY_WARNING_S:
             source = replace(source, expiry=f"the unwind order expires in {duration(left_s)}")
         debt, sold = quote.debt_of(position), find_token(position.collaterals, order.collateral)

@@ -24,9 +24,7 @@ from keeper.guard.unwind.order import (
     UNLIMITED,
     SignedOrder,
     UnwindOrder,
-    normalized,
     permit_call,
-    unwind_call,
 )
 from keeper.guard.unwind.quote import (
     POSITION_CHANGED,
@@ -109,12 +107,7 @@ async def quote_unwind(
     `routes` is the venue's table of optional sale routes. `block` is that of the position.
     """
     try:
-        quote = await _quote(chain, signed, position, dex, sender, routes or {}, block)
-        corrected = replace(signed, signature=normalized(signed.signature))
-        if quote.reason and corrected != signed:
-            # A stored order may have v = 0 or 1, which the version 1 contract rejects.
-            quote = await _quote(chain, corrected, position, dex, sender, routes or {}, block)
-        return quote
+        return await _quote(chain, signed, position, dex, sender, routes or {}, block)
     except RemoteFault as fault:
         return UnwindQuote(chain.id, signed, f"the chain could not be read: {fault}")
 
@@ -156,14 +149,12 @@ async def _quote(
     dex = replace(dex, is_router02=permission.router02)
     quote, second = await _with_offers(quote, position, debt, sold, permission, dex, routes, reader)
     quote = await _checked(quote, position, sold, dex, reader)
-    if (
-        second
-        and (cause := quote.reason or _drawback(quote, second, position, sold))
-        and not (second := await _checked(second, position, sold, dex, reader)).reason
-    ):
+    if (cause := quote.reason or _drawback(quote, second, position, sold)) and not (
+        second := await _checked(second, position, sold, dex, reader)
+    ).reason:
         return replace(second, unbound=f"a sale is not bound to its quote: {cause}")
     for failed in (quote, second) if quote.reason else ():
-        if failed and (smaller := await _largest_that_works(failed, position, reader)):
+        if smaller := await _largest_that_works(failed, position, reader):
             unbound = "" if failed is quote else f"a sale is not bound to its quote: {quote.reason}"
             return replace(smaller, unbound=unbound)
     return quote
@@ -245,9 +236,9 @@ async def _read_permission(
     at: BlockRef,
 ) -> _Permission:
     """Read the order's validity, its remaining amounts and the allowance in one request."""
-    signed, order, sender = quote.signed, quote.signed.order, quote.sender
+    signed, order = quote.signed, quote.signed.order
     reads = [
-        _validity_read(signed, sender),
+        _validity_read(signed),
         Call(signed.share, calldata("allowance(address,address)", order.owner, signed.helper)),
         Call(dex.router, calldata("factory()")),
         Call(dex.router, calldata("WETH9()")),
@@ -258,8 +249,8 @@ async def _read_permission(
     valid, allowed, factory, wrapped, router02, *rest = await chain.calls(reads, at)
     unsold = quoted_amount(rest.pop(0).output) if order.max_sold else UNLIMITED
     refusal = next((text for key, text in _REFUSALS.items() if key in valid.reason), "")
-    remaining = UNLIMITED if order.version == 1 else quoted_amount(valid.output) if valid.ok else 0
-    if order.version > 1 and not valid.ok:  # a contract wallet may revert with its own error
+    remaining = quoted_amount(valid.output) if valid.ok else 0
+    if not valid.ok:  # a contract wallet may revert with its own error
         refusal = refusal or f"{_REFUSALS['invalid signature']}: {valid.reason}"
     if refusal:
         raise _UnusableOrderError(refusal)
@@ -284,10 +275,10 @@ async def _with_offers(
     dex: Dex,
     routes: Mapping[str, Any],
     reader: BlockReader,
-) -> tuple[UnwindQuote, UnwindQuote | None]:
+) -> tuple[UnwindQuote, UnwindQuote]:
     """Return the quote with the cheapest offer for each size that fits, or with why none does.
 
-    For version 2, its sales run in the sandbox. A second quote has sales that need none, and so
+    Its sales run in the sandbox. A second quote has sales that need none, and so
     also work without Aave's flash loans or with a slippage that would lower the health factor.
     """
     chain, at, signed, order = reader.chain, reader.head.ref, quote.signed, quote.signed.order
@@ -296,15 +287,11 @@ async def _with_offers(
         largest = min(largest, debt.amount, permission.remaining)
     via = [token for token in (permission.wrapped, known.tokens(chain.id).get("USDC")) if token]
     paths = candidate_paths(debt.token, sold.token, via)
-    if order.version == 1 and not quote.router02:
-        paths = [path for path in paths if len(path) == 20 + _HOP_BYTES]
     sizes = sorted({largest // divisor for divisor in SIZE_DIVISORS} - {0})
     direct, routed, premium_bps = await _uniswap_offers(
         chain, dex, permission.factory, paths, signed, debt, sold, sizes, at
     )
     unbound = _fitting(quote, direct, debt, sold, largest, {})
-    if order.version == 1:
-        return unbound, None
     sales = Sales(dex, via, timeout_s=ROUTE_TIMEOUT_S)
     quote = replace(quote, sale=SandboxSale(chain, sales, signed, debt, sold))
     routed = await _with_routes(quote, position, routed, routes, sizes, premium_bps, reader)
@@ -408,10 +395,8 @@ def _sellable_read(signed: SignedOrder) -> Call:
     return Call(signed.helper, encode_call("UnwindV2", "sellable", signed.order.row()))
 
 
-def _validity_read(signed: SignedOrder, sender: bytes) -> Call:
+def _validity_read(signed: SignedOrder) -> Call:
     """Return a call that reverts with one of `_REFUSALS` if the order is no longer valid."""
-    if signed.order.version == 1:
-        return Call(signed.helper, unwind_call(signed, 0, bytes(20)), sender)
     data = encode_call("UnwindV2", "remaining", signed.order.row(), signed.signature)
     return Call(signed.helper, data)
 
@@ -474,10 +459,8 @@ async def _uniswap_offers(
 async def _simulated(
     chain: Chain, quote: UnwindQuote, position: Position, at: BlockRef
 ) -> UnwindQuote:
-    """Simulate the largest offer. Version 1 cannot be simulated before its permit is submitted."""
+    """Simulate the largest offer."""
     signed = quote.signed
-    if quote.needs_permit and signed.order.version == 1:
-        return quote
     lifted = replace(
         signed.order, below_ppm=NO_DEBT, above_ppm=NO_DEBT, allow_full=True, max_amount=UNLIMITED
     )

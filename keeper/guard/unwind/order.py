@@ -5,9 +5,9 @@ The order lets the guard repay an Aave loan by selling the loan's own collateral
     owner signs ─┬─ Permit of the collateral's aToken ─▶ lets the helper take the aToken
                  └─ Order                             ─▶ unwind(…), until it expires
 
-Both are EIP-712, so the owner sends no transaction. Version 2 orders are for `UnwindV2` and have a
-maximum amount, an executor and a nonce. Version 1 orders are for `Unwind`. Each pool has one helper
-of each version, without an owner, at an address derived from its code.
+Both are EIP-712, so the owner sends no transaction. Each pool has one helper, `UnwindV2`, without
+an owner and at an address derived from its code. A stored order of version 1 is for another
+contract. It can be cancelled, but not executed.
 """
 
 from dataclasses import dataclass
@@ -21,16 +21,15 @@ from keeper.venues.close_contract import SALT, create2_address
 
 UNLIMITED = 2**256 - 1
 CURRENT_VERSION = 2
-CONTRACT_BY_VERSION = {1: "Unwind", 2: "UnwindV2"}
+SIGN_AGAIN = "it was signed for the first helper contract, which the guard does not use"
+"""Why a stored order of version 1 is unusable."""
 RECOMMENDED_BELOW_PPM = 1_100_000
 """The health factor below which the guard unwinds a volatile pair, if the order allows it."""
 _DOMAIN = "string name,string version,uint256 chainId,address verifyingContract"
-_SHARED = "address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip"
-_ORDER = {
-    1: f"{_SHARED},uint256 fee,uint256 until",
-    2: f"{_SHARED},uint256 maxAmount,uint256 maxSold,bool allowFull,address executor,"
-    "uint256 nonce,uint256 until",
-}
+_ORDER = (
+    "address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip,"
+    "uint256 maxAmount,uint256 maxSold,bool allowFull,address executor,uint256 nonce,uint256 until"
+)
 _PERMIT = "address owner,address spender,uint256 value,uint256 nonce,uint256 deadline"
 
 
@@ -45,7 +44,7 @@ class UnwindOrder:
             account without debt, lifts either limit.
         slip_bps: the maximum slippage of the sale against the oracle price.
         until: its expiry, in unix seconds.
-        version: of the helper contract. The remaining fields apply from version 2.
+        version: of the helper contract. A stored order of version 1 lacks this and the rest.
         max_amount: debt token units that all uses of the order may repay together.
         allow_full: whether the account's whole debt may be repaid, regardless of `above_ppm`.
         executor: the only account that may use the order; zero allows any.
@@ -69,7 +68,7 @@ class UnwindOrder:
     max_sold: int = 0
 
     def row(self) -> tuple[Any, ...]:
-        """Return the contract's struct. A version 1 order pays no fee to its executor."""
+        """Return the contract's struct."""
         below, above = (
             UNLIMITED if ppm >= NO_DEBT else ppm * (10**18 // PPM)
             for ppm in (self.below_ppm, self.above_ppm)
@@ -79,7 +78,7 @@ class UnwindOrder:
         return (
             "0x" + self.owner.hex(), "0x" + self.collateral.hex(), "0x" + self.debt.hex(),
             below, above, self.slip_bps,
-            *((0,) if self.version == 1 else limits), self.until,
+            *limits, self.until,
         )  # fmt: skip
 
 
@@ -102,20 +101,20 @@ class SignedOrder:
     permit: bytes = b""
 
 
-def helper_data(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
+def helper_data(pool: bytes) -> bytes:
     """Return the call data with which the deterministic deployer creates a pool's helper."""
-    return SALT + deploy_data(CONTRACT_BY_VERSION[version], "0x" + pool.hex())
+    return SALT + deploy_data("UnwindV2", "0x" + pool.hex())
 
 
-def helper_of(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
+def helper_of(pool: bytes) -> bytes:
     """Return the address of a pool's helper (EIP-1014)."""
-    return create2_address(helper_data(pool, version)[32:])
+    return create2_address(helper_data(pool)[32:])
 
 
 def order_data(order: UnwindOrder, helper: bytes, chain: ChainId) -> dict[str, Any]:
     """Return the EIP-712 data of an order."""
-    domain = ("Unwind", str(order.version), int(chain), "0x" + helper.hex())
-    return _typed_data(domain, "Order", _ORDER[order.version], order.row())
+    domain = ("Unwind", str(CURRENT_VERSION), int(chain), "0x" + helper.hex())
+    return _typed_data(domain, "Order", _ORDER, order.row())
 
 
 def permit_data(
@@ -175,12 +174,10 @@ def unwind_call(
         amount: in units of the debt token.
         venue: a swap pool of both tokens, or a router if there is a path.
         path: from the debt token back to the collateral.
-        router02: whether the router is a SwapRouter02, the only kind that version 1 can use.
-        with_permit: submit the permit in the same call; version 2 only.
+        router02: whether the router is a SwapRouter02.
+        with_permit: submit the permit in the same call.
     """
     order = signed.order
-    if order.version == 1:
-        return encode_call("Unwind", "unwind", order.row(), signed.signature, amount, (venue, path))
     permit = permit_call(signed)[4:] if with_permit else b""
     route = (venue, path, router02)
     return encode_call("UnwindV2", "unwind", order.row(), signed.signature, amount, route, permit)

@@ -3,8 +3,7 @@
 A hedge order has `max_sold` set. `signed.share` is the collateral's aToken, and `slip_bps` is the
 order's maximum slippage.
 
-An order applies below the health factor `below_ppm`, and must not raise it over `above_ppm`. Its
-`version` is the helper's: version 1 has no sandbox, and needs the permit in its own transaction.
+An order applies below the health factor `below_ppm`, and must not raise it over `above_ppm`.
 An offer sells in the sandbox (`route`), over a Uniswap router (`path`), or else in a flash swap.
 """
 
@@ -18,7 +17,6 @@ from keeper.guard.unwind.order import (
     UNLIMITED,
     SignedOrder,
     UnwindOrder,
-    permit_call,
     unwind_call,
 )
 from keeper.guard.unwind.routes import SaleAttempt, SaleOffer, SandboxSale
@@ -45,7 +43,7 @@ class UnwindQuote:
         proceeds: the debt token with an amount of zero, for a hedge order of a repaid loan.
         sale: makes the calls of offers that sell in the sandbox.
         sender: the account that sends the unwind.
-        unbound: a clause if the sales of a version 2 order are not bound to their quotes.
+        unbound: a clause if the sales are not bound to their quotes.
         liquidity: the pools on which it rests.
     """
 
@@ -118,7 +116,7 @@ class UnwindQuote:
     def can_close(self, position: Position) -> bool:
         """Return whether one unwind may and can repay the account's whole debt."""
         order = self.signed.order
-        allowed = (order.version == 1 or order.allow_full) and len(position.debts) == 1
+        allowed = order.allow_full and len(position.debts) == 1
         # Interest accrues after the quote.
         return allowed and self.capacity * 1001 // 1000 >= position.debts[0].amount
 
@@ -132,7 +130,6 @@ class UnwindQuote:
         Raises:
             ValueError: that request failed.
         """
-        order = self.signed.order
         owed = sum(debt.amount for debt in position.debts)
         if min(amount, self.max_repay(position)) > owed + owed // 1000:
             amount = min(amount, self.max_repay(position))  # a hedge order, beyond the debt
@@ -144,10 +141,7 @@ class UnwindQuote:
             return ()
         attempt = attempt or SaleAttempt()
         data = await self.routed_call_data(self.signed, position, amount, self.sender, attempt)
-        unwind = BridgeCall(self.chain, self.signed.helper, data)
-        if self.needs_permit and order.version == 1:
-            return BridgeCall(self.chain, self.signed.share, permit_call(self.signed)), unwind
-        return (unwind,)
+        return (BridgeCall(self.chain, self.signed.helper, data),)
 
     async def routed_call_data(
         self,

@@ -16,7 +16,6 @@ from keeper.common.abi import calldata, decode_output
 from keeper.common.units import ChainId
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.order import (
-    CONTRACT_BY_VERSION,
     SignedOrder,
     UnwindOrder,
     helper_of,
@@ -28,7 +27,7 @@ from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.port import outputs
 
 MAX_SIGNATURE = 2_048
-"""Bytes of a signature that the helper contracts accept."""
+"""Bytes of a signature that the helper contract accepts."""
 _DELEGATION = "0xef0100"
 """The code prefix of an EIP-7702 account, which still signs with its own key."""
 
@@ -39,7 +38,7 @@ class SigningInputs:
 
     Args:
         chain: of the pool.
-        helper, version: the newest helper that is deployed for the pool.
+        helper: the pool's helper contract.
         collateral, debt: the two sides of the position.
         a_token, a_token_name, permit_nonce: the collateral's aToken and the owner's nonce there.
         allowance: what the helper may take of it already.
@@ -49,7 +48,6 @@ class SigningInputs:
 
     chain: ChainId
     helper: bytes
-    version: int
     collateral: TokenPosition
     debt: TokenPosition
     a_token: bytes
@@ -121,16 +119,13 @@ async def read_signing_inputs(
     sold = _token_by_symbol(position.collaterals, collateral, "collateral")
     owed = _token_by_symbol(position.debts, debt, "debt")
     owner, at = position.owner, (await head_since(chain, block)).ref
+    helper = helper_of(pool)
     reads = [
         aave_v3.reserve_data_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
-        *(Call(helper_of(pool, version), calldata("pool()")) for version in CONTRACT_BY_VERSION),
+        Call(helper, calldata("pool()")),
     ]
-    reserve, *pools = await outputs(chain, reads, at)
-    deployed = [
-        version
-        for version, pool_output in zip(CONTRACT_BY_VERSION, pools, strict=True)
-        if pool_output[12:] == pool
-    ]
+    reserve, helpers_pool = await outputs(chain, reads, at)
+    deployed = helpers_pool[12:] == pool
     if not deployed and chain.head_age.stale:
         raise ValueError(
             f"it is not known whether the helper contract exists, because {chain.head_age.stale}."
@@ -138,10 +133,9 @@ async def read_signing_inputs(
         )
     if not deployed:
         raise ValueError(
-            f"there is no helper contract at 0x{helper_of(pool).hex()} on chain {chain.id}:"
+            f"there is no helper contract at 0x{helper.hex()} on chain {chain.id}:"
             " `keeper guard deploy-helper` deploys it"
         )
-    helper = helper_of(pool, max(deployed))
     a_token = aave_v3.decode_reserve(b"", sold.token, reserve).a_token
     reads = [
         Call(a_token, calldata("name()")),
@@ -153,7 +147,7 @@ async def read_signing_inputs(
     permit_nonce, allowance, order_nonce = (int.from_bytes(raw, "big") for raw in numbers)
     code = str(await chain.endpoints.call("eth_getCode", ("0x" + owner.hex(), "latest")))
     return SigningInputs(
-        chain.id, helper, max(deployed), sold, owed, a_token,
+        chain.id, helper, sold, owed, a_token,
         str(decode_output(("string",), name)[0]), permit_nonce, allowance, order_nonce,
         is_contract=code != "0x" and not code.startswith(_DELEGATION),
     )  # fmt: skip

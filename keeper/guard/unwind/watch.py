@@ -40,6 +40,4 @@ def conditions(
 def _permission_reads(signed: SignedOrder) -> list[Call]:
     owner = signed.order.owner
     allowance = Call(signed.share, calldata("allowance(address,address)", owner, signed.helper))
-    if signed.order.version == 1:  # it has no cancellation
-        return [allowance]
     return [allowance, Call(signed.helper, calldata("nonces(address)", owner))]

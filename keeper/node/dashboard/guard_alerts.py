@@ -262,6 +262,8 @@ def _may_still_apply(status: AccountStatus, kind: ConcernKind) -> bool:
     """Return whether the absence of a concern does not show that it has ended."""
     if kind is ConcernKind.BLOCKED_STOP:
         return status.protection.basic.state in _PENDING_STATES
+    if kind is ConcernKind.SIGN_AGAIN:
+        return False
     if kind in (ConcernKind.DELTA, ConcernKind.UNEVEN):
         return kind is ConcernKind.UNEVEN and bool(status.protection.open_delta)
     sources = status.planned.sources if status.planned else ()

@@ -95,6 +95,11 @@ _GUARD = {
         "Repay the loan and sell the collateral yourself.",
         raise_after_s=10.0,
     ),
+    "sign_again": AlertKind(
+        ACT, FAILS, "guard", "An order must be signed again.", "No order must be signed again",
+        "A stored unwind order is for the first helper contract, so it does not protect its loan.",
+        "Sign a new one with the alert's command, or end it with `keeper guard revoke`.",
+    ),
     "expiry": AlertKind(
         SOON, NOTE, "guard", "An order expires soon.", "No needed order expires soon",
         "An order of a guarded account ends within seven days.",

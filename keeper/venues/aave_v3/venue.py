@@ -106,7 +106,7 @@ class AaveVenue(IndexedVenue):
         lends = any(r.flash_loans_enabled for r in state.market.reserves) or any(
             state.morpho_liquidity.values()
         )
-        atomic = self._sales is not None and (bool(self.helper) or (self.shadow and lends))
+        atomic = self._sales is not None and (self.has_helper or (self.shadow and lends))
         separate = self.gas.separate_units or self.gas.for_fork(TWO_STEP_GAS)
         return TaskBuilder(state, self._deferred, atomic, self.gas.units, separate)
 
@@ -193,7 +193,7 @@ class AaveVenue(IndexedVenue):
         return self.book.debt_behind(self._unit_values(), columns)
 
     def _price_reads(self) -> list[Read]:
-        return [*self._pool.price_reads(), *close_contract.Helper.reads()]
+        return [*self._pool.price_reads(), close_contract.helper_read()]
 
     async def _price_sources(self, reader: BlockReader) -> Mapping[Read, bytes]:
         reads = aave_v3.price_reads(self._state.market)
@@ -201,7 +201,7 @@ class AaveVenue(IndexedVenue):
 
     async def _read_prices(self, reader: BlockReader) -> None:
         await self._pool.read_prices(reader)
-        self._set_helper(await reader(close_contract.Helper.reads()))
+        self._set_helper(await reader([close_contract.helper_read()]))
 
     async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
         """Read the reserves' parameters and liquidity, own funds, and available flash loans."""
@@ -254,7 +254,7 @@ class AaveVenue(IndexedVenue):
         # `refused` makes the keeper not ready, which is right if deploying the helper would help.
         self.lacks, self.refused = self._helper_note(), ""
         waiting = [row for row in self._refusals.items() if NOT_OWNED in row[1]][:3]
-        if waiting and self.lacks and not (self.helper or self.shadow):
+        if waiting and self.lacks and not (self.has_helper or self.shadow):
             reasons = [f"0x{user.hex()}: {reason}" for user, reason in waiting]
             self.lacks, self.refused = "", "; ".join([*reasons, self.lacks])
         chain = state.market.chain
@@ -381,7 +381,7 @@ class AaveVenue(IndexedVenue):
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
         """The (token, spender, amount) approvals that are needed without a flash loan."""
         state, builder = self._state, self._builder
-        needed = self._deferred.allowances(state, self.helper.address)
+        needed = self._deferred.allowances(state, close_contract.helper_address())
         borrowers = list(self._borrowers.values())
         if builder.atomic:
             borrowers = [b for b in borrowers if b.is_liquidatable and builder.takes_a_tokens(b)]
@@ -457,9 +457,7 @@ class AaveVenue(IndexedVenue):
             job, self._sales.dex, path, lender, min_out, state.market.chain
         )
         price, refund = Price(state.prices[debt], paid.decimals), close_contract.GAS_REFUND_PPM
-        return Whole(
-            self.helper.addressed_call(call, swaps), price, refund, self.helper.state_override_code
-        )
+        return Whole(close_contract.with_sale(call, swaps), price, refund, self._helper_override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Return the call of one step. A sale sells what the liquidation before it seized.
@@ -487,7 +485,7 @@ class AaveVenue(IndexedVenue):
         if liquidation is not None:
             amount, min_out = liquidation.seized, min_out * liquidation.seized // max(1, amount)
             if liquidation.as_a_token:
-                return self.helper.addressed_call(self._deferred.redeem(state, pair, amount))
+                return self._deferred.redeem(state, pair, amount)
         self._deferred.path(pair, amount)  # raises, and requests a search, if no route is known
         if tries:
             min_out = self._sales.min_proceeds(

@@ -257,7 +257,7 @@ class MorphoVenue(IndexedVenue):
         return sum(usd for is_behind, usd in debts if is_behind), sum(usd for _, usd in debts)
 
     def _price_reads(self) -> list[Read]:
-        return [*close_contract.Helper.reads(), *self._table.price_reads()]
+        return [close_contract.helper_read(), *self._table.price_reads()]
 
     async def _price_sources(self, reader: BlockReader) -> Mapping[Read, bytes]:
         markets = [market for market in self._table.markets.values() if market.watched]
@@ -265,7 +265,7 @@ class MorphoVenue(IndexedVenue):
         return {market.price_read: market.price_read.to for market in markets}
 
     async def _read_prices(self, reader: BlockReader) -> None:
-        self._set_helper(await self._table.read_prices(reader, close_contract.Helper.reads()))
+        self._set_helper(await self._table.read_prices(reader, [close_contract.helper_read()]))
 
     async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
         if keys is None:
@@ -317,18 +317,12 @@ class MorphoVenue(IndexedVenue):
             )
             for borrower in near
         )
-        for borrower in near:
-            if borrower.terms and borrower.market.pre and self.helper.outdated:
-                self.tasks.leave(borrower.key, close_contract.OUTDATED)
-        # An `outdated` helper is version 1 of Close.vy, which cannot pre-liquidate.
         tasks = [
-            self._task(borrower, *terms, head)
-            for borrower in near
-            if (terms := borrower.terms) and not (borrower.market.pre and self.helper.outdated)
+            self._task(borrower, *terms, head) for borrower in near if (terms := borrower.terms)
         ]
         # The status shows `lacks` (missing setup) and `refused` (why nothing is liquidated).
         self.lacks, self.refused = self._helper_note(), ""
-        if not self.helper and not self.shadow:
+        if not self.has_helper and not self.shadow:
             tasks = []
             for key in list(self.tasks.keys.values()):
                 self.tasks.leave(key, close_contract.MISSING)
@@ -417,9 +411,7 @@ class MorphoVenue(IndexedVenue):
             blue = self._contracts.blue
             call = close_contract.close_morpho(blue, params.params, user, amounts, route, min_out)
         price, refund = Price(loan.price, loan.decimals), close_contract.GAS_REFUND_PPM
-        return Whole(
-            self.helper.addressed_call(call, swaps), price, refund, self.helper.state_override_code
-        )
+        return Whole(close_contract.with_sale(call, swaps), price, refund, self._helper_override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Refuse a separate step.

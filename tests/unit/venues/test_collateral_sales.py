@@ -11,7 +11,7 @@ from keeper.common.abi import decode_output
 from keeper.common.units import symbol
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.close_contract import FlashLoanSource, Helper, LiquidationJob
+from keeper.venues.close_contract import FlashLoanSource, LiquidationJob
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.routes import sources
 from keeper.venues.routes.port import ENTRY_POINT_GROUP, Swap
@@ -46,20 +46,10 @@ def test_every_call_carries_its_minimum_profit():
         assert decode_output((*types, "uint256"), call.data[4:])[-1] == 77
 
 
-def test_the_first_helper_is_used_until_the_current_one_is_deployed():
+def test_a_sale_beyond_the_helpers_limits_is_refused():
     call = close_contract.pre_liquidate(JOB, DEX, b"", 0)
-    first, both = Helper.decode([b"", b"\x01"]), Helper.decode([b"\x02", b"\x01"])
-    assert (first.addressed_call(call).to, first.state_override_code) == (
-        close_contract.V1_ADDRESS,
-        b"",
-    )
-    assert (
-        both.addressed_call(call).to == close_contract.helper_address() != close_contract.V1_ADDRESS
-    )
-    with pytest.raises(ValueError, match="deploy-helper"):
-        first.addressed_call(call, [Swap(SOLD.token, DEX.router, b"")])
     with pytest.raises(ValueError, match="the limits are"):
-        both.addressed_call(call, [Swap(SOLD.token, DEX.router, bytes(20_000))])
+        close_contract.with_sale(call, [Swap(SOLD.token, DEX.router, bytes(20_000))])
 
 
 @dataclass

@@ -82,7 +82,6 @@ STORIES = {
     "helper-rescue": "repay_helper:HelperRescue",
     "morpho-helper-rescue": "repay_helper:MorphoHelperRescue",
     "free-loan-sale": "morpho_orders:FreeLoanSale",
-    "first-unwind": "unwind:FirstUnwind",
     "share-liquidation": "liquidations:ShareLiquidation",
     "lent-out-liquidation": "liquidations:LentOutLiquidation",
     "flash-swap-unwind": "unwind:FlashSwapUnwind",

@@ -47,7 +47,7 @@ REPEAT_S = 15.0
 AAVE = "--venue=aave_v3@base"
 _DENIAL = re.compile(
     "no loan|owes nothing|has no funds|no token or vault|has no shares|has no gas|has no collateral"
-    "|has no debt|no helper contract|only the first helper|does not exist on|not the owner's"
+    "|has no debt|no helper contract|does not exist on|not the owner's"
 )
 _GAP = re.compile("not searched", re.IGNORECASE)
 Orders = list[SignedProtectOrder[Order]]

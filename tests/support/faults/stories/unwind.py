@@ -8,8 +8,6 @@ from eth_account.messages import encode_typed_data
 
 from keeper.devnet.contract_harness import MAX_UINT, Contract
 from keeper.devnet.uniswap import NO_DEADLINE, Uniswap, deploy_uniswap
-from keeper.guard.unwind.order import helper_data
-from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.faults.stories.loans import (
@@ -66,7 +64,7 @@ class Unwind(LocalRescue):
         command, harness = world.machine.command, self.stage.harnesses[BASE]
         self.base.send(self.admin, self.account, wei=ETHER // 5_000)
         await world.next_blocks()
-        await self.deploy_helper(world)
+        await command("guard", "deploy-helper", "--venue=aave_v3@base")
         options = f"--collateral={collateral}", "--debt=USDC", "--below=auto"
         order = "guard", "order", harness.accounts[index], *options
         typed, key = json.loads(await command(*order)), harness.anvil.key(index)
@@ -77,10 +75,6 @@ class Unwind(LocalRescue):
         await command(
             *order, f"--until={typed['until']}", f"--signature={signature}", f"--permit={permit}"
         )
-
-    async def deploy_helper(self, world: World) -> None:
-        """Deploy the contract that executes the order."""
-        await world.machine.command("guard", "deploy-helper", "--venue=aave_v3@base")
 
     def set_price(self, dollars: float) -> None:
         """Trade the pool to the price, and then set the oracle's."""
@@ -98,20 +92,10 @@ class Unwind(LocalRescue):
         return max(0.0, missing / (ABOVE - THRESHOLD * (1 + SLIP)))
 
 
-class FirstUnwind(Unwind):
-    """The chain has only the first version of the helper, as an earlier release has left it."""
+class TwoPoolUnwind(Unwind):
+    """The collateral trades only against ether, like staked ether, so Aave must lend the USDC."""
 
     swept, calm_run_s = SENDING, 180
-
-    async def deploy_helper(self, world: World) -> None:
-        """Deploy version 1."""
-        data = helper_data(self.stage.aave.pool.raw, version=1)
-        self.base.send(self.admin, "0x" + CREATE2_DEPLOYER.hex(), "0x" + data.hex())
-        await world.next_blocks()
-
-
-class TwoPoolUnwind(FirstUnwind):
-    """The collateral trades only against ether, like staked ether, so Aave must lend the USDC."""
 
     async def deploy_exchange(self) -> tuple[Uniswap, Contract]:
         """Return Uniswap with another wrapped ether, and a deep pool of that and the collateral."""

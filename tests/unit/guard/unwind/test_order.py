@@ -21,6 +21,5 @@ def test_a_lifted_limit_is_the_largest_uint256_as_the_contracts_expect():
 def test_the_released_helpers_keep_their_addresses():
     """Allowances and signatures name them, and an edit of a shared Vyper module moves them."""
     pool = bytes([1]) * 20
-    assert helper_of(pool, 1).hex() == "da993ae1b0871b9f6ec9dbefd0bc239ea74d77ae"
-    assert helper_of(pool, 2).hex() == "88e1b2be1c7f0003c4f24b53be4b8fcd95c40a23"
+    assert helper_of(pool).hex() == "88e1b2be1c7f0003c4f24b53be4b8fcd95c40a23"
     assert repay_helper.helper_address().hex() == "1a4155276591ba909af37d1cb895d8bb68509471"

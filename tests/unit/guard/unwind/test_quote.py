@@ -305,10 +305,3 @@ async def test_outside_services_are_loaded_only_if_the_chains_routes_are_not_eno
         vault.loss_ppm = loss_ppm
         quoted = await quote_unwind(vault.chain, signed, IN_VAULT, DEX, KEEPER, {"unknown": {}})
         assert ("route unknown" in quoted.reason + quoted.warning) is loaded
-
-
-@pytest.mark.parametrize(("needs_permit", "targets"), [(True, [SHARE, HELPER]), (False, [HELPER])])
-async def test_a_version_1_order_submits_its_permit_first_if_needed(uniswap, needs_permit, targets):
-    signed = SignedOrder(replace(ORDER, version=1), bytes(65), HELPER, SHARE, bytes(65))
-    quoted = replace(await quote(uniswap), signed=signed, needs_permit=needs_permit)
-    assert [call.to for call in await quoted.calls(POSITION, 77)] == targets

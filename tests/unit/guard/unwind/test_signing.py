@@ -32,16 +32,16 @@ ORDER = UnwindOrder(OWNER, WETH_TOKEN, USDC_TOKEN, 1_100_000, 1_300_000, 100, 2*
 SHARE = b"a" + WETH_TOKEN[1:]
 
 
-async def facts(versions=(1, 2), code="0x", allowance=0, collateral=" weth"):
+async def facts(is_deployed=True, code="0x", allowance=0, collateral=" weth"):
     async def call(method, params):
         assert (method, params[0]) == ("eth_getCode", "0x" + OWNER.hex())
         return code
 
     chain = StubAave(StubChain()).chain
     chain.endpoints, chain.head_age = SimpleNamespace(call=call), SimpleNamespace(stale="")
-    for version in versions:
-        chain.on(helper_of(POOL, version), "pool()", [POOL])
-        chain.on(helper_of(POOL, version), "nonces(address)", 10 * version)
+    if is_deployed:
+        chain.on(helper_of(POOL), "pool()", [POOL])
+        chain.on(helper_of(POOL), "nonces(address)", 20)
     chain.on(SHARE, "name()", encode(["string"], ["Aave WETH"]))
     chain.on(SHARE, "nonces(address)", 3)
     chain.on(SHARE, "allowance(address,address)", allowance)
@@ -52,12 +52,11 @@ def sign(typed, key=KEY):
     return bytes(Account.sign_typed_data(key, full_message=typed).signature)
 
 
-@pytest.mark.parametrize(("versions", "newest"), [((1, 2), 2), ((1,), 1)])
-async def test_an_order_is_for_the_newest_helper_that_is_deployed(versions, newest):
-    signing = await facts(versions, allowance=7)
-    assert (signing.helper, signing.version) == (helper_of(POOL, newest), newest)
+async def test_an_order_has_the_facts_of_the_pools_helper():
+    signing = await facts(allowance=7)
+    assert signing.helper == helper_of(POOL)
     assert (signing.collateral, signing.debt, signing.a_token) == (HELD, DEBT, SHARE)
-    assert (signing.permit_nonce, signing.allowance, signing.order_nonce) == (3, 7, 10 * newest)
+    assert (signing.permit_nonce, signing.allowance, signing.order_nonce) == (3, 7, 20)
     permit = signing.permit_data(ORDER)
     assert list(permit["domain"].values()) == ["Aave WETH", "1", CHAIN, "0x" + SHARE.hex()]
     parties = ["0x" + OWNER.hex(), "0x" + signing.helper.hex()]
@@ -66,7 +65,7 @@ async def test_an_order_is_for_the_newest_helper_that_is_deployed(versions, newe
 
 async def test_a_missing_helper_or_token_is_named():
     with pytest.raises(ValueError, match="deploy-helper"):
-        await facts(versions=())
+        await facts(is_deployed=False)
     with pytest.raises(ValueError, match="no collateral 'WBTC'; it has WETH"):
         await facts(collateral="WBTC")
 

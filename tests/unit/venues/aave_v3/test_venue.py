@@ -386,15 +386,6 @@ def test_a_step_must_name_a_padded_address(account):
         user_of(step(StepKind.LIQUIDATE, POOL, account=account))
 
 
-async def test_an_outdated_helper_is_not_named_as_the_cause_of_a_refusal(aave):
-    aave.usdc.grace_until = START_S
-    venue = await venue_of(aave, helper=False)
-    aave.chain.on(close_contract.V1_ADDRESS, "version()", 1)
-    await venue.view([ALICE], aave.chain.header)
-    assert (venue.refused, venue.lacks) == ("", close_contract.OUTDATED)
-    assert venue.skipped() == {f"0x{ALICE.hex()}": f"USDC {calls.GRACE}"}
-
-
 async def test_profit_is_counted_at_the_prices_of_tokens_their_shares_and_gas(aave):
     venue = await venue_of(aave)
     await venue.view([ALICE], aave.chain.header)

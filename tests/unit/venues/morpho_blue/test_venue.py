@@ -212,21 +212,14 @@ def test_the_native_token_has_no_price_before_the_first_reading(morpho):
 
 
 @pytest.mark.parametrize(
-    ("versions", "shadow", "sandbox"),
-    [
-        ((2, None), False, True),
-        ((None, None), False, False),
-        ((None, None), True, True),
-        ((None, 1), True, False),
-    ],
+    ("version", "shadow", "sandbox"), [(2, False, True), (None, False, False), (None, True, True)]
 )
-async def test_other_routes_need_the_current_helper_or_a_shadow_run_without_one(
-    morpho, versions, shadow, sandbox
+async def test_other_routes_need_the_helper_or_a_shadow_run_without_one(
+    morpho, version, shadow, sandbox
 ):
     venue = venue_of(morpho, sales := Sales(DEX))
     venue.shadow = shadow
-    for read, version in zip(close_contract.Helper.reads(), versions, strict=True):
-        morpho.chain.on(read.to, "version()", version)
+    morpho.chain.on(close_contract.helper_address(), "version()", version)
     await venue.view([FIRST + ALICE], morpho.chain.header)
     assert sales.sandbox is sandbox
 
