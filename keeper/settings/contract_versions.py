@@ -48,9 +48,6 @@ class Contracts:
     """A position has two triggers. Anyone can queue the close of one that the feed has reached."""
     waits_in_stopped_markets: bool = False
     """An order waits for its feed's next round if keepers have stopped its market."""
-    has_rounds_contract: bool = False
-    """A venue searches 128 rounds of a feed through the contract Rounds, so its default order
-    delay is 30 s. Otherwise it searches 32, and the default is 10 s."""
 
 
 CONTRACTS_1 = Contracts()
@@ -75,8 +72,6 @@ CONTRACTS_5 = replace(
     exempts_smaller_side=True,
     logs_deposits=True,
 )
-CONTRACTS_6 = replace(
-    CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True, has_rounds_contract=True
-)
+CONTRACTS_6 = replace(CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True)
 
 CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4, 5: CONTRACTS_5, 6: CONTRACTS_6}

@@ -9,11 +9,10 @@ import pytest
 
 from keeper.common.hashing import type_hash
 from keeper.contracts import artifact, decode_result, deploy_data, encode_call, topic
-from keeper.contracts.releases import CURRENT_VERSION, release_of
+from keeper.contracts.releases import is_released
 from keeper.network.deploy.creation import Creation
 from keeper.network.verify.constructors import MAX_MARKETS
 from tests.support.contracts import ContractEnv, hexed, perps_args, perps_markets
-from tests.support.released_contracts import released_creation
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "keeper" / "contracts"
@@ -85,17 +84,7 @@ def test_the_factory_accepts_a_venue_with_the_most_markets(env: ContractEnv) -> 
 @pytest.mark.usefixtures("py_evm")
 def test_really_deployed_code_is_recognised(env: ContractEnv) -> None:
     for name in set(NAMES) & set(env.at):
-        assert release_of(name, env.boa_env.get_code(hexed(env.at[name]))) == CURRENT_VERSION, name
-
-
-@pytest.mark.parametrize("version", [1, 2])
-@pytest.mark.usefixtures("py_evm")
-def test_a_really_deployed_contract_of_an_older_release_is_recognised(
-    env: ContractEnv, version
-) -> None:
-    arguments = deploy_data("Committee", b"1" * 32, 10, 100)[-96:]
-    _, code = env.boa_env.deploy_code(bytecode=released_creation("Committee", version) + arguments)
-    assert release_of("Committee", code) == version
+        assert is_released(name, env.boa_env.get_code(hexed(env.at[name]))), name
 
 
 def test_calls_are_encoded_by_name() -> None:

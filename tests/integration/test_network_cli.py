@@ -47,7 +47,7 @@ from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
 from tests.support.frost_ceremony import Ceremonies
-from tests.support.released_contracts import COMMITS, keeper_of, released_code
+from tests.support.released_contracts import released_code
 
 pytestmark = pytest.mark.anvil
 
@@ -198,16 +198,12 @@ async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
     file.write_text(text)
 
 
-async def old_contracts_are_unsafe(hub, spec, file):
-    assert json.loads(await invoke("verify", file, "--json"))["unsafe_contracts"] is False
+async def other_code_is_refused(hub, spec, file):
     intents = "0x" + spec.chain(HUB).contract("Intents").hex()
     current = await hub.rpc.call("eth_getCode", [intents, "latest"])
     await hub.rpc.call("anvil_setCode", [intents, "0x" + released_code("Intents", 2).hex()])
     await hub.mine()
-    assert (await invoke("verify", file)).splitlines()[-1].startswith("UNSAFE")
-    arguments = ["network", "verify", file, "--strict", "--json"]
-    strict = await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
-    assert (strict.exit_code, json.loads(strict.stdout)["unsafe_contracts"]) == (1, True)
+    assert "Intents on chain 31501 is not that of" in await invoke("verify", file, code=1)
     await hub.rpc.call("anvil_setCode", [intents, current])
     await hub.mine()
 
@@ -400,7 +396,7 @@ async def test_a_network_is_deployed_from_one_file(
         assert "WARNING: native_usd is $2,000, but" in await invoke("verify", str(file))
         await invoke("verify", str(file), "--strict", code=1)
         file.write_text(text)
-        await old_contracts_are_unsafe(hub, spec, str(file))
+        await other_code_is_refused(hub, spec, str(file))
         other = json.loads((tmp_path / "mine.json").read_text())
         contracts: dict[str, Any] = other["chains"][1]["contracts"]
         unbound = BatchCall(None, deploy_data("Intents", contracts["Snapshots"], 60, []))
@@ -408,15 +404,10 @@ async def test_a_network_is_deployed_from_one_file(
         contracts["Intents"] = "0x" + made.contract.hex()
         (tmp_path / "mine.json").write_text(json.dumps(other))
         assert "the address of Intents does not" in await invoke("verify", str(file), code=1)
-        del other["chains"][1]["arguments"], other["chains"][1]["version"]
-        (tmp_path / "mine.json").write_text(json.dumps(other))
-        assert "no arguments are published" in await invoke("verify", str(file), code=1)
-        code = "0x" + released_code("Intents", 3).hex()
-        await hub.rpc.call("anvil_setCode", [contracts["Intents"], code])
-        assert "Intents is bound to" in await invoke("verify", str(file), code=1)
         contracts["Vault"], contracts["Awards"] = contracts["Awards"], contracts["Vault"]
         (tmp_path / "mine.json").write_text(json.dumps(other))
         assert "Awards on chain 31501" in await invoke("verify", str(file), code=1)
+        (tmp_path / "mine.json").write_text(json.dumps(spec.to_json()))
 
         file.write_text(text.replace('set = "main"', 'set = "devnet"'))
         await venue.rpc.call("anvil_removeBlockTimestampInterval")
@@ -429,32 +420,3 @@ async def test_a_network_is_deployed_from_one_file(
         output = await invoke("verify", str(file), code=1)
         assert f"serves chain {VENUE}, not 1" in output
         assert "KEY" not in output
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("version", "defect"), [(4, "early credit is unsafe"), (5, "free option")])
-async def test_an_older_network_is_verified_with_what_it_lacks(
-    anvil_binary, tmp_path, version, defect
-):
-    file, key, old = tmp_path / "mine.toml", tmp_path / "key", keeper_of(COMMITS[version], tmp_path)
-    async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:
-        key.write_text(hub.key(0).hex())
-        chains = [f"--chain={anvil.chain}={anvil.url}" for anvil in (hub, venue)]
-        await trio.run_process([old, "network", "new", file, *chains])
-        text = file.read_text()
-        for anvil in (hub, venue):
-            token, feed = await others(anvil)
-            await anvil.rpc.call("anvil_setBlockTimestampInterval", [1])
-            await anvil.mine(80)
-            section = f"[chains.{anvil.chain}.tokens]\n"
-            row = f'USDC = {{ address = "{token}", feed = "{feed}" }}\n'
-            text = text.replace(section, section + row)
-        _, feed = await others(venue, "ETH / USD", 4_000)
-        file.write_text(f'{text}ETH-USD = "{feed}"\n')
-        await trio.run_process([old, "network", "deploy", file, "--key", key])
-        rows = json.loads(await invoke("verify", str(file), "--json"))
-    assert (rows["deployment"], rows["unsafe_contracts"]) == ("complete", False)
-    assert rows["release"].startswith(f"contract version {version} (the current one is 6)")
-    assert defect in rows[f"defects on chain {VENUE}"]
-    assert "parameters propose" in rows["advice on breakers"]
-    assert "with 4 minimum bonds" in rows["bonds can liquidate"]

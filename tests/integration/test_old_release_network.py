@@ -19,7 +19,6 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import balances
-from keeper.contracts.releases import release_of
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.results import read_chain, read_events
@@ -116,9 +115,6 @@ async def test_owners_withdraw_everything_from_a_network_of_the_first_release(
             port = chains[chain_spec.id].url.rsplit(":", 1)[1]
             (home / "keeper.toml").write_text(text.replace(f"@RPC-{chain_spec.id}@", port))
         before = await vault_balances(spec, chains)
-        vault = "0x" + spec.chain(spec.hub).vault.hex()
-        code = await chains[spec.hub].rpc.call("eth_getCode", [vault, "latest"])
-        assert release_of("Vault", bytes.fromhex(code[2:])) == 1
         owners = {}
         for at in range(FIRST_TRADER, FIRST_TRADER + TRADERS):
             secret = chains[spec.hub].key(at)

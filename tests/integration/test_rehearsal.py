@@ -69,7 +69,7 @@ async def balance(url, token, owner):
 def test_the_chains_come_with_a_plan_a_faucet_prices_and_a_clock(net):
     plan = network_plan.read(net / "mine.toml")
     assert (plan.tick_ms, plan.payout_s, plan.timelock_s) == (500, 30, 30)
-    assert answer("network", "verify", net / "mine.toml")["unsafe_contracts"] is None
+    assert answer("network", "verify", net / "mine.toml")["deployment"] == "not deployed yet"
     assert f"export HUB=31501={control.read(net).chains['31501']}\n" in (net / "env.sh").read_text()
 
     owner = answer("devnet", "fund", "--dir", net, "--key", net / "k", "--amount", 7)["address"]

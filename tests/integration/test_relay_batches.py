@@ -148,10 +148,12 @@ async def stage(binary, *, has_multicall=True, is_older=False, hourly=10**13):
             spec = await version_3.redeploy(wallet, NETWORK, parameters, spec, hub=True)
             assert dict(spec.contracts).keys() <= set(CONTRACTS)  # network.json admits no others
         group_key = int.from_bytes(KEY.public_key.format()[1:])
-        await install_committee(
-            {CHAIN: wallet}, [spec], epoch=EPOCH, group_key=group_key, config=KEY.secret,
-            members=members(),
-        )  # fmt: skip
+        first = {"epoch": EPOCH, "group_key": group_key, "config": KEY.secret, "members": members()}
+        if is_older:
+            committee = spec.contract("Committee")
+            await wallet.send(transaction("Committee", committee, "genesis", *first.values()))
+        else:
+            await install_committee({CHAIN: wallet}, [spec], **first)
         token, funds = spec.tokens[0].address, 1_000 * USD
         await wallet.send(
             transaction("DevToken", token, "mint", wallet.address, funds),

@@ -6,10 +6,11 @@ from typing import Any
 
 from keeper.common.units import PPM
 from keeper.contracts import leaves
-from keeper.contracts.releases import CURRENT_VERSION, creation_data
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from tests.support import contracts
 from tests.support.contracts import BTC_USD, E8, ETH_USD, USD, ContractEnv, Receipt, account_id
+from tests.support.released_contracts import creation_data
 
 ETH = 0
 BTC = 1

@@ -31,7 +31,7 @@ class _PlainCreations(Creations):
     addresses: dict[str, bytes] = field(default_factory=dict)
 
     def add(self, name: str, *args: object, bindings: Sequence[tuple[bytes, bytes]] = ()) -> bytes:
-        if name == "Standby":  # that release had none
+        if name in ("Rounds", "Standby"):  # that release had neither
             return NOBODY
         address = contract_address(self.founder, self.nonce + len(self.calls))
         if name == "Perps":  # it is given its pool's account; `salt` is the network's id
@@ -56,7 +56,7 @@ async def redeploy(
     wallet: BatchSender, network: bytes, parameters: Parameters, chain: ChainSpec, *, hub: bool
 ) -> ChainSpec:
     """Deploy version 3 with a chain's tokens, feeds and arguments, and return the chain with it."""
-    made = _PlainCreations(wallet.address, network, version=4, nonce=await wallet.nonce())
+    made = _PlainCreations(wallet.address, network, nonce=await wallet.nonce())
     chain_creations(network, parameters, chain, hub=hub, made=made)
     contracts = tuple(sorted(made.addresses.items()))
     older = replace(chain, contracts=contracts, version=0, arguments="")

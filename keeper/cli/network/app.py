@@ -35,6 +35,7 @@ from keeper.network.deploy import (
 )
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import NetworkPlan
+from keeper.network.deploy.provenance import refuse_older_contracts
 from keeper.network.verify.advice import advice_rows, bond_rows
 from keeper.network.verify.deployed import (
     SEATS,
@@ -63,11 +64,6 @@ app.command()(costs)
 
 File = Annotated[Path, typer.Argument(help="The network's plan, a TOML file.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 64 hex digits.")]
-
-UNSAFE = (
-    "UNSAFE: these contracts have known defects that lose funds, and must not hold real money."
-    " Deploy a new network; see docs/how-to/upgrade.md."
-)
 
 
 @app.command()
@@ -126,7 +122,7 @@ async def verify(
         bool,
         typer.Option(
             "--strict",
-            help="Exit with status 1 for a warning about the plan, unsafe, unproven or undeployed"
+            help="Exit with status 1 for a warning about the plan, undeployed"
             " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
             " to slash, a feed without times of observation, or a network without its record."
             " Advice does not fail it.",
@@ -140,12 +136,14 @@ async def verify(
 ) -> None:
     """Measure the chains and check that the network can work there; status 1 if it cannot.
 
-    After `deploy`, it also recomputes the contracts' addresses and lists their known defects.
+    After `deploy`, it also recomputes the contracts' addresses. It refuses older contracts.
     """
     plan = network_plan.read(path)
     pins = await check_pins(plan)
     written = deployment.descriptor_file(path)
     deployed = descriptor.load(written) if written.exists() else None
+    if deployed is not None:
+        refuse_older_contracts(deployed)
     session = _session(path, plan)
     timings, parameters, tokens = await check_plan(session, plan, deployed)
     rows = plan_rows(plan, timings, parameters, tokens, pins)
@@ -153,7 +151,7 @@ async def verify(
     rows |= await untimed_rows(session, plan, timings) | await feed_rows(session, plan)
     rows |= plan_capacity.describe(plan, timings, parameters)
     rows |= bond_rows(plan, timings, parameters) | advice_rows(plan, parameters, deployed)
-    rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
+    rows["deployment"] = "not deployed yet"
     if deployment.progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if deployed is not None:
@@ -166,13 +164,11 @@ async def verify(
     if as_json:
         print_json(rows | ({"warning": warning} if warning else {}))
     else:
-        print_rows(plan.name, [row for row in rows.items() if row[0] != "unsafe_contracts"])
+        print_rows(plan.name, list(rows.items()))
     if warning:
         console(err=as_json).print(f"[bold yellow]WARNING: {warning}[/]", soft_wrap=True)
-    if rows["unsafe_contracts"]:
-        console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
     unchecked_pin = any(ledger.spec.start_block and not ledger.rpc for ledger in plan.ledgers)
-    if strict and needs_record(deployed, rows):
+    if strict and needs_record(rows):
         typer.echo(f"The first group key is not checked. {ASK_FOR_RECORD}.", err=True)
         raise typer.Exit(1)
     if strict and (is_unfit(rows) or warning or unchecked_pin):
@@ -266,6 +262,7 @@ async def found(
             "this plan is not deployed", where=str(deployment.descriptor_file(path)), remedy=remedy
         )
     spec = descriptor.load(deployment.descriptor_file(path))
+    refuse_older_contracts(spec)
     session = _session(path, plan)
     if record is not None:
         first = await first_committee.from_record(session, spec, record)

@@ -6,7 +6,8 @@
     show        list every vault with its balances, successor and migration time
     move        migrate the balances that keepers have not moved, after the delay
 
-Keepers follow the migration automatically, and network.json does not change.
+Keepers follow the migration automatically, and network.json does not change. A network with older
+contracts gets no new vault, but can finish or cancel a migration that its members have decided.
 
 `ledger` is set only for a Bitcoin-family chain, which has no contracts.
 """
@@ -43,6 +44,7 @@ from keeper.common.hex_input import parse_address_option
 from keeper.contracts import encode_call
 from keeper.network.deploy.contracts import deploy_successor
 from keeper.network.deploy.deployer import SessionDeployer
+from keeper.network.deploy.provenance import END_NETWORK, refuse_older_contracts
 from keeper.network.deploy.vault_moves import BalanceMove, move_balances
 from keeper.network.deploy.vaults import VaultStatus, check_successor, read_vaults
 from keeper.settings import config, keys, network
@@ -94,9 +96,9 @@ class _ChainVaults:
         last = self.vaults[-1]
         if not last.delay:
             raise LocalError(
-                "a vault of release 0.1.0 cannot migrate to a successor",
+                "this network's vaults are of contract version 1, and cannot migrate",
                 where="0x" + last.vault.hex(),
-                remedy="its owners withdraw: see docs/how-to/upgrade.md",
+                remedy=END_NETWORK,
             )
         return last
 
@@ -167,6 +169,7 @@ async def show(
 async def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
     vaults, secret = await _ChainVaults.load(home, chain), read_secret(key)
+    refuse_older_contracts(vaults.network)
     old = vaults.current
     deployer = SessionDeployer(vaults.session, vaults.id, secret)
     new_vault = await deploy_successor(deployer, vaults.spec, old.vault)
@@ -228,6 +231,7 @@ async def hand_over(
     vaults = await _ChainVaults.load(home, chain)
     old = vaults.current
     if any(to):
+        refuse_older_contracts(vaults.network)
         await check_successor(vaults.session, vaults.spec, old.vault, to)
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
     sent = await vaults.vote(own_keys.operator, to)

@@ -16,7 +16,7 @@ from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call
-from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.creation import (
     FILL_FEE,
@@ -31,7 +31,6 @@ from keeper.network.deploy.creation import (
     successor_creations,
 )
 from keeper.network.deploy.provenance import RpcCall, has_code, vault_rules
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall, MinedCall, contract_address
@@ -92,11 +91,7 @@ def wrapped_native(chain: ChainId, tokens: Sequence[Token]) -> bytes:
 
 
 def listed_chain(
-    chain: ChainId,
-    existing: ExistingContracts,
-    finality_depth: int,
-    arguments: str,
-    version: int = CURRENT_VERSION,
+    chain: ChainId, existing: ExistingContracts, finality_depth: int, arguments: str
 ) -> ChainSpec:
     """Return a chain's part of `network.json`, without its contracts and its start block."""
     return ChainSpec(
@@ -106,7 +101,7 @@ def listed_chain(
         feeds=tuple(sorted(existing.feeds, key=lambda feed: feed.market)),
         finality_depth=finality_depth,
         folds=True,  # keepers compact finished entries of their event index into one hash
-        version=version,
+        version=CURRENT_VERSION,
         arguments=arguments,
     )
 
@@ -130,7 +125,6 @@ async def deploy_chain(
     hourly: int = HOURLY_LIMIT_UUSD,
     min_bond: int = MIN_BOND_WEI,
     order_delay_s: int = 0,
-    version: int = CURRENT_VERSION,
 ) -> ChainSpec:
     """Deploy one chain's contracts and return its part of `network.json`.
 
@@ -152,8 +146,7 @@ async def deploy_chain(
         fill_fee: µUSD that an order pays its filler.
         hourly: the vault's hourly limit per token, in µUSD.
         min_bond: the smallest bond that the hub accepts, in wei.
-        order_delay_s: the venue's order delay, if its version has one.
-        version: the contract version, one of the `PROVEN_VERSIONS`.
+        order_delay_s: the venue's order delay.
     """
     calls: list[BatchCall] = []
     if existing is None:
@@ -171,9 +164,9 @@ async def deploy_chain(
         wrapped=wrapped_native(wallet.chain, existing.tokens) if hub else NOBODY,
         sequencer=sequencer,
         fill_fee=fill_fee,
-        order_delay_s=order_delay_s if CONTRACT_VERSIONS[version].delays_orders else 0,
+        order_delay_s=order_delay_s,
     )
-    chain = listed_chain(wallet.chain, existing, finality_depth, arguments.publish(), version)
+    chain = listed_chain(wallet.chain, existing, finality_depth, arguments.publish())
     made = chain_creations(network, parameters, chain, hub=hub, receivers=receivers)
     chain = replace(chain, contracts=made.listed())
     sent = await wallet.send(*calls, *await _missing(wallet, chain, parameters, made))
@@ -185,7 +178,7 @@ async def deploy_chain(
 async def missing_calls(wallet: Deployer, spec: NetworkSpec) -> list[BatchCall]:
     """Return the calls of a deployment that the wallet's chain does not show, as after a reorg."""
     chain, parameters = spec.chain(wallet.chain), Parameters.decode(spec.parameters)
-    if chain.version not in PROVEN_VERSIONS:
+    if chain.version != CURRENT_VERSION:
         return []
     made = chain_creations(spec.id, parameters, chain, hub=chain.id == spec.hub)
     if made.listed() != chain.contracts:
@@ -300,9 +293,6 @@ async def install_committee(
     """Register the first committee's key on every chain; the deployer can do this once."""
     for chain in chains:
         committee, first = chain.contract("Committee"), (epoch, group_key, config, members)
-        if chain.arguments:
-            factory = Creations(Arguments.of(chain).founder, salt=b"").factory
-            genesis = transaction("Factory", factory, "genesis", committee, *first)
-        else:  # an older release deployed the contracts
-            genesis = transaction("Committee", committee, "genesis", *first)
+        factory = Creations(Arguments.of(chain).founder, salt=b"").factory
+        genesis = transaction("Factory", factory, "genesis", committee, *first)
         await wallets[chain.id].send(genesis)

@@ -24,8 +24,6 @@ from keeper.common.codec import BigInt, Codec, OmitDefault
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.contracts import deploy_data, encode_call
-from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS, creation_data
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec, Token, account_id
 from keeper.settings.parameters import Parameters
 from keeper.venues.close_contract import create2_address
@@ -49,12 +47,11 @@ FEED_AGE_S = 3_600
 FEE_PPM, MAX_FUNDING_PPM = 500, 10_000
 SKEW_SCALE = 10**14
 """The imbalance between longs and shorts at which funding reaches its maximum, in a market
-without a `skew_scale_usd`: those of release 0.3.0 and of a devnet."""
+without a `skew_scale_usd`, as on a devnet."""
 FILL_FEE = 100_000
 """µUSD paid to the filler of an order: a few times its gas cost on a rollup."""
 ORDER_DELAY_S = 30
 """Default time after an order in which no observation of the feed gives it its price."""
-VERSION_5_ORDER_DELAY_S = 10
 MAX_ORDER_DELAY_S = 30
 """A longer delay would leave keepers too little of an opening's two minutes of credit."""
 GAP_PPM = 500_000
@@ -224,12 +221,10 @@ class Creations:
     Args:
         founder: the only account that may call the factory, or `NOBODY` if any may.
         salt: distinguishes otherwise equal deployments.
-        version: the contract version.
     """
 
     founder: bytes
     salt: bytes
-    version: int = CURRENT_VERSION
     by_name: dict[str, Creation] = field(default_factory=dict)
 
     @property
@@ -244,7 +239,7 @@ class Creations:
 
     def add(self, name: str, *args: object, bindings: Sequence[tuple[bytes, bytes]] = ()) -> bytes:
         """Add a contract and return its address."""
-        code = creation_data(name, self.version, *args)
+        code = deploy_data(name, *args)
         creation = Creation(self.factory, code, self.salt, tuple(bindings))
         self.by_name[name] = creation
         return creation.address
@@ -276,7 +271,7 @@ def chain_creations(
         KeyError: they name a market or lack a price that the chain's feeds and tokens do not match.
     """
     arguments, receivers = Arguments.of(chain), receivers or system_receivers(network)
-    made = made or Creations(arguments.founder, network, chain.version)
+    made = made or Creations(arguments.founder, network)
     delays, limits = arguments.delays, parameters.breakers
     committee = made.add("Committee", network, delays.timelock, delays.grace)
     snapshots = made.add("Snapshots", committee)
@@ -299,8 +294,7 @@ def chain_creations(
     venues = []
     if arguments.venue:
         own_account = bytes(32)  # the venue derives its pool's account from its own address
-        has_rounds = CONTRACT_VERSIONS[made.version].has_rounds_contract
-        rounds = made.add("Rounds") if has_rounds else NOBODY
+        rounds = made.add("Rounds")
         perps = made.add(
             "Perps",
             *(snapshots, awards, escrow, own_account, list(receivers)),
@@ -331,12 +325,8 @@ def chain_creations(
 
 
 def successor_creations(chain: ChainSpec, predecessor: bytes, rules: VaultRules) -> Creations:
-    """Return the creation of a vault's successor. Its address does not depend on the sender.
-
-    It has the chain's contract version, or 4 on an older chain, so all releases compute the same.
-    """
-    version = chain.version if chain.version in PROVEN_VERSIONS else PROVEN_VERSIONS[0]
-    made, venue = Creations(NOBODY, predecessor.rjust(32, b"\0"), version), chain.contract("Perps")
+    """Return the creation of a vault's successor. Its address does not depend on the sender."""
+    made, venue = Creations(NOBODY, predecessor.rjust(32, b"\0")), chain.contract("Perps")
     made.add(
         "Vault",
         *(chain.contract("Snapshots"), rules.queue_delay, rules.exit, rules.hand_over),

@@ -21,7 +21,7 @@ from keeper.common.files import read_text, replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
@@ -38,7 +38,6 @@ from keeper.network.deploy.descriptor import (
 )
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.verify.tokens import existing_contracts, market_prices
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -71,26 +70,14 @@ def forget_notes(path: Path) -> None:
     path.with_suffix(_NOTES).unlink(missing_ok=True)
 
 
-def _can_resume(progress: Path, planned: Parameters, report: Callable[[str], None]) -> bool:
-    """Return whether there is an interrupted deployment that this release can finish.
-
-    Earlier releases saved nonces, or parameters without the venues' ratios. They sent other
-    contracts, and `verify` would reject their id or their parameters.
-    """
+def _can_resume(progress: Path, report: Callable[[str], None]) -> bool:
+    """Return whether there is an interrupted deployment of this release's contracts."""
     if not progress.exists():
         return False
-    started = json.loads(progress.read_text())
-    if any("nonce" in at for at in started["chains"].values()) or (
-        _has_ratios(planned)
-        and not _has_ratios(Parameters.decode(bytes.fromhex(started["parameters"])))
-    ):
-        report("An earlier release began this deployment, so it starts anew.")
+    if json.loads(progress.read_text()).get("version") != CURRENT_VERSION:
+        report("An earlier release began this deployment with other contracts, so it starts anew.")
         return False
     return True
-
-
-def _has_ratios(parameters: Parameters) -> bool:
-    return any(market.venue_initial_ppm for market in parameters.margin.markets)
 
 
 def record_file(path: Path) -> Path:
@@ -98,9 +85,9 @@ def record_file(path: Path) -> Path:
     return path.with_suffix(".record")
 
 
-def plan_digest(plan: NetworkPlan, version: int = CURRENT_VERSION) -> str:
-    """Return a hash of everything in a plan that a deployment of this version depends on."""
-    chains = tuple(_without_default_delay(replace(one, rpc=()), version) for one in plan.chains)
+def plan_digest(plan: NetworkPlan) -> str:
+    """Return a hash of everything in a plan that a deployment depends on."""
+    chains = tuple(_without_default_delay(replace(one, rpc=())) for one in plan.chains)
     ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
     rows = tuple(map(_hashed_fields, chains))
@@ -114,10 +101,9 @@ def plan_digest(plan: NetworkPlan, version: int = CURRENT_VERSION) -> str:
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
 
 
-def _without_default_delay(chain: ChainPlan, version: int) -> ChainPlan:
-    contracts = CONTRACT_VERSIONS[version]
+def _without_default_delay(chain: ChainPlan) -> ChainPlan:
     unset = replace(chain, order_delay_s=None)
-    return unset if unset.order_delay(contracts) == chain.order_delay(contracts) else chain
+    return unset if unset.order_delay == chain.order_delay else chain
 
 
 def _hashed_fields(chain: ChainPlan) -> tuple[object, ...]:
@@ -147,7 +133,7 @@ async def deploy(
     """
     progress, report = progress_file(path), session.report
     deployer = address_of(secret)
-    if is_new := not _can_resume(progress, parameters, report):
+    if is_new := not _can_resume(progress, report):
         start = await _start_state(session, plan, deployer) | {
             "parameters": parameters.encode().hex(),
             "plan": plan_digest(plan),
@@ -155,8 +141,7 @@ async def deploy(
         }
         progress.write_text(json.dumps(start) + "\n")
     started = json.loads(progress.read_text())
-    version = started.setdefault("version", PROVEN_VERSIONS[0])  # 0.4.0 did not store it
-    fingerprint = {"plan": plan_digest(plan, version), "key": deployer.hex()}
+    fingerprint = {"plan": plan_digest(plan), "key": deployer.hex()}
     if changed := [name for name, value in fingerprint.items() if started[name] != value]:
         raise ConfigError(
             f"the interrupted deployment had another {' and '.join(changed)}",
@@ -285,7 +270,7 @@ class _Deployment:
         return deployer
 
     async def _deploy_on(self, chain: ChainPlan, wallet: Deployer) -> ChainSpec:
-        at, version = self.started["chains"][str(chain.id)], self.started["version"]
+        at = self.started["chains"][str(chain.id)]
         existing = await self.session.read(chain.id, partial(existing_contracts, plan=chain))
         return await deploy_chain(
             wallet,
@@ -293,7 +278,7 @@ class _Deployment:
             self.parameters,
             hub=chain.id == self.plan.hub,
             venue=bool(chain.markets),
-            markets=chain.new_markets(at.get("market_prices", [0] * len(chain.markets))),
+            markets=chain.new_markets(at["market_prices"]),
             assets=(),
             delays=self.plan.delays,
             min_bond=self.plan.min_bond,
@@ -302,8 +287,7 @@ class _Deployment:
             finality_depth=finality_depth(self.timings[chain.id]),
             sequencer=chain.sequencer,
             fill_fee=chain.fill_fee,
-            order_delay_s=chain.order_delay(CONTRACT_VERSIONS[version]),
-            version=version,
+            order_delay_s=chain.order_delay,
         )
 
 

@@ -19,7 +19,8 @@ from keeper.settings.rules import RULE_SET
 
 StartBlocks = Mapping[ChainId, Header]
 """The block of each EVM chain from which keepers read its events."""
-FIRST_VERIFIED_RULE_SET = 3
+FIRST_VERIFIED_RULE_SET = 6
+"""The label of the first networks with the contracts that this release proves."""
 
 
 def network_id(plan: NetworkPlan, founder: bytes, starts: StartBlocks) -> bytes:
@@ -75,7 +76,7 @@ def unplanned_fields(
 ) -> list[str]:
     """Return the descriptor's fields that a deployment of the plan would not have written.
 
-    The parameters, and the contracts' version, arguments and addresses have checks of their own.
+    The parameters, and the contracts' arguments and addresses have checks of their own.
     """
     chains = []
     for planned in plan.chains:
@@ -83,9 +84,7 @@ def unplanned_fields(
         depth, depth_s = finality_depth(timing), deployed.finality_depth * timing.block_ms // 1000
         if deployed.finality_depth > 0 and could_be_measured("finality_s", timing.final_s, depth_s):
             depth = deployed.finality_depth
-        chain = listed_chain(
-            planned.id, existing[planned.id], depth, deployed.arguments, deployed.version
-        )
+        chain = listed_chain(planned.id, existing[planned.id], depth, deployed.arguments)
         chain = replace(chain, contracts=deployed.contracts, start_block=deployed.start_block)
         chains.append(with_plan(plan, planned, chain))
     network, genesis_ms = network_id(plan, founder, starts), genesis_time_ms(starts)

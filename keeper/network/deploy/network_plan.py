@@ -28,13 +28,11 @@ from keeper.network.deploy.creation import (
     MIN_BOND_WEI,
     ORDER_DELAY_S,
     THRESHOLD_PPM,
-    VERSION_5_ORDER_DELAY_S,
     Delays,
     NewMarket,
 )
 from keeper.network.deploy.known_feeds import known_rows
 from keeper.network.deploy.ledger_plan import LedgerPlan, read_ledger
-from keeper.settings.contract_versions import Contracts
 from keeper.settings.network import Feed
 from keeper.settings.parameters.checks import MAX_ROWS
 
@@ -190,24 +188,18 @@ class ChainPlan:
     pool_usd: int = 0
     """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
     order_delay_s: int | None = None
-    """None selects the default of the contract version; see `order_delay`."""
+    """None selects the default; see `order_delay`."""
     confirmations: int = 0
     allowance_usd: int = 0
     """The dollars of confirmed, unfinalized deposits that may back credit at once."""
 
-    def order_delay(self, contracts: Contracts) -> int:
-        """Return the order delay in seconds that this plan gives a venue of a contract version."""
-        if not contracts.delays_orders:
-            return 0
-        if self.order_delay_s is not None:
-            return self.order_delay_s
-        return ORDER_DELAY_S if contracts.has_rounds_contract else VERSION_5_ORDER_DELAY_S
+    @property
+    def order_delay(self) -> int:
+        """The order delay of the chain's venue in seconds."""
+        return ORDER_DELAY_S if self.order_delay_s is None else self.order_delay_s
 
     def new_markets(self, prices_e8: Sequence[int]) -> tuple[NewMarket, ...]:
-        """Return the markets as a deployment takes them, given their prices in the same order.
-
-        A price of 0 stands for a deployment of release 0.3.0, which scaled no market's funding.
-        """
+        """Return the markets as a deployment takes them, given their prices in the same order."""
         return tuple(
             NewMarket(
                 market.symbol,
@@ -215,7 +207,7 @@ class ChainPlan:
                 market.threshold_ppm,
                 market.gap_ppm,
                 market.heartbeat_s,
-                market.skew_scale_usd or (self._skew_scale_usd(market) if price else 0),
+                market.skew_scale_usd or self._skew_scale_usd(market),
             )
             for market, price in zip(self.markets, prices_e8, strict=True)
         )

@@ -7,21 +7,33 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from eth_abi.exceptions import EncodingError
-from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
+from keeper.common.errors import LocalError
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.releases import PROVEN_VERSIONS, release_of
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.deploy.creation import VaultRules, chain_creations, successor_creations
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 
 RpcCall = Callable[..., Awaitable[Any]]
 """Takes a JSON-RPC method and its parameters."""
-UNPROVEN = (
-    "contracts before version 4 do not prove how they were created: their deployer could have"
-    " planted balances or chosen other delays and limits, and receives slashed bonds"
+OLDER_CONTRACTS = (
+    f"this network's contracts are older than version {CURRENT_VERSION}. They have defects that can"
+    " lose funds, and this release does not prove their code"
 )
+END_NETWORK = "end it; see docs/how-to/upgrade.md#end-a-network-with-older-contracts"
+
+
+def has_older_contracts(network: NetworkSpec) -> bool:
+    """Return whether a chain's contracts are of a version that this release only serves."""
+    return any(chain.version < CURRENT_VERSION for chain in network.chains if not chain.ledger)
+
+
+def refuse_older_contracts(network: NetworkSpec) -> None:
+    """Raise `LocalError` for a network whose contracts this release neither deploys nor proves."""
+    if has_older_contracts(network):
+        raise LocalError(OLDER_CONTRACTS, remedy=END_NETWORK)
 
 
 async def _read_vault(call: RpcCall, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
@@ -35,23 +47,20 @@ async def has_code(call: RpcCall, address: bytes) -> bool:
     return bool(codec.data(await call("eth_getCode", "0x" + address.hex(), "latest")))
 
 
-async def vault_in_use(call: RpcCall, vault: bytes, now_s: int) -> tuple[bytes, bytes]:
-    """Return the address and code of the vault in use, following each successor that is final."""
+async def vault_in_use(call: RpcCall, vault: bytes, now_s: int) -> bytes:
+    """Return the vault in use, following each successor that is final. Version 1 has none."""
     visited = set()
     while True:
         visited.add(vault)
-        code = bytes.fromhex((await call("eth_getCode", to_checksum_address(vault), "latest"))[2:])
-        if (release_of("Vault", code) or 0) < 2:  # version 1 cannot have a successor
-            return vault, code
         elected, ready_at, _ = await _read_vault(call, vault, "successor")
         successor = bytes.fromhex(elected[2:])
         if not 0 < ready_at <= now_s or successor in visited:
-            return vault, code
+            return vault
         vault = successor
 
 
 async def vault_rules(call: RpcCall, chain: ChainSpec, vault: bytes) -> VaultRules:
-    """Return the rules of a vault of contract version 2 or later."""
+    """Return the rules of a vault."""
     queue_delay, exit_delay = await _read_vault(call, vault, "delays")
     _, _, hand_over = await _read_vault(call, vault, "successor")
     (breaker,) = await _read_vault(call, vault, "breaker")
@@ -69,8 +78,8 @@ async def genuine_successor(call: RpcCall, chain: ChainSpec, vault: bytes) -> by
 
 
 async def creation_fault(call: RpcCall, network: NetworkSpec, chain: ChainSpec) -> str:
-    """Return why a chain with published arguments does not have the released contracts, or ""."""
-    if chain.version not in PROVEN_VERSIONS:
+    """Return why a chain does not have the released contracts, or ""."""
+    if chain.version != CURRENT_VERSION:
         return f"this release does not have the creation code of contract version {chain.version}"
     try:
         parameters = Parameters.decode(network.parameters)

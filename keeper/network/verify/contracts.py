@@ -20,10 +20,9 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, symbol, symbol_text
-from keeper.contracts import artifact
 from keeper.contracts.records.bonds import PEER_TOPIC
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
-from keeper.contracts.releases import PROVEN_VERSIONS, release_of
+from keeper.contracts.releases import is_released
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import wrapped_native
@@ -32,7 +31,6 @@ from keeper.network.deploy.descriptor import unplanned_fields
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.provenance import creation_fault, vault_in_use
 from keeper.network.verify.tokens import existing_contracts, market_prices
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -40,14 +38,6 @@ from keeper.transactions.session import Session
 from p2p.types import Member
 
 REGISTERED = "registered"
-_BINDINGS = (
-    ("Vault", "breaker", "Breaker"),
-    ("Perps", "breaker", "Breaker"),
-    ("Escrow", "vault", "Vault"),
-    ("Intents", "vault", "Vault"),
-)
-"""(contract, getter, contract that the deployer binds it to). Unbound, it has no rate limits.
-Only contract version 3 needs this check: later addresses prove their bindings."""
 MAX_PRICE_RATIO = 10
 """A price from which limits were computed may differ from today's by this factor."""
 MAX_DOLLAR_PRICE_PERCENT = 125
@@ -59,50 +49,31 @@ async def _call(rpc: Rpc, method: str, *params: object) -> Any:
     return await rpc.call(method, list(params))
 
 
-async def contract_versions(rpc: Rpc, spec: NetworkSpec, chain: ChainSpec) -> dict[str, int]:
-    """Return contract name → contract version for one chain.
+async def prove_contracts(rpc: Rpc, spec: NetworkSpec, chain: ChainSpec) -> None:
+    """Check the code, addresses and bindings of one chain's contracts.
 
     Raises:
-        LocalError: a contract's code belongs to no release, or it was not created as released.
+        LocalError: a contract's code is not this release's, or it was not created as released.
     """
     from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
 
     eth, where = plain_web3(rpc).eth, f"chain {chain.id}"
     addresses = {name: to_checksum_address(address) for name, address in chain.contracts}
     codes = {name: await eth.get_code(address) for name, address in addresses.items()}
-    detected = {name: release_of(name, code) for name, code in codes.items()}
-    versions = {name: version for name, version in detected.items() if version is not None}
     if absent := sorted(name for name, code in codes.items() if not code):
         raise LocalError(
             f"there is no code at the address of {', '.join(absent)} on {where}",
             remedy="check the descriptor and the endpoints; if a reorg has undone a part of the"
             " deployment, the founder repeats `keeper network deploy`",
         )
-    if unknown := sorted(detected.keys() - versions.keys()):
+    if unknown := sorted(name for name, code in codes.items() if not is_released(name, code)):
         raise LocalError(
-            f"the code of {', '.join(f'{name} on {where}' for name in unknown)} belongs to no"
-            " known release",
+            f"the code of {', '.join(f'{name} on {where}' for name in unknown)} is not that of"
+            " this release",
             remedy="check the descriptor and the endpoints, or install a newer release",
         )
-    if chain.version or chain.arguments:
-        if fault := await creation_fault(partial(_call, rpc), spec, chain):
-            raise LocalError(fault, where=where, remedy=_DO_NOT_USE)
-        return versions
-    if (oldest := min(versions.values(), default=0)) in PROVEN_VERSIONS:
-        message = f"the contracts are of version {oldest}, but no arguments are published"
-        raise LocalError(message, where=where, remedy=_DO_NOT_USE)
-    for name, getter, target in _BINDINGS:
-        if versions.get(name, 0) < 3:
-            continue
-        contract = eth.contract(addresses[name], abi=artifact(name).abi)
-        bound = await contract.functions[getter]().call()
-        if bound != addresses.get(target):
-            raise LocalError(
-                f"{name} is bound to {bound}, not to the {target} at {addresses.get(target)}",
-                where=where,
-                remedy="do not use this deployment: its rate limits do not apply",
-            )
-    return versions
+    if fault := await creation_fault(partial(_call, rpc), spec, chain):
+        raise LocalError(fault, where=where, remedy=_DO_NOT_USE)
 
 
 async def argument_changes(
@@ -136,18 +107,16 @@ async def argument_changes(
         "sequencer": (published.sequencer, planned.sequencer),
         "fill_fee": (published.fill_fee, planned.fill_fee),
         "timelock_s": (published.delays.timelock, plan.timelock_s),
+        "order_delay_s": (published.order_delay_s, planned.order_delay),
     }
-    if (contracts := CONTRACT_VERSIONS[chain.version]).delays_orders:
-        pairs["order_delay_s"] = published.order_delay_s, planned.order_delay(contracts)
     changes = [
         f"chain {chain.id} has a different value of {name}"
         for name, (actual, wanted) in pairs.items()
         if actual != wanted
     ]
-    current = await market_prices(client, planned) if any(price_of.values()) else assumed
+    current = await market_prices(client, planned)
     for market, then, now in zip(planned.markets, assumed, current, strict=True):
-        is_unpriced = market.skew_scale_usd and not then
-        if is_unpriced or max(then, now) > MAX_PRICE_RATIO * min(then, now):
+        if max(then, now) > MAX_PRICE_RATIO * min(then, now):
             changes.append(
                 f"the funding of {symbol_text(market.symbol)} on chain {chain.id} is scaled for a"
                 f" price of ${then / 1e8:,.6g}, which is far from today's"
@@ -173,7 +142,7 @@ async def descriptor_changes(
     timings: Mapping[ChainId, BlockTiming],
     spec: NetworkSpec,
 ) -> list[str]:
-    """Return the fields of a descriptor with published arguments that differ from the plan."""
+    """Return the fields of a descriptor that differ from the plan."""
     starts, existing = {}, {}
     for planned in plan.chains:
 
@@ -193,7 +162,7 @@ async def descriptor_changes(
 async def guard_changes(rpc: Rpc, chain: ChainSpec, now_s: int) -> list[str]:
     """Return a message if the chain's breaker does not limit the vault in use."""
     breaker = chain.contract("Breaker")
-    vault, _ = await vault_in_use(partial(_call, rpc), chain.vault, now_s)
+    vault = await vault_in_use(partial(_call, rpc), chain.vault, now_s)
     if breaker and await view(rpc, "Breaker", breaker, "guards", vault):
         return []
     return [f"the breaker of chain {chain.id} does not limit the vault 0x{vault.hex()}"]
@@ -279,16 +248,14 @@ async def plan_changes(hub: Rpc, plan: NetworkPlan, spec: NetworkSpec) -> list[s
     """Return the plan's main values that are not the deployed ones; both have the same chains."""
     contract = spec.chain(spec.hub).contract
     min_bond = (await view(hub, "Bonds", contract("Bonds"), "parameters"))[0]
+    timelock = await view(hub, "Committee", contract("Committee"), "timelock")
     pairs: dict[str, tuple[object, object]] = {
         "hub": (plan.hub, spec.hub),
         "tick_ms": (plan.tick_ms, spec.tick_ms),
         "committee_size": (plan.committee_size, spec.committee_size),
         "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
+        "timelock_s": (plan.timelock_s, timelock),
     }
-    if spec.contracts.counts_seconds:
-        timelock = await view(hub, "Committee", contract("Committee"), "timelock")
-        pairs["timelock_s"] = plan.timelock_s, timelock
-    # `set` names the plan's parameter set. Plans before rule set 2 had no `payout_s`.
     # `payout_s` and `reward_ticks` are both the time between two payments of keepers' rewards.
     if plan.set == "main":
         ticks = Parameters.decode(spec.parameters).competition.reward_ticks

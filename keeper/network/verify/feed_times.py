@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from keeper.chain.rpc import Rpc
 from keeper.common.units import PPM
-from keeper.contracts.releases import release_of
+from keeper.contracts.releases import is_released
 from keeper.network.deploy.block_timing import ROUND_TYPES
 from keeper.network.deploy.network_plan import MarketPlan
 
@@ -37,7 +37,7 @@ async def is_untimed(rpc: Rpc, feed: bytes) -> bool:
         if not 0 < updated <= started:
             return False
     code = await rpc.call("eth_getCode", ["0x" + feed.hex(), "latest"])
-    return release_of("DevFeed", bytes.fromhex(code[2:])) is None
+    return not is_released("DevFeed", bytes.fromhex(code[2:]))
 
 
 async def recent_rounds(rpc: Rpc, feed: bytes) -> list[tuple[int, int]]:

@@ -3,22 +3,14 @@
 from collections.abc import Mapping
 
 from keeper.common.units import PPM, ChainId, symbol_text
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import FEE_PPM
 from keeper.network.deploy.network_plan import MarketPlan, NetworkPlan
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import ChainParameters, Parameters
-from keeper.settings.waits import Waits, chain_waits, expected_waits, wait_text
+from keeper.settings.waits import Waits, chain_waits, wait_text
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
-
-LACKS_ROW = "lacks"
-_LACKS = (
-    "early credit, and answers to margin calls that count before they are final. Both need"
-    " contract version 5, which only a new network has"
-)
 
 
 def terms_rows(
@@ -30,10 +22,7 @@ def terms_rows(
     """Return each chain's rows. A deployed network is described by its founding parameters."""
     if deployed:
         parameters = Parameters.decode(deployed.parameters)
-        waits = expected_waits(deployed, parameters)
-    else:
-        chains = parameters.margin.chains
-        waits = {chain.chain: chain_waits(chain, counts_reports=True) for chain in chains}
+    waits = {one.chain: chain_waits(one, counts_reports=True) for one in parameters.margin.chains}
     prices = {
         market.symbol: price
         for chain in plan.chains
@@ -47,19 +36,15 @@ def terms_rows(
         if chain.tokens:
             rows[f"collateral on chain {chain.id}"] = _collateral_text(own)
         terms = parameters.margin.chain_of[chain.id]
-        if terms.confirmations and terms.allowance and own.counts_reports:
+        if terms.confirmations and terms.allowance:
             rows[f"allowance on chain {chain.id}"] = _allowance_text(terms, timings[chain.id], own)
         if chain.markets:
-            newest = CONTRACT_VERSIONS[CURRENT_VERSION]
-            contracts = deployed.contracts_on(chain.id) if deployed else newest
-            own = own.with_order_delay(chain.order_delay(contracts))
+            own = own.with_order_delay(chain.order_delay)
             rows[f"trading on chain {chain.id}"] = _trading_text(own)
             rows[f"leverage on chain {chain.id}"] = "; ".join(
                 _leverage_text(parameters, prices, chain.id, market, own)
                 for market in chain.markets
             )
-            if not own.counts_reports:
-                rows[LACKS_ROW] = _LACKS
     return rows
 
 

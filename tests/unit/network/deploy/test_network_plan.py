@@ -11,7 +11,6 @@ from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import Arguments, Delays
 from keeper.network.deploy.deployment import plan_digest
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.venue_gaps import gap_ppm
@@ -353,25 +352,21 @@ def test_the_rules_read_the_gap_that_a_deployment_publishes(tmp_path):
 @pytest.mark.parametrize(
     ("extra", "released"), [("", "e2e15fec61ddc09a"), ("pool_usd = 1_000", "de2ecf365fbd225c")]
 )
-def test_a_plan_of_release_0_4_0_keeps_the_digest_by_which_it_resumes(tmp_path, extra, released):
+def test_a_plan_keeps_the_digest_by_which_it_resumes(tmp_path, extra, released):
     assert plan_digest(venue_plan(tmp_path, extra)).startswith(released)
     assert not plan_digest(venue_plan(tmp_path, f"{extra}\norder_delay_s = 5")).startswith(released)
 
 
-def test_a_plan_that_names_its_versions_default_delay_keeps_its_digest(tmp_path):
-    unset = venue_plan(tmp_path)
-    named = venue_plan(tmp_path, "order_delay_s = 10")
-    assert plan_digest(named, 5) == plan_digest(unset, 5)
-    assert plan_digest(named, 6) != plan_digest(unset, 6)
+def test_a_plan_that_names_the_default_delay_keeps_its_digest(tmp_path):
+    unset = plan_digest(venue_plan(tmp_path))
+    assert plan_digest(venue_plan(tmp_path, "order_delay_s = 30")) == unset
 
 
 @pytest.mark.parametrize(
-    ("line", "delays_s"),
-    [("", [0, 10, 30]), ("order_delay_s = 0", [0, 0, 0]), ("order_delay_s = 10", [0, 10, 10])],
+    ("line", "delay_s"), [("", 30), ("order_delay_s = 0", 0), ("order_delay_s = 10", 10)]
 )
-def test_the_order_delay_is_the_plans_or_the_default_of_the_version(tmp_path, line, delays_s):
-    venue = venue_plan(tmp_path, line).chains[1]
-    assert [venue.order_delay(CONTRACT_VERSIONS[version]) for version in (4, 5, 6)] == delays_s
+def test_the_order_delay_is_the_plans_or_the_default(tmp_path, line, delay_s):
+    assert venue_plan(tmp_path, line).chains[1].order_delay == delay_s
 
 
 def test_an_order_delay_outside_its_range_is_refused(tmp_path):

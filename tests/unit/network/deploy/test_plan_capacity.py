@@ -39,7 +39,7 @@ def planned(tmp_path):
 def test_a_plan_without_the_key_has_the_digest_and_parameters_of_release_0_6_0(planned):
     plan, timings, parameters = planned()
     released = plan_parameters.parameters(plan, timings)
-    assert plan_digest(plan, 6).startswith("02f9b10bf4fbd367")
+    assert plan_digest(plan).startswith("02f9b10bf4fbd367")
     assert keccak(released.encode()).hex().startswith("5024516af60d292a")
     assert (parameters.competition, parameters.clearing) == (
         released.competition,

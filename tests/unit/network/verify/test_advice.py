@@ -38,7 +38,7 @@ def test_each_risky_choice_gets_its_cost_and_none_fails_strict(tmp_path):
     assert cost in rows[f"advice on the heartbeat of ETH-USD on chain {ARBITRUM}"]
     assert "$2,500,000 a market in 300 s. The rest waits for up to 900 s" in rows[BREAKERS_ROW]
     assert "up to $750,000" in rows[BREAKERS_ROW]
-    fit = {"unsafe_contracts": False, "deployment": "complete", "committee": "registered"}
+    fit = {"deployment": "complete", "committee": "registered"}
     assert not is_unfit(fit | rows)
 
 

@@ -39,5 +39,5 @@ async def test_three_untimed_rounds_fail(delays_s, is_local, fails):
     plan = Mock(chains=[Mock(id=1, markets=[Mock(symbol=symbol("ETH-USD"), feed=FEED)])])
     timing = BlockTiming(2_000, 60, untimed_feeds=frozenset({FEED}))
     rows = await untimed_rows(session, plan, {1: timing})
-    sound = {"unsafe_contracts": False, "deployment": COMPLETE, "committee": REGISTERED}
+    sound = {"deployment": COMPLETE, "committee": REGISTERED}
     assert is_unfit(sound | rows) == ("ETH-USD on chain 1" in str(rows)) == fails

@@ -11,8 +11,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.network.deploy import network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
-from keeper.network.verify.terms import LACKS_ROW, terms_rows
-from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.network.verify.terms import terms_rows
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.parameter_set import unknown_to
 from keeper.settings.parameters.proposals import refused_proposal
@@ -24,7 +23,7 @@ PRICES = {ETH: 3_000 * 10**8, symbol("BTC-USD"): 90_000 * 10**8, symbol("SOL-USD
 BASE, BASE_SEPOLIA, AVALANCHE, UNKNOWN = 8453, 84_532, 43_114, 31_502
 
 
-def planned(folder, venue, final_s, rule_set=5, hub=""):
+def planned(folder, venue, final_s, hub=""):
     """Return the plan, timings and parameters of Ethereum and one venue."""
     (folder / "plan").write_text(
         'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = 1\n'
@@ -71,7 +70,6 @@ def test_verify_states_the_leverage(tmp_path, venue, final_s, text):
     assert rows[f"leverage on chain {venue}"] == f"ETH-USD up to {text}"
     assert "final collateral takes about 15 s" in rows[f"trading on chain {venue}"]
     assert "a withdrawal takes about 16 minutes" in rows["collateral on chain 1"]
-    assert LACKS_ROW not in rows
 
 
 def test_a_liquidation_restores_the_margin_of_a_new_position(tmp_path):
@@ -86,19 +84,6 @@ def test_a_fill_waits_for_the_plans_order_delay(tmp_path):
     plan, *inputs = planned(tmp_path, BASE, 960)
     plan = replace(plan, chains=tuple(replace(chain, order_delay_s=30) for chain in plan.chains))
     assert "quiet feed about 80 s" in terms_rows(plan, *inputs)[f"trading on chain {BASE}"]
-
-
-def test_an_older_network_keeps_its_terms_and_is_told_what_it_lacks(tmp_path):
-    plan, timings, old = planned(tmp_path, BASE, 960, rule_set=4)
-    assert {chain.bridge_p95_s for chain in old.margin.chains} == {1_440}
-    assert not unknown_to(old.encode())
-    assert plan_parameters.unplanned(plan, planned(tmp_path, BASE, 800, 4)[2], old) == []
-    chains = tuple(ChainSpec(chain, (), (), (), version=4) for chain in timings)
-    spec = NetworkSpec(bytes(32), 0, 1_000, 1, chains, old.encode(), 4, rule_set=4)
-    rows = terms_rows(plan, timings, old, spec)
-    assert rows[f"leverage on chain {BASE}"].startswith("ETH-USD up to 3.0 on")
-    assert "becomes cash in about 32 minutes" in rows[f"trading on chain {BASE}"]
-    assert "early credit" in rows[LACKS_ROW]
 
 
 def test_a_venues_ratio_verifies_only_if_it_follows_from_the_deployed_latency(tmp_path):

@@ -29,10 +29,9 @@ from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.rules import NEWEST_RULE_SET
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.light_client import execution_block
-from tests.support.released_contracts import released_code, sample_code
+from tests.support.released_contracts import sample_code
 from tests.support.shared_data import shared_path
 
 A = ChainId(31501)
@@ -144,9 +143,7 @@ def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
 def spec() -> NetworkSpec:
     contracts = tuple((name, name.encode().rjust(20, b"\1")) for name in ("Bonds", "Breaker"))
     chain = ChainSpec(A, contracts)
-    return NetworkSpec(
-        b"\7" * 32, 0, 500, A, (chain,), Parameters.devnet((A,)).encode(), rule_set=NEWEST_RULE_SET
-    )
+    return NetworkSpec(b"\7" * 32, 0, 500, A, (chain,), Parameters.devnet((A,)).encode())
 
 
 @pytest.fixture
@@ -443,9 +440,9 @@ async def test_a_healthy_chain_passes(folder: Path, spec: NetworkSpec) -> None:
     grades = {
         check.removeprefix(f"chain_{A}"): finding.grade for check, finding in by_check.items()
     }
-    fine = dict.fromkeys(("", "_contracts", "_release", "_breaker", "_gas", "_final", "bond"), FINE)
-    # It has one endpoint alone, and its descriptor publishes no arguments.
-    assert grades == fine | {"_agreement": ODD, "_creation": ODD}
+    fine = dict.fromkeys(("", "_contracts", "_breaker", "_gas", "_final", "bond"), FINE)
+    # It has one endpoint alone, and its descriptor names no contract version.
+    assert grades == fine | {"_agreement": ODD, "older_contracts": ODD}
 
 
 @pytest.fixture
@@ -456,36 +453,21 @@ def with_vault(spec):
 
 
 async def test_the_cost_of_a_third_of_the_seats_is_reported(folder, with_vault):
-    by_check = await worst_findings(folder, replace(with_vault, rule_set=2), lambda _: None)
+    by_check = await worst_findings(folder, with_vault, lambda _: None)
     assert by_check["seats"].grade is FINE
     assert "costs an outsider 10 in bonds" in by_check["seats"].message
 
 
-@pytest.mark.parametrize("version", [1, 2])
-async def test_released_contracts_are_reported_with_their_defects(folder, with_vault, version):
-    spec = with_vault
-
-    def released(endpoint: Endpoint) -> None:
-        for name, at in spec.chains[0].contracts:
-            endpoint.codes[at] = released_code(name, version)
-
-    by_check = await worst_findings(folder, spec, released)
-    assert (
-        f"contract version {version} (the current one is 6)"
-        in by_check[f"chain_{A}_release"].message
-    )
-    assert "must not hold real money" in by_check[f"chain_{A}_release"].message
-    assert ("its own committee" in by_check[f"chain_{A}_release"].message) == (version == 1)
-    assert ("keeper network vault new" in by_check[f"chain_{A}_amsterdam"].remedy) == (version == 2)
-    assert f"chain_{A}_code" not in by_check
-
-
-async def test_current_contracts_are_reported_with_their_version(folder, with_vault):
-    finding = (await worst_findings(folder, with_vault, lambda _: None))[f"chain_{A}_release"]
-    assert (finding.grade, "contract version 6 (the current one)" in finding.message) == (
-        FINE,
-        True,
-    )
+@pytest.mark.parametrize("version", [0, 4, 5])
+async def test_older_contracts_get_one_warning_and_the_keeper_can_start(
+    folder, with_vault, version
+):
+    spec = replace(with_vault, chains=(replace(with_vault.chains[0], version=version),))
+    by_check = await worst_findings(folder, spec, lambda _: None)
+    assert by_check["older_contracts"].grade is ODD
+    assert by_check["older_contracts"].remedy.startswith("end it")
+    assert f"chain_{A}_creation" not in by_check
+    assert can_start(by_check.values())
 
 
 async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec):
@@ -505,29 +487,26 @@ async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec
     assert "too many requests" in failed.message
 
 
-async def test_a_migrated_vault_ends_the_amsterdam_warning_and_must_be_a_guard(folder, with_vault):
-    spec = with_vault
+async def test_a_migrated_vault_must_be_a_guard(folder, with_vault):
+    spec = replace(with_vault, generation=2)
 
     def migrated(endpoint: Endpoint) -> None:
-        vault, successor = spec.chains[0].vault, b"\x99" * 20
-        endpoint.codes[successor] = endpoint.codes[vault]
-        endpoint.codes[vault] = released_code("Vault", 2)
+        successor = b"\x99" * 20
         answer = successor.rjust(32, b"\0") + (5).to_bytes(32, "big") * 2
         endpoint.calls[encode_call("Vault", "successor")] = "0x" + answer.hex()
 
         endpoint.calls[encode_call("Breaker", "guards", successor)[:4]] = "0x" + bytes(32).hex()
 
     by_check = await worst_findings(folder, spec, migrated)
-    assert f"chain_{A}_amsterdam" not in by_check
     assert f"vault guard 0x{'99' * 20}" in by_check[f"chain_{A}_vault"].remedy
 
 
 async def test_unknown_code_is_reported(folder, with_vault):
-    spec = with_vault
+    spec = replace(with_vault, chains=(replace(with_vault.chains[0], version=6),))
     by_check = await worst_findings(
         folder, spec, lambda endpoint: endpoint.codes.update({spec.chains[0].vault: b"1"})
     )
-    assert "Vault belongs to no known release" in by_check[f"chain_{A}_code"].message
+    assert "Vault is not this release's" in by_check[f"chain_{A}_creation"].message
 
 
 BLOCK = execution_block(32, bytes(32), 100)
