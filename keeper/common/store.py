@@ -9,17 +9,21 @@ through `Store.table`, with a schema version and the migrations from older versi
 
     table("votes", 3, *statements, migrations={(1, 2): change, (2, 3): other})
 
-Every schema version that was ever released must have a migration.
+Every schema version that was ever released must have a migration. Before the first one, the
+database is copied to `NAME.before-RELEASE` beside it.
 """
 
+import os
+import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
+from keeper import __version__
 from keeper.common import disk_reserve
 from keeper.common.errors import StoreBlockedError, StoreError
 
@@ -165,9 +169,41 @@ class Store:
                     where=self.path,
                     remedy="a newer release wrote them: run that one or a later one",
                 )
+            self.copy_before_migration()
             steps[step](connection)
             stored = step[1]
         connection.execute("UPDATE schema SET version = ? WHERE name = ?", (version, name))
+
+    def copy_before_migration(self) -> None:
+        """Copy the committed rows, unless this release has done so or the file is not written.
+
+        Raises:
+            StoreBlockedError: the copy cannot be written, so nothing may be migrated.
+        """
+        target = Path(f"{self.path}.before-{__version__}")
+        if self._folder is None or target.exists():
+            return
+        partial = target.with_name(f"{target.name}.partial")
+        try:
+            partial.write_bytes(b"")
+            shutil.copymode(self.path, partial)
+            # The store's own connection may be in a transaction, in which SQLite cannot copy.
+            with closing(sqlite3.connect(self.path)) as source:
+                source.execute("VACUUM INTO ?", (str(partial),))
+            with partial.open("rb") as file:
+                os.fsync(file.fileno())
+            partial.rename(target)
+        except (OSError, sqlite3.OperationalError) as error:
+            with suppress(OSError):
+                partial.unlink()
+            raise StoreBlockedError(
+                f"cannot copy the database before its migration: {error}",
+                where=str(target),
+                remedy="free as much disk space as the database takes",
+            ) from error
+        import structlog  # most commands open a database without loading it
+
+        structlog.get_logger(__name__).warning("database_copied", path=str(target))
 
     def _continue_in_a_copy(self) -> None:
         with self._lock, self._translate_errors():

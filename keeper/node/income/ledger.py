@@ -17,7 +17,7 @@ from keeper.common.chain_facts import GWEI
 from keeper.common.clock import CLOCK, Clock
 from keeper.common.store import Store
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId
-from keeper.node.income.older_tables import take_older_income
+from keeper.node.income.older_tables import has_older_earnings, take_older_income
 from keeper.policy_runtime.control import control_of
 from policies.records.income import OWN, IncomeEntry, IncomeKind
 
@@ -74,6 +74,8 @@ class IncomeLedger:
         self._store, self._clock = store, clock
         store.table("income", 1, *_TABLES, added=True)
         if not store.read("SELECT 1 FROM income_cursor"):
+            if has_older_earnings(store):
+                store.copy_before_migration()
             with store.cached() as rows:
                 older = take_older_income(rows)
                 for entry in older.entries:

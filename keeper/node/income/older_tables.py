@@ -8,6 +8,7 @@ import sqlite3
 from collections import Counter
 from dataclasses import dataclass, field
 
+from keeper.common.store import Store
 from policies.api import Kind
 from policies.records.income import IncomeEntry, IncomeKind
 
@@ -51,6 +52,11 @@ class OlderIncome:
     entries: list[IncomeEntry] = field(default_factory=list)
     hours: list[tuple[str, int, int]] = field(default_factory=list)
     last_event: int = 0
+
+
+def has_older_earnings(store: Store) -> bool:
+    """Return whether `take_older_income` would delete tables."""
+    return any(name in _EARNINGS for (name,) in store.read("SELECT name FROM sqlite_master"))
 
 
 def take_older_income(rows: sqlite3.Connection) -> OlderIncome:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from keeper import __version__
 from keeper.common.errors import StoreBlockedError, StoreError
 from keeper.common.store import Store
 
@@ -31,6 +32,39 @@ def test_old_tables_are_migrated_step_by_step_with_their_rows(tmp_path: Path) ->
         assert store.read("SELECT * FROM tallies") == [("a", 1, None, None)]
     with closing(Store(tmp_path / "keeper.db")) as store:
         store.table("tallies", 3, THIRD)  # nothing is left to do
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_a_database_is_copied_once_before_it_is_migrated(tmp_path: Path, is_locked: bool) -> None:
+    file = old_file(tmp_path)
+    file.chmod(0o600)
+    for version in (2, 3):
+        with closing(Store(file)) as store:
+            if is_locked:
+                store.hold_write_lock()
+            store.table("tallies", version, migrations=STEPS)
+    (copy,) = tmp_path.glob("keeper.db.*")
+    assert (copy.name, copy.stat().st_mode & 0o777) == (f"keeper.db.before-{__version__}", 0o600)
+    with closing(Store(copy)) as store:
+        store.table("tallies", 1, FIRST)
+        assert store.read("SELECT * FROM tallies") == [("a", 1)]
+
+
+def test_nothing_is_migrated_without_its_copy(tmp_path: Path) -> None:
+    (tmp_path / f"keeper.db.before-{__version__}.partial").mkdir()
+    with closing(Store(old_file(tmp_path))) as store:
+        with pytest.raises(StoreBlockedError, match="cannot copy"):
+            store.table("tallies", 3, THIRD, migrations=STEPS)
+        store.table("tallies", 1, FIRST)
+        assert store.read("SELECT * FROM tallies") == [("a", 1)]
+
+
+def test_only_a_migration_of_the_file_makes_a_copy(tmp_path: Path) -> None:
+    with closing(Store(old_file(tmp_path))) as store:
+        store.table("tallies", 1, FIRST)
+    with closing(Store(tmp_path / "keeper.db", read_only=True)) as reader:
+        reader.table("tallies", 3, THIRD, migrations=STEPS)
+    assert not list(tmp_path.glob("keeper.db.*"))
 
 
 def test_a_failed_migration_leaves_the_old_tables(tmp_path: Path) -> None:
