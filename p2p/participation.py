@@ -14,7 +14,7 @@ from p2p.types import Heartbeat, Kind, Message, Vote
 MISSING_S = 10.0
 """A member's votes are missing once this keeper has voted for this long without one from it."""
 ABSTENTION_CHAIN = 0
-"""A heartbeat carries an `Abstention` as the height of this chain, which older releases ignore."""
+"""A heartbeat carries an `Abstention` as the height of this chain."""
 
 
 class Abstention(IntEnum):

@@ -26,7 +26,7 @@ from p2p.scoring import ACCEPT, Ignore, PeerStanding, Verdict
 class StreamProtocol(StrEnum):
     """Protocol ids of direct streams; the number at the end is the wire version."""
 
-    CONSENSUS = "/flowkeeper/consensus/1"
+    CONSENSUS = "/flowkeeper/consensus/2"
     SYNC = "/flowkeeper/sync/1"
     """Final blocks, for a peer that is behind."""
     NEED = "/flowkeeper/need/1"
@@ -54,8 +54,6 @@ class StreamProtocol(StrEnum):
 class Topic(StrEnum):
     """Gossip topics. The list is fixed, so a peer cannot make us allocate state for new ones."""
 
-    OBSERVATIONS = "flowkeeper/observations/1"
-    """Members' signed reports of chain heads and prices."""
     BIDS = "flowkeeper/bids/1"
     CERTIFICATES = "flowkeeper/certificates/1"
     SEALS = "flowkeeper/seals/1"

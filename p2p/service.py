@@ -218,8 +218,6 @@ class ConsensusService:
             match item.protocol:
                 case StreamProtocol.CONSENSUS:
                     return self._on_consensus_frame(item)
-                case Topic.OBSERVATIONS:  # members on older releases gossip their observations
-                    return self._on_observation(item, decode(item.frame, peer_id_text(item.peer)))
                 case _:
                     verdict = self._dispatch(item.protocol, item.peer, item.frame)
                     self._network.report(item.peer, item.charged(verdict))
@@ -257,13 +255,9 @@ class ConsensusService:
             return self._rebroadcaster.delay(effects, trio.current_time())
         return effects
 
-    def _on_observation(self, item: Inbound, message: Message) -> Sequence[Effect]:
+    def _on_observation(self, item: Inbound, message: SignedObservation) -> Sequence[Effect]:
         peer_name = peer_id_text(item.peer)
         committee = self._core.committee
-        if not isinstance(message, SignedObservation):
-            raise RemoteFault(peer_name, Reason.MALFORMED, "not an observation")
-        if message.epoch != committee.epoch:
-            raise RemoteFault(peer_name, Reason.OTHER_EPOCH)
         if message.signer != committee.index_of_peer(item.peer):
             raise RemoteFault(peer_name, Reason.NOT_A_MEMBER, "another keeper's observation")
         if not self._accept(message):

@@ -3,8 +3,7 @@
 The command creates a file in the home. The keeper starts its components again in the same process,
 so it needs no password, and deletes the file once they run. If the settings are invalid, or the
 components fail with them, the keeper continues with its earlier settings and writes the cause into
-the file. A file works where a signal does not: across containers that share the home, and with an
-older release, which ignores the file.
+the file. A file works where a signal does not: across containers that share the home.
 """
 
 from collections import deque

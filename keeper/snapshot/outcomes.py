@@ -42,7 +42,10 @@ class RequestState(StrEnum):
 
 
 class Refusal(StrEnum):
-    """Why a request waits, or why it was refused. Released clients reject any other value."""
+    """Why a request waits, or why it was refused.
+
+    Keepers send neither of the last two codes, because the client of 0.7.0 rejects them.
+    """
 
     NOT_FINAL = "not_final"
     NOT_DOLLARS = "not_dollars"
@@ -57,6 +60,13 @@ class Refusal(StrEnum):
     POOL_UNCOVERED = "pool_uncovered"
     NO_SHARES = "no_shares"
     NO_LIQUIDITY = "no_liquidity"
+    BLOCKED = "blocked"
+    UNKNOWN = "unknown"
+
+    @classmethod
+    def _missing_(cls, value: object) -> "Refusal":
+        """Read a later release's code, so that the rest of its keeper's answer is used."""
+        return cls.UNKNOWN
 
     @property
     def text(self) -> str:
@@ -78,14 +88,16 @@ _TEXTS = {
     Refusal.POOL_UNCOVERED: "the pool does not cover its positions",
     Refusal.NO_SHARES: "the account has no share of the pool",
     Refusal.NO_LIQUIDITY: "open positions need the pool's capital",
+    Refusal.BLOCKED: "the account got a credit or a payment that the agreed state lacks",
+    Refusal.UNKNOWN: "keepers give a reason that only a later release knows",
 }
 
 
 def blocked_text(until: int) -> str:
-    """Return why an account gets no release. Older clients would reject a new `Refusal`."""
+    """Return `Refusal.BLOCKED` as a clause, with the end of the block."""
     return (
         f"keepers pay no withdrawal of this account until {utc_time(min(abs(until), _LAST_DATE))},"
-        " because it got a credit or a payment that the agreed state lacks"
+        f" because {Refusal.BLOCKED.text}"
     )
 
 

@@ -12,9 +12,7 @@ from p2p.consensus.voting import certificate_of
 from p2p.types import NO_DIGEST, Kind, Need, Vote
 
 OWN_VOTE_VIEW = 2**63 - 1
-"""A `Need` for this unreachable view requests the sender's own latest vote. Older releases find no
-such view and send no reply.
-"""
+"""A `Need` for this unreachable view requests the sender's own latest vote."""
 OWN_VOTE_WAIT_BOUNDS = 12
 """After a start, a keeper waits this many D for others to return votes that its log has lost.
 Voting two seconds later is cheaper than being slashed.

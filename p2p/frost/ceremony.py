@@ -13,7 +13,7 @@ member's FROST `Identifier` is its index + 1.
     EXPOSE       at any step, republishes a signed message; two different ones prove equivocation
     CERTIFICATE  all n confirms; completes a member that received a different confirm
 
-With `hello_number`, which all members must use or none, a hello's nonce begins with that number.
+A hello's nonce begins with `hello_number`, which grows with each start of its member.
 The highest number counts, and two different hellos with one number prove equivocation. A member
 that is stuck in a step also relays the hellos and the previous step's messages of the others. A
 member that sends different messages to different peers, or withholds one, then cannot make an
@@ -25,7 +25,7 @@ link may come up at any time. With `terms.old`, the old members reshare that key
 (`p2p.frost.reshare`): the key stays, all shares change, and a member that lost its share gets a new
 one. Usage:
 
-    ceremony = Ceremony(terms, host_seed, random_bytes=os.urandom, timing=CeremonyTiming())
+    ceremony = Ceremony(terms, host_seed, random_bytes=os.urandom, hello_number=time.time_ns())
     perform(ceremony.start(now)); perform(ceremony.receive(member, CeremonyMessage.decode(raw)))
     perform(ceremony.tick(now))                      # at ceremony.deadline
     Broadcast(message) → send message.encode() to every other host
@@ -128,9 +128,9 @@ class Ceremony:
         host_seed: Secret,
         *,
         random_bytes: RandomBytes,
+        hello_number: int,
         timing: CeremonyTiming | None = None,
         share: KeyShare | None = None,
-        hello_number: int | None = None,
     ) -> None:
         """Prepare one member; `share` is a dealer's share of the old key in a reshare.
 
@@ -185,9 +185,7 @@ class Ceremony:
     def start(self, now: Instant) -> tuple[Effect, ...]:
         """Broadcast this member's hello. Call it once."""
         self._now, self._step_deadline = now, Instant(now + self._timing.join_s)
-        number = (
-            b"" if self._hello_number is None else self._hello_number.to_bytes(_NUMBER_BYTES, "big")
-        )
+        number = self._hello_number.to_bytes(_NUMBER_BYTES, "big")
         hello = pack([self.terms.digest(), number + self._random_bytes(32 - len(number))])
         return self._advance([self._broadcast(MessageKind.HELLO, hello)])
 
@@ -223,7 +221,7 @@ class Ceremony:
 
     def _relayed_author(self, message: CeremonyMessage, session: bytes) -> int | None:
         """Return the author of a relayed message of this ceremony, or None."""
-        if self._hello_number is None or message.kind not in _STEPS:
+        if message.kind not in _STEPS:
             return None
         if message.kind is MessageKind.HELLO and self.terms.digest() not in message.body:
             return None  # an honest member may have signed it for another ceremony
@@ -234,7 +232,7 @@ class Ceremony:
         """Return the other members' messages that a member who is behind may lack."""
         self._ticks_in_step += 1
         stuck = self.outcome is None and self._ticks_in_step % RELAY_AFTER == 0
-        if self._hello_number is None or self._step is MessageKind.HELLO or not stuck:
+        if self._step is MessageKind.HELLO or not stuck:
             return []
         kinds = (MessageKind.HELLO, _STEPS[_STEPS.index(self._step) - 1])
         stored = sorted(self._messages.items())
@@ -280,7 +278,7 @@ class Ceremony:
         if unpack_hello(message.body)[0] != self.terms.digest():
             return self._fail([(member, CeremonyFault.WRONG_CONFIG)])
         stored = self._messages.get((MessageKind.HELLO, member), message)
-        if self._hello_number is not None and stored is not message:
+        if stored is not message:
             if stored.body == message.body or _number_of(message) < _number_of(stored):
                 return []
             if _number_of(message) == _number_of(stored):
@@ -295,8 +293,8 @@ class Ceremony:
         self._messages[MessageKind.HELLO, member] = message
         if self._step is MessageKind.HELLO:
             return []
-        # a relay may replay old hellos in a burst, so numbered ones count once per tick
-        if self._hello_number is None or self._restarted_at.get(member) != self._now:
+        # a relay may replay old hellos in a burst, so they count once per tick
+        if self._restarted_at.get(member) != self._now:
             superseded.append(stored.body)
         self._restarted_at[member] = self._now
         if len(superseded) > MAX_RESTARTS:

@@ -178,9 +178,7 @@ class Gossip:
     def _neighbour(self, peer: bytes) -> _Neighbour:
         if peer not in self._neighbours:
             self._neighbours[peer] = _Neighbour()
-            # Older releases may announce their subscriptions on a connection that has died.
-            is_keeper = self._gate.role(peer) is not Role.FOLLOWER
-            self._router.add_peer(peer, TOPICS if is_keeper else ())
+            self._router.add_peer(peer)
             self._neighbour_added.unpark()
         return self._neighbours[peer]
 
@@ -309,8 +307,6 @@ class Gossip:
         neighbour = self._neighbour(peer)
         neighbour.readers += 1
         try:
-            # Older releases forget our subscriptions before they open another stream.
-            self._send(self._router.hello(peer))
             await self._read(peer, stream)
         finally:
             neighbour.readers -= 1

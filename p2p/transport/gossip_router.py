@@ -109,9 +109,9 @@ class _Recent:
 
 @dataclass(slots=True)
 class _Peer:
-    topics: set[str]
-    announced: set[str] | None = None
-    """The topics to which it has ever subscribed; None before its first subscriptions."""
+    topics: set[str] = field(default_factory=set)
+    announced: set[str] = field(default_factory=set)
+    """The topics to which it has ever subscribed."""
     grafted: set[str] | None = None
     """The topics that we have grafted on the current stream; None before the first stream."""
     pruned_until: dict[str, int] = field(default_factory=dict)
@@ -137,17 +137,13 @@ class Router:
         self._recent: OrderedDict[bytes, _Recent] = OrderedDict()  # the origins' rates bound it
         self._heartbeat = 0
 
-    def add_peer(self, peer: bytes, assumed_topics: Iterable[str] = ()) -> None:
-        """Begin to keep a peer's state. Its first subscriptions replace the assumed ones."""
-        self._peers[peer] = _Peer(set(assumed_topics))
+    def add_peer(self, peer: bytes) -> None:
+        """Begin to keep a peer's state."""
+        self._peers[peer] = _Peer()
 
     def remove_peer(self, peer: bytes) -> None:
         """Forget a peer that has disconnected."""
         del self._peers[peer]
-
-    def hello(self, peer: bytes) -> list[Send]:
-        """Return our subscriptions, for a peer that may not know them."""
-        return [(peer, _encode(_subscribed(rpc_pb2.RPC())))]
 
     def on_stream(self, peer: bytes) -> list[Send]:
         """Return the first RPCs of our new stream to a peer."""
@@ -159,9 +155,6 @@ class Router:
     def on_subscriptions(self, peer: bytes, changes: Iterable[rpc_pb2.RPC.SubOpts]) -> list[Send]:
         """Note a peer's subscriptions, graft it, and send it the recent messages of new topics."""
         state = self._peers[peer]
-        if state.announced is None:
-            state.announced = set()
-            state.topics.clear()
         joined = set()
         for change in changes:
             if change.subscribe and change.topicid in TOPICS:

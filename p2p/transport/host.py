@@ -60,7 +60,7 @@ from p2p.transport.hardening import (
     make_identify_passive,
     prefer_newest_connection,
 )
-from p2p.transport.links import RELAYING_PROTOCOL, Link, LinkDown, serve_link
+from p2p.transport.links import Link, LinkDown, serve_link
 from p2p.transport.multiaddrs import endpoint, read_address, resolve
 from p2p.transport.relaying import Relaying
 from p2p.transport.request_response import RequestServer, protocol_proposal, send_request
@@ -232,9 +232,6 @@ class Libp2pNetwork:
             TProtocol(StreamProtocol.CONSENSUS),
             isolate_exceptions(self._serve_link, self._on_fault),
         )
-        host.set_stream_handler(
-            TProtocol(RELAYING_PROTOCOL), isolate_exceptions(self._serve_relaying, self._on_fault)
-        )
         for protocol in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
             answer = partial(self._request_server.handle, protocol)
             host.set_stream_handler(TProtocol(protocol), isolate_exceptions(answer, self._on_fault))
@@ -372,9 +369,6 @@ class Libp2pNetwork:
             self.send(peer, frame)
 
     async def _serve_link(self, stream: INetStream) -> None:
-        await serve_link(stream, self.gate, self._on_frame)
-
-    async def _serve_relaying(self, stream: INetStream) -> None:
         await serve_link(stream, self.gate, self._on_frame, self._relaying.on_frame)
 
     def _on_frame(self, peer: bytes, body: bytes) -> bool:
@@ -488,8 +482,8 @@ class Libp2pNetwork:
         return reason
 
     async def open_link(self, peer: bytes) -> INetStream:
-        """Open a consensus stream, in the version that can relay if the peer supports it."""
-        return await self._open(peer, RELAYING_PROTOCOL, StreamProtocol.CONSENSUS)
+        """Open a consensus stream."""
+        return await self._open(peer, StreamProtocol.CONSENSUS)
 
     async def _open(self, peer: bytes, *protocols: str) -> INetStream:
         """Open a stream, and negotiate one of the protocols, if any are given."""
@@ -523,7 +517,7 @@ class Libp2pNetwork:
         Raises:
             RemoteFault: the peer refused, violated the protocol, or disconnected.
         """
-        # Every release serves SYNC, and a follower's bid waits for the response.
+        # Every keeper serves SYNC, and a follower's bid waits for the response.
         proposal = protocol_proposal(protocol) if protocol is StreamProtocol.SYNC else b""
         try:
             stream = await (self._open(peer) if proposal else self._open(peer, protocol))

@@ -4,8 +4,8 @@
         ping, with a message ─────────►        ◄───────────── pong on the same stream
                      no pong for 5 s: dead, close, dial again after 0.1 … 5 s
 
-A frame is 4 bytes of length, big endian, then one byte of kind, then the body. Version 2 of the
-protocol adds two kinds for `p2p.relay`: ENVELOPE, a message that a third member relays, and
+A frame is 4 bytes of length, big endian, then one byte of kind, then the body. Two kinds are
+for `p2p.relay`: ENVELOPE, a message that a third member relays, and
 CONNECTIONS, a report of the peers to which the sender can relay.
 
 There is one writer task per stream, because concurrent writes of more than 64 KiB interleave. The
@@ -33,7 +33,6 @@ from p2p.relay import HEADER_BYTES
 from p2p.scoring import Reject
 from p2p.transport.hardening import NETWORK_FAULTS, reset
 
-RELAYING_PROTOCOL = "/flowkeeper/consensus/2"
 PING, PONG, MESSAGE, ENVELOPE, CONNECTIONS = range(5)
 FORWARDED_FRAMES = 64
 """Most envelopes queued behind our own frames: what two members send in several views."""
@@ -135,8 +134,6 @@ class Link:
         self._forwarded: deque[bytes] = deque(maxlen=FORWARDED_FRAMES)
         self._report = self._sent_report = b""
         self.up = False
-        self.can_relay = False
-        """Whether the link is up and the peer speaks version 2."""
         self.went_up = trio.Event()
         self._redial_now = trio.Event()
 
@@ -153,7 +150,7 @@ class Link:
 
     def forward(self, envelope: bytes) -> None:
         """Queue another member's envelope; it never displaces a frame of our own."""
-        if self.can_relay:
+        if self.up:
             self._forwarded.append(frame(ENVELOPE, envelope))
             self._wake.set()
 
@@ -181,7 +178,7 @@ class Link:
             except* RemoteFault as faults:
                 self._gate.report(self.peer, Reject(first_error(faults).reason))
             finally:
-                self.up = self.can_relay = False
+                self.up = False
                 if self.went_up.is_set():  # otherwise a task still waits for this event
                     self.went_up = trio.Event()
                 self._queue.clear()
@@ -218,11 +215,7 @@ class Link:
         self._last_pong_at = self._next_ping = trio.current_time()
         self._write_started_at = math.inf
         self._wake = trio.Event()
-        self.up, self.can_relay, self._sent_report = (
-            True,
-            stream.get_protocol() == RELAYING_PROTOCOL,
-            b"",
-        )
+        self.up, self._sent_report = True, b""
         self.went_up.set()
         try:
             async with trio.open_nursery() as nursery:
@@ -263,7 +256,7 @@ class Link:
                 out += frame(PING, token)
                 # The next ping is sent up to `keep_alive_s` earlier if it can accompany a message.
                 self._next_ping = now + 2 * self._limits.keep_alive_s
-            if self.can_relay and self._sent_report != self._report:
+            if self._sent_report != self._report:
                 self._sent_report = self._report
                 out += self._report
             for queue in (self._queue, self._forwarded):
@@ -306,11 +299,11 @@ async def serve_link(
     stream: INetStream,
     gate: Gate,
     on_message: Callable[[bytes, bytes], bool],
-    on_relay_frame: Callable[[bytes, int, bytes], bool] | None = None,
+    on_relay_frame: Callable[[bytes, int, bytes], bool],
 ) -> None:
     """Read a peer's link: answer pings, hand messages to `on_message(peer, body)`.
 
-    On a link of version 2, `on_relay_frame(peer, kind, body)` gets the two additional kinds.
+    `on_relay_frame(peer, kind, body)` gets envelopes and reports of connections.
 
     A member over its rate limit is read more slowly, so flow control holds its remaining frames at
     the sender. For any other peer over its limit, `on_message` returns False and the remaining
@@ -326,7 +319,7 @@ async def serve_link(
         chunk = await stream.read(READ_BYTES)
         if not chunk:
             return
-        reader.limit = gate.frame_limit(peer) + (HEADER_BYTES if on_relay_frame else 0)
+        reader.limit = gate.frame_limit(peer) + HEADER_BYTES
         try:
             frames = reader.feed(chunk)
         except ValueError as error:
@@ -338,7 +331,7 @@ async def serve_link(
                 await trio.sleep(pause)
             if kind == MESSAGE:
                 admitted = on_message(peer, body)
-            elif kind in (ENVELOPE, CONNECTIONS) and on_relay_frame is not None:
+            elif kind in (ENVELOPE, CONNECTIONS):
                 admitted = on_relay_frame(peer, kind, body)
             elif kind == PING and len(body) == PING_BYTES:
                 admitted = gate.admit_message(peer, PING_BYTES, PING_BYTES)

@@ -50,7 +50,7 @@ class Relaying:
     def routes(self, target: bytes) -> list[Link]:
         """Return the links that relay to a target, nearest first."""
         gate = self._gate
-        links = {p: link for p in gate.committee if (link := self._link(p)) and link.can_relay}
+        links = {p: link for p in gate.committee if (link := self._link(p)) and link.up}
         order = sorted(links, key=lambda peer: (gate.min_round_trip(peer) or 1.0, peer))
         return [links[peer] for peer in self.state.routes(target, order, len(gate.committee) + 1)]
 

@@ -5,7 +5,6 @@ cover      the health of a hedge whose winning pool cannot pay all gains
 cancel     the time from a cancelled close's price until its trader is told
 rush       the fees lost by five orders in a row, each confirmed before the last is filled
 frozen     the shown health against the member's, from a liquidation at a frozen feed to finality
-releases   the dollars kept in a crash on rule sets 4 and 5, against that release's own client
 """
 
 # ruff: noqa: E402
@@ -14,16 +13,11 @@ from tests.support.faults import clock
 clock.install()
 
 import argparse
-import json
 import sys
-import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from functools import partial
 from multiprocessing import get_context
-from pathlib import Path
 from typing import TypeVar
 
 import trio
@@ -31,13 +25,9 @@ import trio
 from keeper.common.units import PPM, ChainId
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from scripts.benches._baseline import started
 from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._released_trader import ReleasedTrader
 from scripts.benches._resource_usage import progress
-from tests.support.faults.transport import HttpRequest
-from tests.support.loopback_server import LoopbackServer, QuietHandler
-from tests.support.trader_lives.chains import LazyChain, hex_of
+from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, LifeOutcome
 from tests.support.trader_lives.feeds import differing_feeds
 from tests.support.trader_lives.life import Life, Start
@@ -45,26 +35,18 @@ from tests.support.trader_lives.owner import Owner
 from tests.support.trader_lives.world import (
     DAY_S,
     FIRST_VENUE,
-    HUB_BLOCK_S,
     MARKET,
     SECOND_MARKET,
     SECOND_VENUE,
     Setting,
     World,
     run_in_world,
-    write_private,
 )
 
 T = TypeVar("T")
 
-PROTECTED = "3m"
 START = Start(0, 6, ("USDC",), 10_000)
 UNTIDY = Setting(6, 2_000_000, feeds=differing_feeds(0), has_second_market=True)
-RELEASES = {
-    4: "e9c6f473fbe4036b9364de63a1d9d9ea3781dd7c",
-    5: "217e123b9f175ac3db3fdaddba6da9e1e46b634b",
-}
-"""The revisions of 0.4.0 and 0.5.0, by their rule sets."""
 
 
 async def _trader(world: World, size_usd: int = START.size_usd) -> Life:
@@ -184,78 +166,6 @@ async def frozen(world: World) -> bool:
     return all(goals)
 
 
-@contextmanager
-def _served(chain: LazyChain) -> Iterator[str]:
-    """Serve a chain to another process. It asks only while this one's event loop is blocked."""
-    lock = threading.Lock()
-
-    class Handler(QuietHandler):
-        def do_POST(self) -> None:  # noqa: N802
-            body = self.rfile.read(int(self.headers["Content-Length"]))
-            with lock:
-                reply = chain.answer(HttpRequest("POST", "/", body))
-            headers = (*reply.headers, ("Connection", "close"))
-            self.wfile.write(replace(reply, headers=headers).encode())
-
-    with LoopbackServer(Handler) as server:
-        yield f"http://127.0.0.1:{server.server_port}"
-
-
-async def crash(world: World, *, is_released: bool) -> float:
-    """Return the dollars kept if one venue's feed falls by 9 % in a minute, ahead of the others."""
-    life = await _trader(world)
-    await world.skip()
-    await _open(life, FIRST_VENUE, "long", "14")
-    await world.skip()
-    level = f"{(1 + 2 * (await life.checker.health() or 0)) / 3:.2f}"
-
-    async def fall() -> None:
-        world.late_feeds = world.chains.keys() - {FIRST_VENUE}
-        for step in range(15):
-            await trio.sleep(HUB_BLOCK_S)
-            world.move_price(0.981 if step < 5 else 1)
-            world.late_feeds = world.late_feeds if step < 8 else ()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(fall)
-        if is_released:
-            await _protect_as_released(world, life.owner, level)
-        else:
-            await life.owner.press("protect", health=level, reduce="on", duration=PROTECTED)
-    await world.skip()
-    for row in (await life.owner.history())["entries"][::-1]:
-        progress(", ".join(f"{row[key]}" for key in ("kind", "size", "price_e8", "fee_uusd")))
-    return float((await life.checker.sealed())["equity_uusd"] / PPM)
-
-
-async def _protect_as_released(world: World, owner: Owner, level: str) -> None:
-    address, revision = hex_of(owner.address), RELEASES[world.setting.rule_set]
-    world.chains[FIRST_VENUE].call("anvil_impersonateAccount", address)
-    description = json.loads(await trio.Path("net.json").read_text())
-    write_private("old.json", json.dumps(description | {"api": []}))  # the member is blocked too
-    with ExitStack() as stack:
-        rpc = {int(at): stack.enter_context(_served(chain)) for at, chain in world.chains.items()}
-        arguments = str(Path.cwd() / "old.json"), address, rpc, str(Path.cwd() / "old")
-        trader = stack.enter_context(
-            started(ReleasedTrader, *arguments, baseline=True, revision=revision)
-        )
-        pause = trader.call("protect", clock.now(), level, PROTECTED)
-        while pause is not None:
-            await trio.sleep(pause)
-            pause = trader.call("resume", clock.now())
-
-
-def releases() -> bool:
-    """Give each client the same crash, in a world of its own."""
-    goals = []
-    for rule_set in RELEASES:
-        name, setting = f"trader_kept_on_rule_set_{rule_set}", Setting(rule_set, 500_000)
-        old, new = (_run(setting, partial(crash, is_released=one)) for one in (True, False))
-        figure(f"{name}_as_released", old, "USD")
-        goals.append(at_least(name, 100 * new / old, "%", 99))
-    return all(goals)
-
-
 def _run(setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
     """Return a story's result from a process of its own."""
     with ProcessPoolExecutor(1, get_context("fork")) as process:
@@ -268,7 +178,6 @@ PARTS: dict[str, Callable[[], bool]] = {
     "cancel": lambda: _run(Setting(6, 50_000, venue_block_s=2), cancel),
     "rush": lambda: _run(UNTIDY, rush),
     "frozen": lambda: _run(UNTIDY, frozen),
-    "releases": releases,
 }
 
 

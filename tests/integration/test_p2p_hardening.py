@@ -577,7 +577,7 @@ async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_14_gossip_passes_both_ways_with_the_router_of_earlier_releases() -> None:
+async def test_14_gossip_passes_both_ways_with_the_librarys_router() -> None:
     network = Libp2pNetwork(seed_of(1), "/ip4/127.0.0.1/tcp/0")
     network.set_roles(ids(1), ids(0))
     async with trio.open_nursery() as nursery, stock() as (host, _, pubsub):

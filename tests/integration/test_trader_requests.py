@@ -16,7 +16,7 @@ from keeper.trader.account.statement import read_statement
 from keeper.trader.intents import pool_steps
 from keeper.trader.page import forms
 from tests.integration.test_trader_positions import ETH, finalize, folder, net, sizes
-from tests.integration.test_trader_statement import answers, older, sealed
+from tests.integration.test_trader_statement import answers, sealed
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
 
@@ -90,7 +90,7 @@ def test_a_wait_ends_if_no_keeper_reports_the_request(net, informed, answers, mo
     client, _ = net
     intent = client.execute(plan(client, LOAN)[0])
     trader = informed()
-    answers["first"] = older(answers["first"])
+    answers["first"] = None
     monkeypatch.setattr(pool_steps, "time", SimpleNamespace(monotonic=count(0, 50).__next__))
     trader.connection.timeout_s = 10**6
     ended = trader.execute(intent.id)

@@ -42,7 +42,6 @@ from tests.support.trader_chains import HUB, KEY, OTHER_VENUE, USD, VENUE
 __all__ = ["anvil_binary", "folder", "net"]
 pytestmark = pytest.mark.anvil
 BITCOIN = 31_600
-NEW_KEYS = "network", "cut", "balances", "requests"
 
 
 @pytest.fixture
@@ -109,10 +108,6 @@ def sealed(client, debt=0, payable_ppm=USD, **changes):
     ]
     basis = {"network": "0x" + link.spec.id.hex(), "cut": cut, "balances": balances, "requests": []}
     return {"legs": legs, "time": int(time.time()), **basis, **changes}
-
-
-def older(answer):
-    return {key: value for key, value in answer.items() if key not in NEW_KEYS}
 
 
 def protect(client, level, **options):
@@ -366,26 +361,35 @@ def test_a_second_keeper_confirms_a_reduction_that_the_chains_would_not_cause(ne
     assert 0 < sizes(client)[VENUE] < 4 * ETH
 
 
-def test_an_older_keeper_gives_debts_covers_and_places(net, trader, folder):
+def test_a_keeper_gives_debts_covers_and_places(net, trader, folder):
     client, keeper = net
     publish(keeper, 3_100)
     pool = AccountPool(VENUE, CoverLevel.INSOLVENT, -1, 250_000, 300 * USD, 225 * USD)
     place = QueuePlace(VENUE, "ETH-USD", 3, 7, 9 * USD, on_larger_side=True)
     more = {"pools": [pool.json()], "deleveraging": [place.json()], "warnings": ["it is short"]}
-    informed = trader(old=older(sealed(client, debt=100, **more)))
+    informed = trader(only=sealed(client, debt=100, payable_ppm=250_000, **more))
     state = informed.show()
     assert client.show().equity_uusd - state.equity_uusd == pytest.approx(325 * USD, abs=USD)
-    assert set(state.unknown) == {"requests", "confirmation"}
+    assert set(state.unknown) == {"confirmation"}
     show = f"trade account show {client.address} --network {folder} --api {informed.api[0]}".split()
     text, raw = (CliRunner().invoke(app, show + option).stdout for option in ([], ["--json"]))
     assert ("3 of 7" in text, "it is short" in text) == (True, True)
     assert json.loads(raw)["deleveraging"] == [place.json()]
-    # A keeper of 0.4.0 reports no parameters, so only its requirement can show a change.
-    for factor in (1, 2):
-        stated = {"requirement_uusd": factor * state.requirement_uusd}
-        informed = trader(old=older(sealed(client, **stated)))
-        informed.connection.spec = replace(informed.connection.spec, rule_set=4)
-        assert ("parameters" in informed.show().unknown) == (factor == 2)
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [({"reason": "of_a_later_release"}, Refusal.UNKNOWN), ({"blocked_until": 9}, Refusal.BLOCKED)],
+)
+def test_a_blocked_withdrawal_and_an_unknown_code_have_a_reason(net, trader, keys, reason):
+    client, _ = net
+    vault = "0x" + client.connection.chain(HUB).vault.hex()
+    row = AccountRequest(
+        RequestKind.WITHDRAW, HUB, 1, USD, RequestState.WAITING, token="USDC", vault=vault
+    )
+    (request,) = trader(only=sealed(client, requests=[row.json() | keys])).show().requests
+    assert request.reason is reason
+    assert reason.text in request.cause
 
 
 def test_an_unusable_answer_is_named_and_changes_no_figure(net, trader):
@@ -399,7 +403,6 @@ def test_an_unusable_answer_is_named_and_changes_no_figure(net, trader):
     for answer, cause in (
         (None, "HTTP 404"),
         (good | {"time": 0}, "s old"),
-        (good | {"time": None}, "before rule set 4"),
         (good | {"time": "x"}, "Expected"),
         (good | {"network": "0x00"}, "another network"),
         (good | {"parameters": "00"}, "do not decode"),
@@ -410,7 +413,6 @@ def test_an_unusable_answer_is_named_and_changes_no_figure(net, trader):
         (good | {"legs": [leg | {"size": -1}]}, "impossible"),
         (good | {"legs": [leg | {"market": "DOGE"}]}, "no parameters"),
         (good | {"legs": [leg | {"chain": 7}]}, "no parameters"),
-        (older(good) | {"legs": [leg]}, "not those of the final blocks"),
     ):
         state = trader(only=answer).show()
         assert (cause in state.cover_unknown, state.equity_uusd) == (True, alone.equity_uusd), cause

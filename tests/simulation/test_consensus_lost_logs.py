@@ -177,9 +177,8 @@ class SkipRequester(Keeper):
             super().send(to, skip_vote(self, view))
 
 
-@pytest.mark.parametrize("old_members", [0, 1])
-def test_one_member_cannot_force_a_skip_while_another_restarts(old_members: int) -> None:
-    cluster = mixed(old_members, 0, byzantine_members={0: SkipRequester})
+def test_one_member_cannot_force_a_skip_while_another_restarts() -> None:
+    cluster = running(byzantine_members={0: SkipRequester})
     cluster.keepers[3].crash()
     cluster.run(40)
     cluster.keepers[3].restart()
@@ -199,34 +198,16 @@ def test_the_command_does_nothing_to_a_running_committee() -> None:
     assert cluster.keepers[0].core.view < SLOT_VIEWS
 
 
-def mixed(old_members: int, first_view: int, **options: object) -> SplitCluster:
-    """Return a committee whose last members behave like release 0.4.0."""
-
-    class Mixed(Keeper):
+def test_a_committee_passes_a_skip_view() -> None:
+    class Late(Keeper):
         def boot(self) -> None:
             super().boot()
-            timing = replace(NODE_TIMING, skips=self.index < 4 - old_members)
             parts = self.cluster.committee, self.index, self.signer, self.application, self.log
-            self.core = Consensus(*parts, timing, Start(first_view))
+            self.core = Consensus(*parts, NODE_TIMING, Start(SLOT_VIEWS - 4))
 
-    return running(keeper=Mixed, **options)
-
-
-@pytest.mark.parametrize("old_members", range(4))
-def test_a_mixed_committee_passes_a_skip_view(old_members: int) -> None:
-    cluster = mixed(old_members, SLOT_VIEWS - 4)
+    cluster = running(keeper=Late)
     assert_recovers_whole(cluster)
     assert cluster.keepers[0].core.final.view > SLOT_VIEWS + 1
-
-
-def test_an_older_member_follows_a_skip() -> None:
-    cluster = mixed(1, 0)
-    for keeper in cluster.keepers[:2]:
-        lose_log(keeper)
-        give_command(keeper)
-    assert_recovers_whole(cluster)
-    cluster.keepers[2].crash()
-    assert_recovers_whole(cluster)
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -381,7 +381,7 @@ def test_a_share_from_a_reshare_can_be_recovered() -> None:
         async def deal(index: int) -> None:
             host = Secret(seed_of(index))
             share = generated[index][0] if index in terms.dealers else None
-            ceremony = Ceremony(terms, host, random_bytes=os.urandom, share=share)
+            ceremony = Ceremony(terms, host, random_bytes=os.urandom, hello_number=1, share=share)
             outcome = await run_ceremony(ceremony, hall.networks[index], lambda _: None)
             assert isinstance(outcome, Completed)
             again[index] = outcome

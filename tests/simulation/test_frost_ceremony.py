@@ -64,7 +64,7 @@ def test_a_forged_record_is_refused() -> None:
     net, other = Ceremonies(3, 4).run(), Ceremonies(3, 4, seed=0)
     record, other_record = net.recovery(), None
     other.members = [
-        Ceremony(other.terms, seed, random_bytes=seeded(("again", i)))
+        Ceremony(other.terms, seed, random_bytes=seeded(("again", i)), hello_number=1)
         for i, seed in enumerate(other.seeds)
     ]
     other_record = other.run().recovery()
@@ -107,7 +107,9 @@ def restarting(times: int, after: MessageKind) -> Wire:
         if (sender, receiver, message.kind) == (0, 3, after) and lives < times:
             lives += 1
             draw = seeded(("life", lives))
-            net.members[3] = Ceremony(net.terms, net.seeds[3], random_bytes=draw)
+            net.members[3] = Ceremony(
+                net.terms, net.seeds[3], random_bytes=draw, hello_number=lives
+            )
             net.perform(3, net.members[3].start(Instant(net.now)))
         return (message,)
 

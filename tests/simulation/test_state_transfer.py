@@ -84,7 +84,7 @@ async def test_a_slow_link_gets_a_state_while_the_committee_moves_far_on(autojum
 
 
 @pytest.mark.parametrize("parts", [0.5, 2.5])
-async def test_the_protocols_are_those_of_earlier_releases(autojump_clock, parts: float) -> None:
+async def test_the_protocols_keep_their_frames(autojump_clock, parts: float) -> None:
     expected = snapshot_of(1, state_of_parts(parts))
     raw, digest = expected.state.encode(), name("block", 1)
     asked = {digest + at.to_bytes(4, "big"): raw[at << 20 : (at + 1) << 20] for at in range(4)}

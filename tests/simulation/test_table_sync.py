@@ -299,7 +299,9 @@ async def test_an_omitted_log_is_reported_and_repaired_without_old_logs(
         assert (rig.watcher.differs_at, rig.watcher.needs_table) == (None, False)
 
 
-async def test_beside_older_peers_an_index_that_never_matched_reads_all_logs_again(autojump_clock):
+async def test_without_a_peers_table_an_index_that_never_matched_reads_all_logs_again(
+    autojump_clock,
+):
     async with rig_of() as rig:
         rig.endpoint.omitted = [7]
         await rig.start()

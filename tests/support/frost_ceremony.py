@@ -52,7 +52,7 @@ class Ceremonies:
     old: Sequence[KeyShare] = ()
     """The shares of a key to reshare, in member order."""
     dealers: tuple[int, ...] = ()
-    hello_number: int | None = None
+    hello_number: int = 0
 
     def __post_init__(self) -> None:
         self.chance = random.Random(self.seed)

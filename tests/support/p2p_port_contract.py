@@ -302,7 +302,7 @@ async def a_member_unaware_of_its_removal_is_not_penalised(cluster: Cluster) -> 
     gate, peer = nodes[0].gate, id_of(2)
     with fail_after(TIMEOUT_S):
         while dict(gate.scores.drops(peer)).get(Reason.NOT_A_MEMBER, 0) < 6:
-            nodes[2].publish(Topic.OBSERVATIONS, b"of a member that was")
+            nodes[2].publish(Topic.BIDS, b"of a member that was")
             nodes[2].broadcast(b"a vote of a member that was")
             await trio.sleep(0.05)
     assert gate.scores.standing(peer, gate.clock()) is PeerStanding.GOOD

@@ -25,6 +25,7 @@ RELEASED = {
     "AccountRequest.reason": (
         "not_final not_dollars not_free not_held too_small exiting open_request"
         " stale_price breaker bad_debt pool_uncovered no_shares no_liquidity"
+        " blocked unknown"  # only the client sets these
     ),
     "ChainStateRow.state": "fine info unknown soon act",
     "EventRow.state": "fine info unknown soon act",

@@ -15,8 +15,6 @@ _WILDCARD_TO_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  
 
 MAX_BODY_BYTES = 256 << 20
 """The largest response is a snapshot, which grows with the number of accounts."""
-VERSION_WITHOUT_LOCK = "0.1.0"
-"""The version that the first release reports. That release does not lock its home."""
 
 
 class PortTakenError(UnreachableError):
@@ -82,7 +80,7 @@ def ask_keeper(settings: Config, path: str = "/status", timeout_s: float = 5.0) 
     """
     host, port = settings.http.host, settings.http.port
     value = fetch(host, port, path, timeout_s, settings.home)
-    if is_running(settings.home) or _is_first_release(settings, timeout_s):
+    if is_running(settings.home):
         return value
     raise PortTakenError(
         f"no keeper is running in {settings.home}, and its HTTP port is served by the keeper of"
@@ -105,14 +103,6 @@ def ask_if_running(settings: Config, path: str = "/status") -> Any:
         raise
     except UnreachableError:
         return None
-
-
-def _is_first_release(settings: Config, timeout_s: float) -> bool:
-    """Return whether only the first release has run in this home, and that version answers."""
-    if (settings.home / LOCK_FILE).exists() or not settings.store_file.exists():
-        return False
-    value = fetch(settings.http.host, settings.http.port, "/status", timeout_s)
-    return isinstance(value, dict) and value.get("version") == VERSION_WITHOUT_LOCK
 
 
 def _error_body(raw: bytes, url: str) -> Any:

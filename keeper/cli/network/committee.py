@@ -18,6 +18,7 @@ failed ceremony names the missing or faulty members; only a new key can be made 
 """
 
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -34,7 +35,7 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_file
 from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH, config_labels
 from keeper.network.epoch import committee_files
-from keeper.network.epoch.ceremony import GeneratedKey, hello_number, key_of, supersedes
+from keeper.network.epoch.ceremony import GeneratedKey, key_of, supersedes
 from keeper.network.epoch.committee_files import Card, CeremonyPlan
 from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, keys, network
@@ -301,7 +302,7 @@ def _run(
         timing=timing,
         share=share,
         # The sequence number of the first message lets peers ignore one from before a restart.
-        hello_number=hello_number(),
+        hello_number=time.time_ns(),
     )
     outcome = run_async(
         _run_over_p2p, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen

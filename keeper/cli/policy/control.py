@@ -223,7 +223,7 @@ def _ask_keeper(versions: VersionStore, kind: str, request: SwapRequest) -> Swap
                 if is_open and time.monotonic() < accept_by:
                     continue
                 raise ConfigError(
-                    f"the keeper runs no {kind} policy now, or an older release",
+                    f"the keeper runs no {kind} policy now",
                     where=str(home),
                     remedy="see `keeper status`, or stop the keeper and repeat this command",
                 )

@@ -73,7 +73,7 @@ MAX_UNSEALED_VIEWS, MAX_PROOF_PAUSE_S = 256, 30.0
 is looked up again after a quarter of its age, up to this long."""
 SEAL_WAIT_S = 20.0
 """An inherited decision without a seal goes with votes after this long, which costs more gas. No
-member seals a view of an ended epoch, and one of release 0.6.0 seals none from before its start."""
+member seals a view of an ended epoch."""
 UNBATCHED_S = 600.0
 """How long decisions go alone after their chain has shown that it has no Multicall3."""
 CLOCK_SLACK_S = 1

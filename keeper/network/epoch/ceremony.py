@@ -81,16 +81,14 @@ def terms_of(committee: Committee) -> CeremonyTerms:
 class KeyCeremony:
     """One member's part in the ceremony of one committee."""
 
-    def __init__(
-        self, committee: Committee, keys: Keys, network: Network, hello_sequence: int | None = None
-    ) -> None:
+    def __init__(self, committee: Committee, keys: Keys, network: Network) -> None:
         self.committee, self._network = committee, network
         self._peers = [member.peer_id for member in committee.members]
         self._machine = Ceremony(
             terms_of(committee),
             Secret(keys.identity),
             random_bytes=os.urandom,
-            hello_number=hello_sequence,
+            hello_number=time.time_ns(),
         )
         self._sender, self._receiver = trio.open_memory_channel[tuple[int, CeremonyMessage]](
             MAX_QUEUED_FRAMES
@@ -149,15 +147,6 @@ def _now() -> Instant:
     return Instant(trio.current_time())
 
 
-def hello_number() -> int | None:
-    """Return the sequence number for HELLO, the first message that a member sends in a ceremony.
-
-    It grows with every restart, so that peers can ignore an older HELLO. It is None under rule set
-    1, the first version of the network's rules, whose members send no number.
-    """
-    return time.time_ns()
-
-
 async def generate_key(
     spec: NetworkSpec,
     committee: Committee,
@@ -199,7 +188,7 @@ async def generate_key(
     async with trio.open_nursery() as racing:
         racing.start_soon(ask, racing.cancel_scope)
         while not generated:
-            ceremony = KeyCeremony(committee, keys, network, hello_number())
+            ceremony = KeyCeremony(committee, keys, network)
             on_start(ceremony)
             nursery.start_soon(attempt, ceremony)
             await ceremony.done.wait()

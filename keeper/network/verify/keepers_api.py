@@ -46,8 +46,7 @@ async def _fault(network: bytes, url: str) -> str:
         account = await request("GET", url, path="/account", params=query, timeout_s=TIMEOUT_S)
         if pools.status != 200:
             return f"{pools.origin} has no sealed snapshot, or no /pools (HTTP {pools.status})"
-        # A keeper of an earlier release answers 404 for an empty account, but in its own words.
-        if account.status != 200 and b"sealed snapshot" not in account.body:
+        if account.status != 200:
             return f"{account.origin} does not serve /account (HTTP {account.status})"
         sealed = pools.json()
     except FlowkeeperError as error:

@@ -166,7 +166,7 @@ def policy_text(policy: Mapping[str, Any]) -> str:
         checked = "has passed the checks" if policy["checked"] else "is not checked"
         differs = ", and its file has changed since" if policy["source_differs"] else ""
         texts.append(f"Its code {policy['code_hash']} {checked}{differs}.")
-    if policy.get("isolation"):  # a keeper of an earlier release sends none
+    if policy["isolation"]:
         texts.append(f"Its isolation is {policy['isolation']}.")
     results = [count(policy["bids"], "bid"), f"{policy['won']:,} won"] if policy["bids"] else []
     if lost := [f"{n:,} {cause.replace('_', ' ')}" for cause, n in policy["lost"].items() if n]:

@@ -187,7 +187,7 @@ async def check_log_history(
             grade, remedy = failure, "use an endpoint that keeps all logs"
             if not is_needed and await _has_recent_logs(endpoint, addresses, rpc):
                 grade = warning
-                remedy += " for `keeper network verify`, or while members run 0.4.0 or earlier"
+                remedy += " for `keeper network verify`"
             findings.append(grade(f"chain_{chain.id}_history", text, remedy))
     return findings
 

@@ -9,8 +9,6 @@ from keeper.settings.config import Config, policy_modes_text
 _NO_VIEW = frozenset({"no_final_view", "no_sealed_view"})
 _NOT_WORKING = _NO_VIEW | {"chain_behind", "index_differs", "not_validating", "key_share"}
 """Readiness codes of a keeper that cannot vote, or whose network makes no decisions."""
-_RELEASED_NOT_YET = ("ever", "or the committee change")
-"""How 0.1.0 and 0.2.0 end those reasons after a start. They lack the note `no_view_yet`."""
 
 
 def has_peer(status: Any) -> bool:
@@ -41,9 +39,7 @@ def check_status(status: Any) -> Iterator[Finding]:
         missing_votes = [str(text) for code, text in notes if code == "votes_missing"]
         # A keeper that has just started has seen no view yet, which by itself is no failure.
         codes = {code for code, _ in status["health"]["reasons"]}
-        late = [text for code, text in status["health"]["reasons"] if code in _NO_VIEW]
-        starting = "no_view_yet" in dict(notes) or all(t.endswith(_RELEASED_NOT_YET) for t in late)
-        if starting and not missing_votes:
+        if "no_view_yet" in dict(notes) and not missing_votes:
             codes -= _NO_VIEW
         dropped = sum(sum(peer["drops"].values()) for peer in status["peers"])
         linked = sum(bool(peer["connected"]) for peer in status["peers"])

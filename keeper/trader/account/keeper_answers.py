@@ -4,12 +4,13 @@ A seal proves neither covers nor requests, so an answer is only checked: it must
 and at blocks that the trader's endpoints have. statement.py limits what one answer can cause.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import msgspec
 import trio
+from msgspec.structs import replace as with_fields
 
 from keeper.chain.evm import codec
 from keeper.common.clock import CLOCK
@@ -34,12 +35,11 @@ from keeper.snapshot.objects import (
     LockedLeg,
     QueuePlace,
 )
+from keeper.snapshot.outcomes import Refusal
 from keeper.trader.account.newest import Newest, parameters
 from keeper.trader.account.sealed import (
     BalanceKey,
-    Missing,
     SealedState,
-    balance_key,
     checked_charges,
     locked_legs,
 )
@@ -83,23 +83,22 @@ class _Leg(msgspec.Struct):
 
 
 class _Answer(msgspec.Struct):
-    """A keeper's `/account`. Keepers of 0.4.0 and 0.5.0 lack the keys from `network` on."""
+    """A keeper's `/account`."""
 
     legs: tuple[_Leg, ...]
-    time: int | None = None
-    requirement_uusd: int = 0
+    time: int
+    network: str
+    cut: tuple[CutChain, ...]
     pools: tuple[AccountPool, ...] = ()
     deleveraging: tuple[QueuePlace, ...] = ()
     warnings: tuple[str, ...] = ()
     parameters: str = ""
-    network: str = ""
-    cut: tuple[CutChain, ...] = ()
     balances: tuple[CutBalance, ...] = ()
     loans: tuple[AccountLoan, ...] = ()
     requests: tuple[AccountRequest, ...] = ()
     coin_payments: tuple[CoinPayment, ...] = ()
     charges: tuple[AwardCharge, ...] = ()
-    flow_legs: tuple[LockedLeg, ...] | None = None
+    flow_legs: tuple[LockedLeg, ...] = ()
     funding: tuple[FundingIndex, ...] = ()
     watches_triggers: frozenset[int] = frozenset()
 
@@ -149,7 +148,7 @@ async def _renew(memory: _KeeperMemory, url: str, account: bytes) -> None:
     if isinstance(reply, str):
         if CLOCK.unix() - began > TIMEOUT_S / 2:
             memory.timed_out_at[url] = CLOCK.unix()
-        if isinstance(last, tuple) and abs(CLOCK.unix_s() - (last[1].time or 0)) <= STALE_S:
+        if isinstance(last, tuple) and abs(CLOCK.unix_s() - last[1].time) <= STALE_S:
             return
     memory.replies[account, url] = reply
 
@@ -175,26 +174,15 @@ async def _ask(url: str, account: bytes) -> Reply:
         return f"the answer of {response.origin} is unusable: {error}"
 
 
-def sealed_by(
-    connection: Connection, newest: Newest, reply: Reply, final: Callable[[], SealedState]
-) -> SealedState | str:
-    """Return the account as a keeper has sealed it, or why its reply is not used.
-
-    `final` reads the chains' final blocks, which stand in for the cut of an older keeper.
-    """
+def sealed_by(connection: Connection, newest: Newest, reply: Reply) -> SealedState | str:
+    """Return the account as a keeper has sealed it, or why its reply is not used."""
     if isinstance(reply, str):
         return reply
     origin, answer = reply
-    if answer.time is None:
-        return f"{origin} reports no margin, as before rule set 4"
     if (age_s := abs(CLOCK.unix_s() - answer.time)) > STALE_S:
         return f"the snapshot of {origin} is {age_s:,} s old"
     try:
-        sealed = _common_part(connection, origin, answer)
-        if answer.network:
-            sealed = _with_basis(connection, sealed, answer)
-        else:
-            sealed = _at_final_blocks(sealed, final())
+        sealed = _with_basis(connection, _margin_part(connection, origin, answer), answer)
         engine = Engine(_marks(newest, sealed))
         held = {leg.market for leg in newest.legs}
         engine.rows(leg for leg in sealed.legs if leg.market not in held - newest.prices.keys())
@@ -208,8 +196,8 @@ def _marks(newest: Newest, sealed: SealedState) -> Marks:
     return Marks(newest.prices, {}, sealed.parameters.margin, ages, True)
 
 
-def _common_part(connection: Connection, origin: str, answer: _Answer) -> SealedState:
-    """Return what keepers of every release report."""
+def _margin_part(connection: Connection, origin: str, answer: _Answer) -> SealedState:
+    """Return the legs, the parameters and the pools, without the cut."""
     legs = [row.leg() for row in answer.legs if row.chain not in connection.skipped]
     if len({leg.key for leg in legs}) < len(legs):
         raise ValueError("it lists a balance or a position twice")
@@ -217,18 +205,17 @@ def _common_part(connection: Connection, origin: str, answer: _Answer) -> Sealed
         keeper=origin,
         cut={},
         legs=tuple(sorted(legs, key=lambda leg: leg.key)),
-        balances={balance_key(leg): leg.size for leg in legs if leg.kind is LegKind.COLLATERAL},
+        balances={},
         realised={},
         parameters=_parameters(parameters(connection), answer.parameters),
         ages={spec.id: usual_age_s(spec) for spec in connection.spec.chains if spec.ledger},
-        payable=_payable(answer.pools),
         pools=answer.pools,
         deleveraging=answer.deleveraging,
         warnings=answer.warnings,
     )
 
 
-def _payable(rows: Sequence[AccountPool | CutChain]) -> dict[ChainId, int]:
+def _payable(rows: Sequence[CutChain]) -> dict[ChainId, int]:
     return {ChainId(row.chain): max(0, row.payable_ppm) for row in rows if row.payable_ppm < PPM}
 
 
@@ -284,7 +271,7 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         },
         unreliable={key: row.unreliable for key, row in rows.items() if row.unreliable > 0},
         omitted={chain.id: blocks[chain.id].omitted_uusd for chain in connection.venues},
-        requests=tuple(row for row in answer.requests if row.chain in blocks),
+        requests=tuple(_with_code(row) for row in answer.requests if row.chain in blocks),
         loans=answer.loans,
         coin_payments=answer.coin_payments,
         charges=checked_charges(connection.spec, answer.charges),
@@ -292,6 +279,11 @@ def _with_basis(connection: Connection, sealed: SealedState, answer: _Answer) ->
         funding={(row.chain, symbol(row.market)): row.index for row in answer.funding},
         trigger_chains=answer.watches_triggers,
     )
+
+
+def _with_code(request: AccountRequest) -> AccountRequest:
+    """Give a blocked withdrawal its code. Keepers omit it, because 0.7.0's client rejects it."""
+    return with_fields(request, reason=Refusal.BLOCKED) if request.blocked_until else request
 
 
 def _check_block(connection: Connection, block: CutChain) -> None:
@@ -307,20 +299,3 @@ def _check_block(connection: Connection, block: CutChain) -> None:
     if len(hashes) >= _MAX_HASHES:
         hashes.clear()
     hashes[key] = claimed
-
-
-def _at_final_blocks(sealed: SealedState, final: SealedState) -> SealedState:
-    """Complete an older keeper's answer, whose cut must be the final blocks."""
-
-    def positions(source: SealedState) -> set[Leg]:
-        legs = (leg for leg in source.legs if leg.chain in final.cut)
-        return {leg for leg in legs if leg.kind is LegKind.PERP and leg.size}
-
-    if positions(sealed) != positions(final):
-        raise ValueError("its positions are not those of the final blocks")
-    unknown = {Missing.REQUESTS: f"{sealed.keeper} runs an older release"}
-    if cause := final.unknown.get(Missing.FINAL_STATE):
-        unknown[Missing.FINAL_STATE] = cause
-    return replace(
-        sealed, cut=final.cut, realised=final.realised, credits=final.credits, unknown=unknown
-    )

@@ -72,7 +72,7 @@ def read_statement(
     unsent = unsent_openings(connection) if with_requests else []
     newest = read_newest(connection)
     final = cache(partial(read_final, connection, newest))
-    answers = [sealed_by(connection, newest, reply, final) for reply in replies]
+    answers = [sealed_by(connection, newest, reply) for reply in replies]
     sources = [answer for answer in answers if isinstance(answer, SealedState)]
     cause = "; ".join(dict.fromkeys(answer for answer in answers if isinstance(answer, str)))
     logs = logs or AccountLogs(connection)
@@ -90,7 +90,6 @@ def read_statement(
         default=[],
     )
     if len(agreeing) > 1:
-        # An older keeper lacks keys.
         statement = min(agreeing, key=lambda one: len(one.unknown))
         return _completed(statement, readings=agreeing, keepers=readings)
     own = reading(_without_keepers(logs, newest, final(), cause))
@@ -270,7 +269,7 @@ def _distance(one: Statement, other: Statement) -> int:
 
 
 def _funds(statement: Statement) -> tuple[int, int]:
-    """Return the collateral that is not free, and the loans. An older keeper lacks both."""
+    """Return the collateral that is not free, and the loans."""
     state = statement.state
     lent = sum(loan.yours_uusd + loan.joining_uusd for loan in statement.sealed.loans)
     return (state.equity_uusd or 0) - (state.free_collateral_uusd or 0), lent

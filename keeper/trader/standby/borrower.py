@@ -175,7 +175,7 @@ class Standby:
         if penalty is not None and quote.penalty_uusd != penalty_uusd:
             note = f"the network's limits change the penalty to {dollars(quote.penalty_uusd)}"
             quote = replace(quote, notes=(*quote.notes, note))
-        if isinstance(duties, Duties) and duties.keepers is not None:
+        if isinstance(duties, Duties):
             value, lost = quote.uusd(quote.value), quote.penalty_uusd
             able = (value <= row.lock_uusd and lost <= row.penalty_uusd for row in duties.keepers)
             quote = replace(quote, bidders=sum(able))
@@ -209,7 +209,7 @@ class Standby:
             capacity = format_units(duties.capacity_uusd // PPM, 0)
             problems.append(f"the keepers' bonds cover further locks of only ${capacity}")
         elif quote.bidders == 0:
-            largest = dollars(max((row.lock_uusd for row in duties.keepers or ()), default=0))
+            largest = dollars(max((row.lock_uusd for row in duties.keepers), default=0))
             problems.append(
                 "no single keeper's free bond covers this lock and its penalty; the largest covers"
                 f" a lock of {largest}"
@@ -527,7 +527,7 @@ class Standby:
             payee = order.duties[0].payee
             cover: KeeperCover | str = "no keeper that answered names its account"
             try:
-                if payee and duties.liabilities is not None:
+                if payee:
                     cover = read_cover(connection, terms, payee, duties.liabilities)
             except FlowkeeperError as error:
                 cover = str(error)

@@ -35,8 +35,6 @@ MAX_KEEPERS = 4
 STALE_S = 120
 """A snapshot of this age shows that the committee has stopped, or that the keeper lags."""
 ENDS_SOON_S = 3 * standby.DAY_S
-_LAG_S = 15
-"""The most by which the answers of running keepers differ in their time."""
 _RESCAN_BLOCKS = 10_000
 """Blocks that are read again, because they may have been reorganised or not been indexed yet."""
 
@@ -50,8 +48,8 @@ class Duties(msgspec.Struct, frozen=True):
     wei_per_uusd: Annotated[int, msgspec.Meta(gt=0)]
     duties: tuple[SealedDuty, ...]
     results: tuple[DutyResultRow, ...]
-    liabilities: tuple[DutyLiability, ...] | None = None
-    keepers: tuple[KeeperCapacity, ...] | None = None
+    liabilities: tuple[DutyLiability, ...]
+    keepers: tuple[KeeperCapacity, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,14 +149,7 @@ def read_duties(network: bytes, urls: Sequence[str], orders: Sequence[str]) -> D
         except (FlowkeeperError, msgspec.DecodeError) as error:
             errors.append(str(error))
     if answers:
-        newest = max(answers, key=lambda answer: answer.time)
-        # A keeper of release 0.3.0 lists no liabilities, so a slightly older answer says more.
-        complete = (
-            answer
-            for answer in answers
-            if answer.liabilities is not None and newest.time - answer.time <= _LAG_S
-        )
-        return max(complete, key=lambda answer: answer.time, default=newest)
+        return max(answers, key=lambda answer: answer.time)
     if not urls:
         return 'network.json lists no keeper under "api"; name one with --api URL'
     return f"no keeper answered: {'; '.join(errors)}"

@@ -16,7 +16,7 @@ _number = itertools.count(1)
 
 async def publish(attacker: Attacker) -> None:
     stream = await attacker.stream(MESHSUB)
-    await stream.write(gossip(attacker.seed, Topic.OBSERVATIONS, b"seen", next(_number)))
+    await stream.write(gossip(attacker.seed, Topic.BIDS, b"seen", next(_number)))
     await trio.sleep(0.02)
 
 

@@ -1,22 +1,19 @@
 """A member that keeps sending another configuration's messages is reported and disconnected."""
 
-import itertools
-
 import pytest
 import trio
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from p2p.consensus.signing import EcdsaSigner, sign_observation
-from p2p.port import Topic
+from p2p.port import StreamProtocol
 from p2p.types import Committee
 from p2p.wire import encode
-from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
+from tests.support.p2p_attacker import Attacker, message
 from tests.support.p2p_testbed import AttackTarget
 from tests.support.p2p_victim import committee
 
 pytestmark = pytest.mark.libp2p
-_number = itertools.count(1)
 
 
 async def wrong_config(attacker: Attacker) -> None:
@@ -27,12 +24,12 @@ async def wrong_config(attacker: Attacker) -> None:
         honest_committee.members,
         keccak(b"other parameters"),
     )
-    stream = await attacker.stream(MESHSUB)
+    stream = await attacker.stream(StreamProtocol.CONSENSUS)
     for tick in range(40):
         seen = sign_observation(
             other, EcdsaSigner(attacker.seed), tick, (bytes(32), bytes(32), bytes(32)), b""
         )
-        frame = gossip(attacker.seed, Topic.OBSERVATIONS, encode(seen), next(_number))
+        frame = message(b"\x01" + encode(seen))
         await stream.write(frame)
         await trio.sleep(0.005)
 

@@ -30,7 +30,7 @@ func readSized(stream io.Reader) ([]byte, error) {
 }
 
 func serveStreams(h host.Host) {
-	h.SetStreamHandler("/flowkeeper/consensus/1", answerPings)
+	h.SetStreamHandler("/flowkeeper/consensus/2", answerPings)
 	h.SetStreamHandler("/flowkeeper/sync/1", answerRequest)
 	h.SetStreamHandler("/flowkeeper/state/1", answerRequest)
 }
@@ -84,7 +84,7 @@ func request(h host.Host, o order) (answer, error) {
 func holdStreams(h host.Host, o order) (answer, error) {
 	accepted := 0
 	for range o.Count {
-		stream, err := h.NewStream(ctx, o.Peer, "/flowkeeper/consensus/1")
+		stream, err := h.NewStream(ctx, o.Peer, "/flowkeeper/consensus/2")
 		if err != nil {
 			continue
 		}

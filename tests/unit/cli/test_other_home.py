@@ -78,18 +78,6 @@ def test_the_answer_counts_only_while_the_home_is_locked(home: Path, status: obj
         ask_keeper(config.load(home))
 
 
-def test_the_first_release_answers_without_a_lock(home: Path, status: dict[str, object]) -> None:
-    settings = config.load(home)
-    status["version"] = "0.1.0"
-    with pytest.raises(PortTakenError):  # no keeper has run in this home
-        ask_keeper(settings)
-    settings.store_file.touch()
-    assert ask_keeper(settings) == status
-    status["version"] = "0.2.0"
-    with pytest.raises(PortTakenError):
-        ask_keeper(settings)
-
-
 def test_init_warns_of_a_shared_port_and_a_dead_endpoint(home: Path) -> None:
     port, second = config.load(home).http.port, home.with_name("second")
     options = ["--standalone", "--quick-keys", "--rpc=base=http://127.0.0.1:1"]

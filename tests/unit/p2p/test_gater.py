@@ -184,7 +184,7 @@ async def test_two_streams_of_a_member_lose_nothing_either(autojump_clock: objec
     async with trio.open_nursery() as nursery:
         for _ in range(2):
             stream: Any = BackloggedStream(500)
-            nursery.start_soon(serve_link, stream, gate, take)
+            nursery.start_soon(serve_link, stream, gate, take, lambda *_: True)
     assert kept == 1000
 
 

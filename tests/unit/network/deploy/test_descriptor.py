@@ -72,11 +72,10 @@ def test_only_fields_with_checks_of_their_own_are_taken_from_the_descriptor():
         for name, spec in variants(honest)
         if any(chain.id == HUB for chain in spec.chains) and not unplanned(spec)
     }
-    assert accepted == {".parameters", ".chains.arguments", ".chains.version", ".chains.contracts"}
+    assert accepted == {".parameters", ".chains.arguments", ".chains.contracts"}
 
 
-def test_only_a_network_of_an_earlier_release_may_lack_the_plans_thresholds():
+def test_a_descriptor_must_have_the_plans_thresholds():
     existing = replace(EXISTING, feeds=(replace(EXISTING.feeds[0], threshold_ppm=500),))
     facts = FOUNDER, starts(100), {HUB: existing}, {HUB: BlockTiming(12_000, 900)}
     assert descriptor.unplanned_fields(PLAN, deployed(), *facts) == [f"feeds of chain {HUB}"]
-    assert descriptor.unplanned_fields(PLAN, deployed().with_rule_set(4), *facts) == []

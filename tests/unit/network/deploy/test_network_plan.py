@@ -295,7 +295,6 @@ def test_the_plan_warns_of_a_pool_that_shares_the_limit_of_a_far_larger_one(tmp_
         ("pool_usd = 1_000_000", "", 2_000, 10_000),
         ("pool_usd = 1_000_000", ", gap_ppm = 1_000_000", 2_000, 5_000),
         ("", ", skew_scale_usd = 6_000_000", 2_000, 3_000),
-        ("", "", 0, 1_000_000),  # as release 0.3.0 deployed it
     ],
 )
 def test_funding_is_scaled_by_the_pool_and_the_markets_price(

@@ -27,7 +27,7 @@ def test_venues_with_one_address_are_named():
 @pytest.mark.parametrize("command", [["verify"], ["found", "--key=key"]])
 def test_older_contracts_are_neither_proven_nor_founded(tmp_path, command, version):
     plan = str(tmp_path / "mine.toml")
-    CliRunner().invoke(app, ["network", "new", plan, "--chain=1=http://127.0.0.1:9", "--empty"])
+    CliRunner().invoke(app, ["network", "new", plan, "--chain=1=http://127.0.0.1:9"])
     chain = replace(CHAIN, version=version)
     spec = replace(SPEC, chains=(chain,), parameters=Parameters.devnet([1]).encode())
     (tmp_path / "mine.json").write_text(json.dumps(spec.to_json()))

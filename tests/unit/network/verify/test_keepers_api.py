@@ -25,9 +25,8 @@ class Keepers(QuietHandler):
             "time": 0 if kind == "stale" else int(time.time()),
         }
         status = 200
-        if route == "account" and kind in ("older", "closed"):
-            known = "no such account in the newest sealed snapshot"
-            status, answer = 404, {"error": known if kind == "older" else "not found"}
+        if route == "account" and kind == "closed":
+            status, answer = 404, {"error": "not found"}
         body = b"<html>" if kind == "site" else json.dumps(answer).encode()
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
@@ -38,7 +37,7 @@ class Keepers(QuietHandler):
 @pytest.mark.parametrize(
     ("second", "cause"),
     [
-        ("older", ""),
+        ("other", ""),
         ("good/", "1 of 1 answer"),
         ("foreign", "no keeper of this network"),
         ("stale", "over 120 s old"),

@@ -337,12 +337,8 @@ def test_a_running_nodes_status_is_checked() -> None:
             for finding in running_checks.check_status(good | {"health": halted})
         ]
         assert graded == [(BAD, "why"), (ODD, "member 2")]
-    started = "since this keeper's start or the committee change"
-    for age, grade in (("ever", ODD), (started, ODD), ("for 99 s", BAD)):  # earlier releases
-        health = {"reasons": [["no_final_view", f"no view became final here {age}"]]}
-        assert [one.grade for one in running_checks.check_status(good | {"health": health})] == [
-            grade
-        ]
+    health = {"reasons": [["no_final_view", "why"]], "notes": [["no_view_yet", ""]]}
+    assert [one.grade for one in running_checks.check_status(good | {"health": health})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
         assert [finding.grade for finding in running_checks.check_status(other)] == [BAD]
 

@@ -71,12 +71,11 @@ def test_a_message_goes_to_the_subscribers_that_need_it(router: Router) -> None:
     assert not forward(router, message())
 
 
-@pytest.mark.parametrize("assumed", [[], [Topic.BIDS]])
-@pytest.mark.parametrize("order", list(permutations(range(3))))
-def test_a_new_peer_is_grafted_once(assumed: list[str], order: tuple[int, ...]) -> None:
+@pytest.mark.parametrize("order", list(permutations(range(2))))
+def test_a_new_peer_is_grafted_once(order: tuple[int, ...]) -> None:
     router = Router()
-    router.add_peer(PEER, assumed)
-    events = router.on_stream, router.hello, lambda peer: router.on_subscriptions(peer, [SUBSCRIBE])
+    router.add_peer(PEER)
+    events = router.on_stream, lambda peer: router.on_subscriptions(peer, [SUBSCRIBE])
     assert grafts([send for at in order for send in events[at](PEER)]) == [Topic.BIDS]
 
 
@@ -120,14 +119,6 @@ def test_a_subscriber_gets_the_recent_messages_once(router: Router) -> None:
     router.on_subscriptions(PEER, [UNSUBSCRIBE])
     again = router.on_subscriptions(PEER, [SUBSCRIBE])
     assert (grafts(again), published(again)) == ([Topic.BIDS], [])
-
-
-def test_the_first_subscriptions_replace_the_assumed_ones() -> None:
-    router = Router()
-    router.add_peer(PEER, TOPICS)
-    assert published(forward(router, message()))
-    router.on_subscriptions(PEER, [rpc_pb2.RPC.SubOpts(subscribe=True, topicid=Topic.SEALS)])
-    assert not forward(router, message())
 
 
 def test_unknown_topics_are_not_joined(router: Router) -> None:
