@@ -193,7 +193,7 @@ def sealed_by(connection: Connection, newest: Newest, reply: Reply) -> SealedSta
 
 def _marks(newest: Newest, sealed: SealedState) -> Marks:
     ages = {**sealed.ages, **newest.ages}
-    return Marks(newest.prices, {}, sealed.parameters.margin, ages, True)
+    return Marks(newest.prices, {}, sealed.parameters.margin, ages)
 
 
 def _margin_part(connection: Connection, origin: str, answer: _Answer) -> SealedState:
