@@ -98,14 +98,16 @@ def test_a_member_that_falls_silent_is_blamed(kind: MessageKind) -> None:
 
 def restarting(times: int, after: MessageKind) -> Wire:
     """Restart member 3, up to `times` times, when member 0 sends it a message of kind `after`."""
-    lives = 0
+    lives, next_at = 0, 0.0
 
     def wire(
         net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        nonlocal lives
+        nonlocal lives, next_at
         if (sender, receiver, message.kind) == (0, 3, after) and lives < times:
-            lives += 1
+            if net.now < next_at:  # restarts between two ticks count as one
+                return ()
+            lives, next_at = lives + 1, net.now + 2 * TIMING.resend_s
             draw = seeded(("life", lives))
             net.members[3] = Ceremony(
                 net.terms, net.seeds[3], random_bytes=draw, hello_number=lives

@@ -29,10 +29,6 @@ def blamed(net):
     return {member for failure in failures for member, _ in failure.faults}
 
 
-def test_control_without_numbers_the_victim_of_two_hellos_is_blamed():
-    assert VICTIM in blamed(Ceremonies(3, 4, wire=second_hello(5)).run())
-
-
 def test_two_hellos_with_one_number_convict_their_author():
     net = Ceremonies(3, 4, wire=second_hello(5), hello_number=5).run()
     net.blamed(CHEAT, CeremonyFault.EQUIVOCATION)

@@ -289,7 +289,7 @@ def supersedes(other: GeneratedKey, share: KeyShare, record: Recovery | None) ->
 
     A resharing names the shares that it replaces. Two that are further apart are ordered by the
     median of the times with which the members' hellos begin, so no faulty clock decides. Hellos
-    under rule set 1 have no time, and give no order.
+    that 0.1.0 wrote have no time, and give no order.
     """
     other_share, other_record = other
     if other_record.terms.old is None or other_share.group == share.group:

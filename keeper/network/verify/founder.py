@@ -70,7 +70,7 @@ async def proposed_members(hub: EvmChain, spec: NetworkSpec) -> str:
     chain, first = spec.chain(spec.hub), Parameters.decode(spec.parameters).rotation.admitted
     breaker, head = chain.contract("Breaker") or b"", (await hub.head()).ref
     for log in await hub.history([breaker], BlockNumber(chain.start_block), head, [PROPOSED_TOPIC]):
-        with suppress(ValueError):  # an announced rule set, or a withdrawn proposal
+        with suppress(ValueError):  # a withdrawn proposal, or other data that is no parameter set
             if (
                 Parameters.decode(decode(("uint64", "bytes"), log.data)[1]).rotation.admitted
                 != first

@@ -13,7 +13,6 @@ from keeper.network.deploy import network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.verify.terms import terms_rows
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.parameter_set import unknown_to
 from keeper.settings.parameters.proposals import refused_proposal
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
 from keeper.snapshot.clearing.outstanding import worst_requirement

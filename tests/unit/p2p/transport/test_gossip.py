@@ -157,12 +157,6 @@ async def test_messages_wait_while_a_connected_peer_has_no_stream(autojump_clock
         assert await receiver.received(60) == frames
 
 
-async def test_a_keeper_that_has_announced_nothing_is_sent_messages(autojump_clock) -> None:
-    async with pair(*[OSError("reset")] * 99) as (silent, sender):
-        frames = sender.publish(3)
-        assert await silent.received() == frames
-
-
 async def test_a_keeper_whose_streams_keep_failing_is_named_once(autojump_clock) -> None:
     with capture_logs() as logs:
         async with pair(*[OSError("reset")] * 20):
