@@ -1,8 +1,7 @@
 """Seeded incidents in which members lose their vote logs, beside one Byzantine member.
 
 A backup of any age holds no votes, so a restore and a lost disk both leave an empty log. The
-checker hears every signed message, also those that only the Byzantine member received. The module
-also runs on release 0.4.0, which has no command.
+checker hears every signed message, also those that only the Byzantine member received.
 """
 
 import random
@@ -141,7 +140,7 @@ def incident(seed: int) -> Outcome:
         is_live = cluster.recovers(PATIENCE_S)
         # As the alert advises: first on the members without a log, and then on all.
         for on_all in (False, True, True):
-            if is_live or not hasattr(cluster.keepers[0].core, "resume"):
+            if is_live:
                 break
             needed_command = True
             for member in cluster.honest:

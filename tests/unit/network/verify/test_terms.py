@@ -112,7 +112,6 @@ def test_a_credit_needs_the_margin_of_its_largest_position_and_at_least_its_limi
 def test_governance_cannot_claim_a_higher_ratio_than_the_venues_have(old, new):
     before, after = (with_ratio(Parameters.devnet(), ratio) for ratio in (old, new))
     assert "fixed with the venues" in refused_proposal(before, after)
-    assert unknown_to(after.encode()) == ["venue_initial_ppm"]
 
 
 def test_verify_states_the_most_that_an_allowance_can_cost(tmp_path):
@@ -121,7 +120,6 @@ def test_verify_states_the_most_that_an_allowance_can_cost(tmp_path):
     row = terms_rows(*inputs, parameters)["allowance on chain 1"]
     assert "after 5 confirmations" in row
     assert "can cost insurance $50,000" in row
-    assert {"confirmations", "allowance"} <= set(unknown_to(parameters.encode()))
     assert Parameters.decode(parameters.encode()) == parameters
 
 

@@ -349,9 +349,6 @@ def test_a_pending_restart_is_reported(folder: Path) -> None:
     assert not list(
         running_checks.check_running_policies({"policies": settings.policy_modes}, settings)
     )
-    assert not list(running_checks.check_running_policies({"health": {}}, settings)), (
-        "a node of 0.1.0 names none"
-    )
     (finding,) = running_checks.check_running_policies(
         {"policies": {kind: now | {"policy": "mine"}}}, settings
     )
