@@ -160,6 +160,18 @@
      }
     },
     {
+     "alert": "KeeperSignAgain",
+     "expr": "keeper_trouble{kind=\"sign_again\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "An order must be signed again.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Sign a new one with the alert's command, or end it with `keeper guard revoke`. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperExpiry",
      "expr": "keeper_trouble{kind=\"expiry\"} > 0",
      "for": "0s",
