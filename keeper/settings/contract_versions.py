@@ -24,6 +24,8 @@ class Contracts:
     """A flow can open a position. Otherwise it can only close one."""
     checks_votes: bool = False
     """A change of the committee needs the members' own votes besides the group key's signature."""
+    migrates_vaults: bool = False
+    """A vault can hand over its balances to a successor."""
     takes_heartbeats: bool = False
     """A venue accepts heartbeats. Otherwise keepers renew its pool's credit instead."""
     pays_rebates_from_input: bool = False
@@ -59,6 +61,7 @@ CONTRACTS_2 = replace(
     takes_orders=True,
     flows_open_positions=True,
     checks_votes=True,
+    migrates_vaults=True,
 )
 CONTRACTS_4 = replace(
     CONTRACTS_2, takes_heartbeats=True, pays_rebates_from_input=True, binds_awards=True

@@ -99,6 +99,12 @@ TESTED_ELSEWHERE = (
         "tests/simulation/test_final_state.py::test_a_state_of_a_later_release_is_refused",
         ("alert outdated",),
     ),
+    Excuse(
+        "It needs a stored order that this release cannot sign.",
+        "tests/simulation/test_guard_service.py"
+        "::test_a_stored_order_for_the_first_helper_fails_readiness_until_it_is_replaced",
+        ("alert sign_again",),
+    ),
 )
 """States that move money or decide a status, but lie beyond the checkers."""
 
