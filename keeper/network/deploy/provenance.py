@@ -50,13 +50,14 @@ async def has_code(call: RpcCall, address: bytes) -> bool:
 async def vault_in_use(call: RpcCall, vault: bytes, now_s: int) -> bytes:
     """Return the vault in use, following each successor that is final. Version 1 has none."""
     visited = set()
-    while True:
+    while await has_code(call, vault):
         visited.add(vault)
         elected, ready_at, _ = await _read_vault(call, vault, "successor")
         successor = bytes.fromhex(elected[2:])
         if not 0 < ready_at <= now_s or successor in visited:
-            return vault
+            break
         vault = successor
+    return vault
 
 
 async def vault_rules(call: RpcCall, chain: ChainSpec, vault: bytes) -> VaultRules:

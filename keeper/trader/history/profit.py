@@ -268,8 +268,6 @@ def _totals(statement: Statement, logs: _Logs, past: PastValues) -> ProfitTotals
     if any(_registers_exit_key(log) for log in events):
         raise UnreachableError("the account can pay in bitcoin, which only keepers see")
     is_lender = bool(sealed.loans) or any(_may_have_lent(statement, log) for log in events)
-    if is_lender and sealed.requests is None:
-        raise UnreachableError(f"{sealed.keeper} runs an older release, which omits loans")
     unsettled = sum(leg.quote for leg in sealed.legs if leg.kind is LegKind.PERP and not leg.size)
     booked = sum(sealed.realised.values()) - unsettled - sum(sealed.omitted.values())
     trades = discounts = 0
