@@ -485,6 +485,7 @@ async def test_a_migrated_vault_must_be_a_guard(folder, with_vault):
 
     def migrated(endpoint: Endpoint) -> None:
         successor = b"\x99" * 20
+        endpoint.codes[successor] = endpoint.codes[spec.chains[0].vault]
         answer = successor.rjust(32, b"\0") + (5).to_bytes(32, "big") * 2
         endpoint.calls[encode_call("Vault", "successor")] = "0x" + answer.hex()
 
