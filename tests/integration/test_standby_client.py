@@ -297,7 +297,7 @@ def check_states(order):
 
     def at(now, age_s=0, **progress):
         changed = replace(order, progress=replace(order.progress, **progress))
-        return with_state(changed, Duties("", now - age_s, 0, 1, (duty,), ()), now)
+        return with_state(changed, Duties("", now - age_s, 0, 1, (duty,), (), (), ()), now)
 
     assert not at(duty.start).needs_attention
     assert "`cancel` pays them out" in at(terms.until, held=1, cancelled_at=1).warnings[0]
