@@ -258,9 +258,7 @@ def check_cover(world, client, keeper):
     assert warns("can take 10,001 USDC, and it holds 10,000 USDC")
     snapshots.others = [other | {"token": ""}]
     assert warns("UNKNOWN WHETHER THE KEEPER CAN PAY")
-    snapshots.others, snapshots.is_old = [], True
-    assert warns("UNKNOWN WHETHER THE KEEPER CAN PAY")
-    snapshots.is_old = False
+    snapshots.others = []
     with patch.object(
         EvmChain, "simulate", AsyncMock(return_value=Simulation(False, b"", reason="paused"))
     ):

@@ -1,4 +1,4 @@
-"""Lenders at a token without a price, and at a venue whose feed has stopped (rule set 7)."""
+"""Lenders at a token without a price, and at a venue whose feed has stopped."""
 
 import pytest
 
@@ -107,16 +107,6 @@ def test_a_leader_that_omits_a_price_gets_no_deposit_refunded():
     net.resume()
     net.wait(3)
     assert shares(net, "newcomer")
-
-
-def test_a_lender_who_waits_under_rule_set_6_gets_the_token_after_the_change():
-    net = with_stale_token()
-    net.leave(LARGE, "leaver")
-    net.wait(2)
-    assert shares(net, "leaver")
-    net.adopt(7)
-    net.wait(4)
-    assert coins(net, "leaver") == pytest.approx(POOL_COINS / 2, rel=1e-6)
 
 
 def test_requests_wait_with_a_reason_until_the_positions_are_wound_down():

@@ -19,7 +19,6 @@ from keeper.snapshot.competition.state import (
 from keeper.snapshot.decisions import Decision
 from tests.support.auction_cases import (
     ACCOUNTS,
-    FIRST_NETWORK,
     MEMBERS,
     NETWORK,
     NOW,
@@ -84,8 +83,6 @@ def traders(count, **fields):
         ({"A": 900, "B": 60}, {}, {}, [("AB", 60)]),
         ({"A": 90, "B": 60}, {}, {"A": 28}, [("BA", 28)]),
         ({"A": 90, "B": 60}, {}, {"A": 27.999999}, [("BA", 7)]),  # a backer locks nothing
-        # The first contracts pay up to 2.5 %, and the price is at most 80 % of that.
-        ({"A": 350, "B": 300}, {"network": FIRST_NETWORK}, {}, [("AB", 280)]),
         ({"A": 140, "B": 139}, {}, {}, [("AB", 139)]),
     ],
 )
@@ -100,7 +97,7 @@ def test_standing_bids_count_from_a_quarter_of_the_bonus_to_all_of_it(bid, count
 
 
 @pytest.mark.parametrize("rival", [94, 99.999999])
-def test_a_frequent_winner_yields_to_a_lower_bid_only_before_rule_set_5(rival):
+def test_a_frequent_winner_does_not_yield_to_a_lower_bid(rival):
     state = step(view_of(*LEGS), revealed({"A": 100, "B": rival}), recent=(WINNER,) * 32)
     assert state.recent == (WINNER,) * 31 + (KEEPERS["A"],)
 
@@ -176,7 +173,7 @@ def test_tasks_beyond_one_views_awards_stay_open():
     )
     assert [task.target for task in state.tasks] == [task.target for task in tasks[48:]]
     ids = [award.task.id for award in state.awards]
-    assert not (ids == sorted(ids))
+    assert ids != sorted(ids)
 
 
 @pytest.mark.parametrize(
@@ -188,7 +185,7 @@ def test_a_round_opens_near_a_liquidation_unless_five_await_reveals(equity, wait
     assert step(view_of(cash(equity), perp(100_000)), *rounds).collecting == (VIEW if opens else 0)
 
 
-def test_from_rule_set_4_on_every_charge_that_is_not_sealed_is_kept():
+def test_every_charge_that_is_not_sealed_is_kept():
     charges = (Charge(bytes(32), WINNER, 1, bytes(20)),) * 1_100
     state = step(view_of(), charges=charges, nonce=9)
     assert (len(state.charges), state.nonce) == (1_076, 9 + 24)

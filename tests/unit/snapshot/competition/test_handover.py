@@ -108,19 +108,6 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
     assert len(env.competition.tasks) == 1
 
 
-def test_before_rule_set_3_an_award_executed_before_the_change_ends_normally() -> None:
-    env = liquidatable_env()
-    award = auction(env, {K[0]: 10 * USD, K[1]: 8 * USD})
-    assert award is not None
-    start, exclusive = fields(award)[7:9]
-    mine_to(env, start + exclusive)
-    env.execute(award, K[1])
-    env.hand_over({A: LONG, B: env.chains[B].now})
-    env.view()
-    (penalty,) = only(env, "Penalty")
-    assert fields(penalty)[1:4:2] == (K[0], K[1])
-
-
 def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
     env = liquidatable_env()
     award = auction(env, {K[0]: 10 * USD})
@@ -157,7 +144,7 @@ def test_a_void_in_flight_is_attested_again() -> None:
 def test_a_forged_award_excuses_the_winners_of_its_chain() -> None:
     env = liquidatable_env()
     assert auction(env, {K[0]: 10 * USD}) is not None
-    env.setting, chain = replace(env.setting), env.chains[B]
+    chain = env.chains[B]
     env.view()
     assert [award.liable for award in env.competition.awards] == [True]
     chain.table = replace(chain.table, folded=bytes(32))  # keeps terminal events
