@@ -44,7 +44,7 @@ class Snapshots:
 
     def __init__(self, network):
         self.network, self.has_duty, self.capacity, self.age_s = network, False, 10**12, 0
-        self.bond, self.payee, self.others, self.is_old = 10**12, KEEPER, [], False
+        self.bond, self.payee, self.others = 10**12, KEEPER, []
 
     def accounts_of(self, owner):
         return []
@@ -61,7 +61,7 @@ class Snapshots:
         network = "0x" + self.network.hex()
         more = self.others, [KeeperCapacity(KEEPER, self.bond, self.bond // 2).json()]
         first = network, now - self.age_s, self.capacity, 4 * 10**8, duties, []
-        return SealedStandby(*first, *(() if self.is_old else more)).json()
+        return SealedStandby(*first, *more).json()
 
 
 async def test_a_borrower_quotes_locks_looks_cancels_and_escapes(
