@@ -98,7 +98,7 @@ _GUARD = {
     "sign_again": AlertKind(
         ACT, FAILS, "guard", "An order must be signed again.", "No order must be signed again",
         "A stored unwind order is for the first helper contract, so it does not protect its loan.",
-        "Sign a new one with the alert's command, or end it with `keeper guard revoke`.",
+        "Sign a new order with the alert's command. It shows how to cancel the old one.",
     ),
     "expiry": AlertKind(
         SOON, NOTE, "guard", "An order expires soon.", "No needed order expires soon",
