@@ -168,7 +168,7 @@
      },
      "annotations": {
       "summary": "An order must be signed again.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Sign a new one with the alert's command, or end it with `keeper guard revoke`. The keeper's dashboard shows the cause."
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Sign a new order with the alert's command. It shows how to cancel the old one. The keeper's dashboard shows the cause."
      }
     },
     {
