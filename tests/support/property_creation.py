@@ -19,7 +19,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy import creation
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
-from keeper.network.verify.contracts import contract_versions
+from keeper.network.verify.contracts import prove_contracts
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
@@ -75,7 +75,7 @@ async def outcome(anvil: Anvil, change: Change | None, lengths: dict[str, int]) 
                 NETWORK, 0, 500, chain.id, (chain,), parameters.encode(), rule_set=RULE_SET
             ),
         )
-        await contract_versions(anvil.rpc, spec, chain)
+        await prove_contracts(anvil.rpc, spec, chain)
         result = "accepted"
     except LocalError:
         pass
