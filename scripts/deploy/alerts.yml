@@ -160,6 +160,18 @@
      }
     },
     {
+     "alert": "KeeperSignAgain",
+     "expr": "keeper_trouble{kind=\"sign_again\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "An order must be signed again.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Sign a new order with the alert's command. It shows how to cancel the old one. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperExpiry",
      "expr": "keeper_trouble{kind=\"expiry\"} > 0",
      "for": "0s",

@@ -44,7 +44,7 @@ class Snapshots:
 
     def __init__(self, network):
         self.network, self.has_duty, self.capacity, self.age_s = network, False, 10**12, 0
-        self.bond, self.payee, self.others, self.is_old = 10**12, KEEPER, [], False
+        self.bond, self.payee, self.others = 10**12, KEEPER, []
 
     def accounts_of(self, owner):
         return []
@@ -61,7 +61,7 @@ class Snapshots:
         network = "0x" + self.network.hex()
         more = self.others, [KeeperCapacity(KEEPER, self.bond, self.bond // 2).json()]
         first = network, now - self.age_s, self.capacity, 4 * 10**8, duties, []
-        return SealedStandby(*first, *(() if self.is_old else more)).json()
+        return SealedStandby(*first, *more).json()
 
 
 async def test_a_borrower_quotes_locks_looks_cancels_and_escapes(
@@ -258,9 +258,7 @@ def check_cover(world, client, keeper):
     assert warns("can take 10,001 USDC, and it holds 10,000 USDC")
     snapshots.others = [other | {"token": ""}]
     assert warns("UNKNOWN WHETHER THE KEEPER CAN PAY")
-    snapshots.others, snapshots.is_old = [], True
-    assert warns("UNKNOWN WHETHER THE KEEPER CAN PAY")
-    snapshots.is_old = False
+    snapshots.others = []
     with patch.object(
         EvmChain, "simulate", AsyncMock(return_value=Simulation(False, b"", reason="paused"))
     ):
@@ -297,7 +295,7 @@ def check_states(order):
 
     def at(now, age_s=0, **progress):
         changed = replace(order, progress=replace(order.progress, **progress))
-        return with_state(changed, Duties("", now - age_s, 0, 1, (duty,), ()), now)
+        return with_state(changed, Duties("", now - age_s, 0, 1, (duty,), (), (), ()), now)
 
     assert not at(duty.start).needs_attention
     assert "`cancel` pays them out" in at(terms.until, held=1, cancelled_at=1).warnings[0]
