@@ -24,6 +24,8 @@ class Contracts:
     """A flow can open a position. Otherwise it can only close one."""
     checks_votes: bool = False
     """A change of the committee needs the members' own votes besides the group key's signature."""
+    migrates_vaults: bool = False
+    """A vault can hand over its balances to a successor."""
     takes_heartbeats: bool = False
     """A venue accepts heartbeats. Otherwise keepers renew its pool's credit instead."""
     pays_rebates_from_input: bool = False
@@ -48,9 +50,6 @@ class Contracts:
     """A position has two triggers. Anyone can queue the close of one that the feed has reached."""
     waits_in_stopped_markets: bool = False
     """An order waits for its feed's next round if keepers have stopped its market."""
-    has_rounds_contract: bool = False
-    """A venue searches 128 rounds of a feed through the contract Rounds, so its default order
-    delay is 30 s. Otherwise it searches 32, and the default is 10 s."""
 
 
 CONTRACTS_1 = Contracts()
@@ -62,6 +61,7 @@ CONTRACTS_2 = replace(
     takes_orders=True,
     flows_open_positions=True,
     checks_votes=True,
+    migrates_vaults=True,
 )
 CONTRACTS_4 = replace(
     CONTRACTS_2, takes_heartbeats=True, pays_rebates_from_input=True, binds_awards=True
@@ -75,8 +75,6 @@ CONTRACTS_5 = replace(
     exempts_smaller_side=True,
     logs_deposits=True,
 )
-CONTRACTS_6 = replace(
-    CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True, has_rounds_contract=True
-)
+CONTRACTS_6 = replace(CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True)
 
 CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4, 5: CONTRACTS_5, 6: CONTRACTS_6}
