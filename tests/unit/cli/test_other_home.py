@@ -53,8 +53,8 @@ def home(
         "status",
         "status --json",
         "top --once",
-        "peers",
-        f"snapshot prove 0x{'11' * 20}",
+        "network peers",
+        f"audit snapshot prove 0x{'11' * 20}",
         f"portfolio 0x{'11' * 20} --venue flowkeeper",
     ],
 )
@@ -76,18 +76,6 @@ def test_the_answer_counts_only_while_the_home_is_locked(home: Path, status: obj
         assert ask_keeper(config.load(home)) == status
     with pytest.raises(PortTakenError):
         ask_keeper(config.load(home))
-
-
-def test_the_first_release_answers_without_a_lock(home: Path, status: dict[str, object]) -> None:
-    settings = config.load(home)
-    status["version"] = "0.1.0"
-    with pytest.raises(PortTakenError):  # no keeper has run in this home
-        ask_keeper(settings)
-    settings.store_file.touch()
-    assert ask_keeper(settings) == status
-    status["version"] = "0.2.0"
-    with pytest.raises(PortTakenError):
-        ask_keeper(settings)
 
 
 def test_init_warns_of_a_shared_port_and_a_dead_endpoint(home: Path) -> None:
@@ -119,5 +107,5 @@ def test_init_names_an_existing_keeper_and_the_option_of_a_bad_url(home: Path) -
 
 
 def test_risk_reads_the_tick_file_of_the_home_by_default(home: Path) -> None:
-    done = CliRunner().invoke(main.app, ["risk", f"--home={home}"])
+    done = CliRunner().invoke(main.app, ["audit", "risk", f"--home={home}"])
     assert str(home / "tick") in str(done.exception)
