@@ -114,8 +114,9 @@ def examine(
         from keeper.network.doctor.key_share import what_to_keep
         from keeper.network.doctor.peers import loopback
         from keeper.network.doctor.policy_reach import check_reach
+        from keeper.network.doctor.stored_state import check_stored_state
 
-        add(*loopback(settings))
+        add(*loopback(settings), *check_stored_state(settings.store_file))
         if keys is not None:
             add(what_to_keep(keys))
         if spec is not None:

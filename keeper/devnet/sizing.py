@@ -47,14 +47,25 @@ def usual_age_s(chain: ChainParameters) -> int:
     return 5 + 2 * chain.finality_s // 3
 
 
-def added_margin_ppm(parameters: Parameters) -> int:
-    """Return the share of a position in ether that slow finality adds to its margin."""
+def _haircut_ppm(margin: MarginParameters, *, counts_age: bool) -> int:
+    chain, ether = margin.chains[0], margin.underlying_of[symbol("ETH")]
+    age_s = usual_age_s(chain) if counts_age else 0
+    return latency_haircut(margin.latency, ether, time_to_act(chain, age_s))
 
-    def haircut(margin: MarginParameters) -> int:
-        chain, ether = margin.chains[0], margin.underlying_of[symbol("ETH")]
-        return latency_haircut(margin.latency, ether, time_to_act(chain, usual_age_s(chain)))
 
-    return haircut(parameters.margin) - haircut(Parameters.devnet([1]).margin)
+def added_margin_ppm(parameters: Parameters, *, for_credit: bool = True) -> int:
+    """Return the share of a position in ether that slow finality adds to its margin.
+
+    The margin for a credit includes the age of the agreed block, and that for maintenance does not.
+    """
+    usual = Parameters.devnet([1]).margin
+    slow, fast = (_haircut_ppm(one, counts_age=for_credit) for one in (parameters.margin, usual))
+    return slow - fast
+
+
+def further_fall_ppm(parameters: Parameters) -> int:
+    """Return how much further ether must fall, because traders hold more to get their credit."""
+    return max(0, added_margin_ppm(parameters) - added_margin_ppm(parameters, for_credit=False))
 
 
 def lowered_leverage_ppm(leverage_ppm: int, added_ppm: int) -> int:

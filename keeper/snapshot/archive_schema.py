@@ -57,7 +57,7 @@ def open_tables(store: Store) -> None:
     """Create or migrate the tables, in one transaction."""
     store.table(
         "snapshots",
-        4,
+        5,
         _CREATE_SNAPSHOTS,
         *_CREATE_DECIDED,
         *_CREATE_STATES,
@@ -65,6 +65,7 @@ def open_tables(store: Store) -> None:
             (1, 2): _add_leaf_index,
             (2, 3): lambda rows: rows.execute(_CREATE_KEPT_STATES),
             (3, 4): _move_states_to_chunks,
+            (4, 5): lambda rows: None,  # 0.7.0 would apply its own rules to a later state
         },
     )
 

@@ -167,7 +167,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "An order must be signed again.",
+      "summary": "Sign an order again.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Sign a new order with the alert's command. It shows how to cancel the old one. The keeper's dashboard shows the cause."
      }
     },

@@ -17,8 +17,7 @@ from tests.support.frost_ceremony import Ceremonies
 class KeyedCommittee:
     """Four members. `keys` are those of the first."""
 
-    def __init__(self, epoch: int = 1, seed: int = 0, *, numbers_hellos: bool = True) -> None:
-        self._numbers_hellos = numbers_hellos
+    def __init__(self, epoch: int = 1, seed: int = 0) -> None:
         self._seed, self._ceremonies = seed, 0
         net = Ceremonies(3, 4, seed)
         self.keys = Keys(b"\1" * 32, net.seeds[0].reveal())
@@ -35,7 +34,7 @@ class KeyedCommittee:
         self._ceremonies += 1
         shares = [share for share, _ in old or ()]
         dealers = (0, 1, 2) if old else ()
-        number = self._ceremonies if self._numbers_hellos else None
+        number = self._ceremonies
         net = Ceremonies(3, 4, self._seed, old=shares, dealers=dealers, hello_number=number)
         net.seed += 1_000 * self._ceremonies  # the same hosts draw other secrets
         terms = terms_of(self.committee)

@@ -4,6 +4,7 @@ import json
 import subprocess
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import pytest
 from eth_abi.abi import encode
@@ -23,7 +24,7 @@ def sample_code(creation: bytes) -> bytes:
 
 
 @cache
-def _released_artifact(name: str, version: int) -> dict:
+def _released_artifact(name: str, version: int) -> Any:
     path = f"{COMMITS[version]}:keeper/contracts/artifacts/{name}.json"
     done = subprocess.run(["git", "show", path], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:

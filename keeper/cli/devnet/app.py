@@ -63,7 +63,14 @@ from keeper.devnet.scenarios import (
 )
 from keeper.devnet.scenarios.report_text import report_rows
 from keeper.devnet.scenarios.trader_prices import crash_steps
-from keeper.devnet.sizing import KEYED_TRADERS, MAX_TRADERS, ORDINARY_TRADERS, SPARE_ACCOUNTS
+from keeper.devnet.sizing import (
+    KEYED_TRADERS,
+    MAX_TRADERS,
+    ORDINARY_TRADERS,
+    SPARE_ACCOUNTS,
+    DevnetSize,
+    further_fall_ppm,
+)
 from keeper.network.deploy.contracts import HOURLY_LIMIT_UUSD
 
 app = typer.Typer(
@@ -138,7 +145,7 @@ def up(
     ] = "-12%",
     prices: Annotated[
         Path | None,
-        typer.Option(help="Replay this price series (CSV or CSV.xz) instead of --shock."),
+        typer.Option(help="Replay this price series instead of --shock, up to its largest move."),
     ] = None,
     report: Annotated[Path | None, typer.Option(help="Where to write the report.")] = None,
     light_client: Annotated[
@@ -320,10 +327,13 @@ def up(
         )
     chains = 2 if scenario in STANDALONE else max(chains, MIN_CHAINS.get(scenario, 2))
     profiles = load_profiles(rpc_profile, chains, faster) if rpc_profile else []
+    shock_ppm = 0 if scenario == "calm" else parse_price_change_ppm(shock, "--shock")
+    if shock_ppm and not was_given(context, "shock"):
+        shock_ppm -= further_fall_ppm(DevnetSize(traders, finality).parameters([1]))
     options = liquidation.Options(
         seed=seed,
         traders=traders,
-        shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock, "--shock"),
+        shock_ppm=shock_ppm,
         prices=_replayed(scenario, prices) if prices else (),
         # The slowest chain's time to finality: blocks until final × seconds per block.
         final_s=max(
@@ -464,12 +474,12 @@ def _replayed(scenario: str, path: Path) -> tuple[int, ...]:
 
 
 def _downsample(series: list[int]) -> list[int]:
-    """Return at most `MAX_SERIES` prices of a series, including its lowest and its last."""
-    if len(series) <= MAX_SERIES:
-        return series
-    step = ceil_div(len(series), MAX_SERIES - 2)
-    chosen = {*range(0, len(series), step), series.index(min(series)), len(series) - 1}
-    return [series[index] for index in sorted(chosen)]
+    """Return at most `MAX_SERIES` prices of a series, up to the one farthest from its first.
+
+    The report judges the accounts at the last price, so a recovery must not follow.
+    """
+    last = max(range(len(series)), key=lambda index: abs(series[index] - series[0]))
+    return [*series[: last : ceil_div(last + 1, MAX_SERIES - 1)], series[last]]
 
 
 async def _up(

@@ -36,6 +36,7 @@ from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.model import Source
 from keeper.guard.rescue import AUTO, GuardedAccount
 from keeper.guard.setup.context import GuardContext
+from keeper.guard.unwind.order import CURRENT_VERSION, SIGN_AGAIN
 
 app = typer.Typer(no_args_is_help=True, help="Protect loans and derivatives from liquidation.")
 
@@ -85,6 +86,10 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         }
         for account in accounts
     ]
+    for account in accounts:
+        if account.key in unwinds and unwinds[account.key].order.version != CURRENT_VERSION:
+            owner = to_checksum_address(account.owner)
+            typer.echo(f"warning: the unwind order of {owner} cannot sell: {SIGN_AGAIN}", err=True)
     _print_list(rows, "Under guard", "no account is guarded; `keeper guard add` adds one", as_json)
 
 

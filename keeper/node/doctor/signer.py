@@ -2,6 +2,7 @@
 
 import trio
 
+from keeper.common.errors import ConfigError
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.sections import SignerSection
 from keeper.transactions.web3signer import NotSigned, RemoteSigner, tls_of
@@ -16,12 +17,16 @@ async def check_signer(section: SignerSection) -> list[Finding]:
     Raises:
         ConfigError: the signer's URL is invalid.
     """
+    try:
+        tls = tls_of(section)
+    except ConfigError as error:
+        return [failure("signer", error.what, error.remedy)]
     findings = []
     # A keeper sends from one account per role: urgent, settlement or housekeeping.
     for role, address in section.accounts.items():
         check, began = f"signer_{role}", trio.current_time()
         try:
-            await RemoteSigner(section.url, address, tls_of(section)).check()
+            await RemoteSigner(section.url, address, tls).check()
         except NotSigned as fault:
             findings.append(failure(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
             continue

@@ -96,7 +96,7 @@ _GUARD = {
         raise_after_s=10.0,
     ),
     "sign_again": AlertKind(
-        ACT, FAILS, "guard", "An order must be signed again.", "No order must be signed again",
+        ACT, FAILS, "guard", "Sign an order again.", "No order must be signed again",
         "A stored unwind order is for the first helper contract, so it does not protect its loan.",
         "Sign a new order with the alert's command. It shows how to cancel the old one.",
     ),

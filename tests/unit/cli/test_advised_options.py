@@ -21,6 +21,7 @@ SCENARIOS = "devnet up"
 NO_KEEPER = "keeper.trader.account.keeper_answers.NO_KEEPER"
 NOT_ADVISED = {
     r".*: keeper.chain.http.* --http$": "It is an option of geth.",
+    r".*: keeper.transactions.web3signer.* --http-host-allowlist": "It is an option of web3signer.",
     r".*: (keeper.node.systemd.TEMPLATE|policies.authoring.scaffold)": "It is a generated file.",
     r".*: keeper.guard.setup.advice.* --stop-loss": "The text is followed by `keeper guard add`.",
     r".*: policies.backtest.notebook.check_bond": "It says to omit options that were given.",

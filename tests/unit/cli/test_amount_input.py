@@ -32,9 +32,7 @@ def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
     monkeypatch.setattr(
         cash_out,
         "read_statement",
-        lambda *_, **__: SimpleNamespace(
-            legs=(), traded=(), sealed=statement_of([]).sealed, rules=statement_of([]).rules
-        ),
+        lambda *_, **__: SimpleNamespace(legs=(), traded=(), sealed=statement_of([]).sealed),
     )
     monkeypatch.setattr(vault, "request_withdrawal", lambda *arguments, check: arguments[3])
     return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)

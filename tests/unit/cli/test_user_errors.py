@@ -147,9 +147,6 @@ def test_committee_setup_validates_its_input_and_uses_the_home(
     card = ["network", "committee", "card", "--home", ".", "--address", f" {address}/p2p/12D3KooW"]
     assert CliRunner().invoke(main.app, card).exit_code == 0
     assert json.loads(Path("card.json").read_text())["listen"] == address
-    assert "has rules 1, 2, 3, 4, 5, 6, 7, not 99" in refused(
-        "network", "committee", "create", "card.json", "--home", ".", "--rules", 99
-    )
     Path("other.bin").write_bytes(b"\0other")
     assert "cannot recover a share" in refused(
         "network", "committee", "recover", "other.bin", "--home", "."

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol
-from keeper.devnet.sizing import MAX_FINALITY_S, MAX_TRADERS, DevnetSize
+from keeper.devnet.sizing import MAX_FINALITY_S, MAX_TRADERS, DevnetSize, further_fall_ppm
 from keeper.devnet.traders import make_traders
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
@@ -47,7 +47,7 @@ def test_every_trader_gets_credit_and_the_fall_makes_the_same_ones_unhealthy(fin
         ages = dict.fromkeys(CHAINS, finality_s + 4 if parameters is slow else 4)
         before, after = (
             Engine(Marks({ETH: dollars * 10**8, USDC: 10**8}, {}, parameters.margin, ages))
-            for dollars in (3_000, 2_640)
+            for dollars in (3_000, 2_640 - 3_000 * further_fall_ppm(parameters) // 10**6)
         )
         for trader in make_traders(cluster, 1, 100, 3_000 * 10**8):
             funds = Leg(1, VENUE, USDC, LegKind.COLLATERAL, trader.on_hub + trader.on_venue)

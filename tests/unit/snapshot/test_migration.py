@@ -1,16 +1,20 @@
 """A release continues from the state of an earlier one, and waits while its rules lack a quorum."""
 
 import json
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
 from keeper.chain.bitcoin.payments import fee_rates
 from keeper.common.hashing import keccak
+from keeper.common.store import Store
 from keeper.contracts.records import ledger
 from keeper.margin.breaker import Trip, TripRule
 from keeper.margin.feeds import EXCLUSION_PREFIX
+from keeper.network.doctor.stored_state import check_stored_state
 from keeper.settings.rules import RULE_SET
+from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState, decode_payouts
@@ -22,6 +26,7 @@ from p2p.consensus.application import Candidate, NotYet, Wrong
 from tests.support import snapshots
 from tests.support.bitcoin_model import COIN, CoinEnv
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support.large_states import snapshot_of
 from tests.support.shared_data import ROOT
 
 PAYMENTS = json.loads((ROOT / "tests/fixtures/payments-in-flight.json").read_text())
@@ -74,6 +79,17 @@ def test_a_pause_of_the_scope_that_now_excludes_a_feed_ends_and_other_pauses_sta
     rules = {"breakers": breakers.BreakerMemory(board).encode(), **number(4)}
     state = migrate(replace(EMPTY_STATE, rules=rules), (), lambda epoch: ())
     assert [trip.scope for trip in breakers.decode(state.rules["breakers"]).board] == [market]
+
+
+def test_doctor_fails_for_a_home_with_the_state_of_a_later_release(tmp_path):
+    file = tmp_path / "keeper.db"
+    assert check_stored_state(file) == []
+    for view, rule_set in enumerate((RULE_SET, RULE_SET + 1), start=1):
+        snapshot = snapshot_of(view, replace(EMPTY_STATE, rules=number(rule_set)))
+        with closing(Store(file)) as store:
+            Archive(store).save_state(bytes([view]), snapshot)
+            Archive(store).add(bytes([view]), snapshot, 0)
+        assert len(check_stored_state(file)) == rule_set - RULE_SET
 
 
 def test_the_empty_accounts_of_the_first_release_leave_the_registry():

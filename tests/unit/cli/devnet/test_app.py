@@ -78,12 +78,12 @@ def test_an_invalid_price_change_names_the_option_that_was_given(monkeypatch):
     assert result.exception.where == "--move"
 
 
-def test_a_replayed_series_is_short_and_keeps_its_lowest_and_last_price():
-    for length in range(2, 400):
-        series = [5, 1, *range(10, 8 + length)]
-        sampled = devnet._downsample(series)
-        assert len(sampled) <= devnet.MAX_SERIES
-        assert (min(sampled), sampled[-1]) == (1, series[-1])
+def test_a_replayed_series_is_short_and_ends_at_its_largest_move():
+    for length in range(1, 400):
+        for extreme in (1, 2_000):
+            sampled = devnet._downsample([*range(500, 500 + length), extreme, 490, 510])
+            assert len(sampled) <= devnet.MAX_SERIES
+            assert (sampled[0], sampled[-1]) == (500, extreme)
 
 
 def test_a_failure_in_a_keepers_log_fails_the_scenario(monkeypatch, tmp_path):

@@ -15,7 +15,7 @@ def test_a_proposal_warns_of_each_value_that_a_contract_keeps(monkeypatch, tmp_p
     monkeypatch.setattr(
         parameters, "home_state", AsyncMock(return_value=Mock(parameters=PARAMETERS))
     )
-    monkeypatch.setattr(parameters, "_refusal", lambda *_: None)
+    monkeypatch.setattr(parameters, "refused_proposal", lambda *_: None)
     monkeypatch.setattr(parameters.config, "load", Mock())
     proposed = to_json(PARAMETERS)
     for name in ("lane_rate", "outflow_retained_ppm", "hold_s"):

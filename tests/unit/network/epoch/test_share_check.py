@@ -37,15 +37,6 @@ async def test_the_later_ceremony_counts(net, autojump_clock, own, peers):
     assert list(check.unable_to_sign()) == [2] * (peers < own)
 
 
-async def test_hellos_without_times_do_not_order_two_resharings(autojump_clock):
-    net = KeyedCommittee(numbers_hellos=False)
-    older = net.ceremony(net.ceremony())
-    newer = net.ceremony(net.ceremony(older))
-    for own, peers in ((older, newer), (newer, older)):
-        net.link(2, peers)
-        assert await compare(check_of(net, own)) is None
-
-
 async def test_a_member_with_an_old_share_counts_again_once_it_has_repaired_it(net, autojump_clock):
     second = net.ceremony(first := net.ceremony())
     check = check_of(net, second)

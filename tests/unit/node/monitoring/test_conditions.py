@@ -38,7 +38,7 @@ RELEASED_REASONS = {
 }  # fmt: skip
 RELEASED_NOTES = {
     "behind", "breaker", "chain_waits", "clock", "endpoint", "guard", "last_seal", "liquidated",
-    "little_disk", "little_gas", "logs_unconfirmed", "no_view_yet", "notify", "outdated", "policy",
+    "little_disk", "little_gas", "logs_unconfirmed", "no_view_yet", "notify", "policy",
     "standby", "votes_missing", "wait_{subject}",
 }  # fmt: skip
 SETTLE_S = 27

@@ -37,7 +37,9 @@ ALICE, VENUE = trader(1), b"\x07" * 20
 @pytest.mark.parametrize(("limit", "size", "owes"), [(0, 0, False), (USD, 0, True), (0, -1, True)])
 def test_an_exit_is_challenged_for_a_credit_or_a_position_but_not_for_collateral(limit, size, owes):
     legs = Leg(B, VENUE, USDC, LegKind.COLLATERAL, USD), Leg(B, VENUE, ETH, LegKind.PERP, size)
-    context = SimpleNamespace(legs={ALICE: legs}, parameters=Parameters.devnet((A, B)))
+    context = SimpleNamespace(
+        legs={ALICE: legs}, parameters=Parameters.devnet((A, B)), pool_pays=bool
+    )
     assert exit_challenge._has_obligations(context, ALICE, {(B, VENUE): limit}) is owes
 
 
