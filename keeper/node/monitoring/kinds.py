@@ -522,7 +522,7 @@ _NETWORK = {
         "Install a newer release.",
     ),
     "rules_differ": AlertKind(
-        SOON, MAY_FAIL, "rules_differ", "Members run different releases.",
+        SOON, MAY_FAIL, "rules_differ", "Members' releases differ.",
         "All members run the same rules again",
         "The named members run another rule set. It is only a note while a quorum runs this"
         " keeper's. Nothing is sealed while no release has a quorum.",
