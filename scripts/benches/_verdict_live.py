@@ -18,8 +18,10 @@ from keeper.devnet.cluster import Strategy
 from keeper.devnet.scenarios.trader_prices import STEP_S, crash_steps, price_steps, worst_fall
 from policies.api import USD, Kind
 from policies.backtest.compare import compare
+from policies.backtest.costs import GWEI
 from policies.backtest.crash_worlds import CrashWorlds
 from policies.backtest.network_terms import bond_value
+from policies.backtest.trial import Settings
 from policies.backtest.world import BOND, MEMBER_POLICY, MIXED, WorldOptions
 from policies.data.crashes import invented
 from policies.sandbox.discovery import spec_of, split_settings
@@ -42,6 +44,8 @@ TRADERS, BOND_ETHER = 12, 0.1
 README_POLICY = "closer@bid_share_ppm=990000,min_profit=0"
 """It bids as the README's policy does."""
 FIRST_DEFAULT_SEED = 20_101
+DEVNET_GAS = Settings(gas_wei=GWEI, crash_gas_wei=GWEI)
+"""About what the members' chain charges. Rivals hold their gas back, which a winner then keeps."""
 
 
 def _played(plan: CrashPlan, path: Path) -> CrashResult:
@@ -103,7 +107,7 @@ def same_order(runs: Path) -> None:
 def default_world(runs: Path | None = None) -> None:
     """Print the default backtest's error for the README's policy among two default members."""
     strategies = tuple(map(_strategy, (README_POLICY, MEMBER_POLICY, MEMBER_POLICY)))
-    live_total = tested_total = 0
+    live_total = tested_total = same_gas_total = 0
     for seed in islice(filter(_steepest_minutes, count(FIRST_DEFAULT_SEED)), WORLDS):
         prices = _steepest_minutes(seed)
         seconds = _seconds_of(prices)
@@ -115,8 +119,11 @@ def default_world(runs: Path | None = None) -> None:
         figure(f"default members, world {seed}: backtest", tested / USD, "USD")
         live_total += live
         tested_total += tested
+        same_gas_total += backtest_profit(result, README_POLICY, seconds, DEVNET_GAS)
     error = 100 * abs(tested_total - live_total) / live_total
     at_most("verdict_default_backtest_against_a_whole_keeper", error, "% apart", 25)
+    error = 100 * abs(same_gas_total - live_total) / live_total
+    figure("verdict_the_same_with_the_devnets_gas", error, "% apart")
 
 
 def fixed_bids(runs: Path) -> None:
