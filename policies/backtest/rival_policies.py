@@ -16,8 +16,6 @@ from policies import api
 from policies.sandbox import worker as sandbox
 from policies.views import ViewFeed
 
-BUILT_IN_RIVAL = "policies.closer:Closer"
-"""The policy that a new keeper runs."""
 MAX_RIVAL_POLICIES = 8
 """Each may be a process beside every backtest's own."""
 MAX_ANSWER = 8 << 20
@@ -37,6 +35,13 @@ class RivalPolicy(msgspec.Struct, frozen=True):
     def is_built_in(self) -> bool:
         """Whether the policy is part of the release."""
         return self.target.startswith("policies.") and ".py:" not in self.target
+
+
+def built_in_rival(policy: str, **config: int) -> RivalPolicy:
+    """Return a built-in policy as a rival, under the name that `--against` takes."""
+    settings = ",".join(f"{name}={value}" for name, value in config.items())
+    name = f"{policy}@{settings}" if settings else policy
+    return RivalPolicy(name, f"policies.{policy}:{policy.title()}", config)
 
 
 class Launch(msgspec.Struct, frozen=True):
@@ -80,9 +85,10 @@ class RunningRival:
             raise RivalFault(rival, str(error)) from error
         self.feed = ViewFeed(sandbox.ready_of(policy_class.manifest))
 
-    def needs(self, view: api.MarketView) -> bool:
-        """Return whether a node would call the policy. A built-in one gets only views with work."""
-        return self._policy is None or bool(view.tasks)
+    @property
+    def is_sandboxed(self) -> bool:
+        """Whether the policy has a process of its own. Any other needs only the views with work."""
+        return self._policy is None
 
     def decide(self, view: api.MarketView) -> tuple[api.Decision, ...]:
         """Return the decisions on the next view.
@@ -103,7 +109,10 @@ class RunningRival:
 
     def _answer(self, shown: api.MarketView) -> tuple[api.Decision, ...]:
         if self._policy is not None:
+            plotted = dict(api.plotted)  # the charts show only the tested policy's values
             decisions, self._state = sandbox.decide(self._policy, shown, self._state)
+            api.plotted.clear()
+            api.plotted.update(plotted)
             return decisions
         body = self._encode(api.Request(shown, self._state))
         with suppress(BrokenPipeError):  # its last frame, or the lack of one, gives the cause

@@ -24,11 +24,13 @@ from policies import api
 from policies.sandbox.audit import MAX_DETAIL, AuditHook
 from policies.sandbox.data_files import data_files, top_level_path
 from policies.sandbox.diagnosis import invalid_field
-from policies.sandbox.kernel import Isolation, confine
+from policies.sandbox.kernel import FileRules, Isolation, confine
 from policies.sandbox.limits import ProcessLimits
 from policies.sandbox.readable import readable
 from policies.views import unfilled
 
+FILE_MODULE = "flowkeeper_policy"
+"""The name under which a policy's file is imported."""
 MAX_ALARM_S = 86_400
 """One day. A manifest may declare any budget, and `setitimer` rejects very large times."""
 IMPORT_S = 30.0
@@ -45,8 +47,33 @@ class Confined(msgspec.Struct, frozen=True, tag="confined"):
     isolation: Isolation
 
 
-def _confine(limits: ProcessLimits, paths: list[str] | None = None) -> Isolation:
-    return msgspec.structs.replace(confine(sys.path, paths), memory_limit=limits.limits_memory)
+class _Access(msgspec.Struct, frozen=True):
+    """A policy's own file or package, its import path, and what it may read."""
+
+    own: str
+    search_path: list[str]
+    paths: list[str]
+    rules: FileRules
+
+
+_prepared: dict[tuple[str, ...], _Access] = {}
+"""By target and import path. A comparison has at most eight policies."""
+
+
+def prepare(target: str, search_path: list[str]) -> _Access:
+    """Return what a policy may read. That takes long, so a process that forks asks beforehand."""
+    key = (target, *search_path)
+    if key not in _prepared:
+        own = top_level_path(target, search_path)
+        is_file = target.rpartition(":")[0].endswith(".py")
+        searched = [os.path.dirname(own), *search_path] if is_file else list(search_path)
+        paths = [*readable(searched), *(data_files(own) if own else ())]
+        _prepared[key] = _Access(own, searched, paths, FileRules(searched, paths))
+    return _prepared[key]
+
+
+def _confine(limits: ProcessLimits, files: FileRules | None = None) -> Isolation:
+    return msgspec.structs.replace(confine(sys.path, files), memory_limit=limits.limits_memory)
 
 
 def load(
@@ -56,14 +83,16 @@ def load(
     report: Callable[[Confined], None] = lambda _: None,
 ) -> type[Any]:
     """Enter the sandbox, then import the class named `module:Class` or `file.py:Class`."""
-    own = top_level_path(target, sys.path)
-    if target.rpartition(":")[0].endswith(".py"):
-        sys.path.insert(0, os.path.dirname(own))
+    access = prepare(target, sys.path)
+    own = access.own
+    sys.path[:] = access.search_path
     if own:
         os.chdir(os.path.dirname(own))  # a relative path means the same file wherever it runs
-    paths = [*readable(sys.path), *(data_files(own) if own else ())]
-    hook.permit(own, paths)
-    report(Confined(_confine(limits, paths)))
+    hook.permit(own, access.paths)
+    isolation = _confine(limits, access.rules)
+    while _prepared:
+        _prepared.popitem()[1].rules.close()
+    report(Confined(isolation))
     sys.addaudithook(hook)
     sys.breakpointhook = _skip_breakpoint
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -93,20 +122,20 @@ def import_class(target: str) -> type[Any]:
         # The file stands for its folder's package, so that relative imports find its neighbours.
         folder = os.path.dirname(os.path.abspath(location))
         spec = util.spec_from_file_location(
-            "flowkeeper_policy", location, submodule_search_locations=[folder]
+            FILE_MODULE, location, submodule_search_locations=[folder]
         )
-        for earlier in [one for one in sys.modules if one.startswith("flowkeeper_policy.")]:
+        for earlier in [one for one in sys.modules if one.startswith(f"{FILE_MODULE}.")]:
             del sys.modules[earlier]
         if spec is None:
             raise ImportError(f"{location} is not a Python file")
         module: ModuleType = util.module_from_spec(spec)
-        sys.modules["flowkeeper_policy"] = module
+        sys.modules[FILE_MODULE] = module
         with open(location, "rb") as file:  # cached bytecode may be older than a quick edit
             code = compile(file.read(), location, "exec", dont_inherit=True)
         try:
             exec(code, module.__dict__)  # noqa: S102  this is the import
         except ImportError as error:
-            if error.name != "flowkeeper_policy" and "beyond top-level" not in str(error):
+            if error.name != FILE_MODULE and "beyond top-level" not in str(error):
                 raise
             raise ImportError(
                 f"{error}; a policy file imports only modules in its folder, so install its"

@@ -44,12 +44,13 @@ HomeOption = Annotated[
     typer.Option(
         "--home",
         "--limits",
-        help="For orders: take the policies, limits and bridges of this home or keeper.toml.",
+        help="Take the policies, settings, limits and bridges of this home or keeper.toml.",
     ),
 ]
 _ONLY_WITH_PRICES = (
     "record", "scenario", "data", "accounts", "market", "crash_gas_gwei", "path", "delay",
-    "rival_ppm", "rival_source", "bond", "rival_bond", "no_show_ppm", "seeds", "venue",
+    "rival_ppm", "rival_source", "bond", "rival_bond", "unlimited_bond", "no_show_ppm", "seeds",
+    "venue",
 )  # fmt: skip
 
 
