@@ -887,7 +887,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Members run different releases.",
+      "summary": "Members' releases differ.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Upgrade all members to the same release. The keeper's dashboard shows the cause."
      }
     },
