@@ -21,6 +21,8 @@ ELSEWHERE = {
     "small_orders.py",
     "wary.py",
     "experiment.py",
+    "old/mine.py",
+    "new/mine.py",
 }
 """A library, and the files that readers of the docs create."""
 
