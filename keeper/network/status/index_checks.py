@@ -43,6 +43,8 @@ class IndexConditions:
         state = self._state()
         if state is None or state.final_at is None:
             return unknown("not_validating")
+        if state.outdated or state.application.rule_sets.lacks_quorum:
+            return unknown("not_validating")  # `outdated` or `rules_differ` names the cause
         if state.validated_at is not None and state.final_at - state.validated_at <= VALIDATED_S:
             return ok("not_validating")
         fetching_s = state.final_at - (state.fetching_since or state.final_at)

@@ -12,6 +12,7 @@ from keeper.network.status.index_checks import REMEMBERED_S, IndexConditions
 from keeper.network.status.network_checks import NetworkConditions
 from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.settings.network import ChainSpec
+from keeper.snapshot.rule_sets import MemberRuleSets
 from tests.support.dashboard import DashboardFixture
 from tests.support.manual_clock import ManualClock
 
@@ -31,7 +32,13 @@ def problems(reporter):
     ],
 )
 def test_final_views_from_peers_alone_are_not_enough(validated_at, fetching_since, codes):
-    state = SimpleNamespace(final_at=100, validated_at=validated_at, fetching_since=fetching_since)
+    state = SimpleNamespace(
+        outdated=None,
+        application=SimpleNamespace(rule_sets=MemberRuleSets(4, 3)),
+        final_at=100,
+        validated_at=validated_at,
+        fetching_since=fetching_since,
+    )
     health = readiness(IndexConditions({}, lambda: state).conditions())
     assert [code for code, _ in health.reasons] == codes
 

@@ -248,6 +248,8 @@ def test_members_of_another_release_are_named_and_end_readiness_without_a_quorum
         ("1", "an earlier release"),
         ("3", f"rule set {RULE_SET + 1}"),
     ]
+    assert kinds(page, 2 * CATCH_UP_S + STALE_VIEWS_S) == {"rules_differ", "halted"}
+    page.poll()
     seen.note(1, RULE_SET)
     (alert,) = alerts(page.monitor)
     assert alert.remedies[0].text == "Install a newer release."
