@@ -10,20 +10,25 @@ tasks sell at the reserve. This policy therefore divides its bid by 1 + μ, as i
 
 A liquidated account stays in the view until finality, so that margin measures the whole fall.
 The step is small, because a high losing bid raises the price that locks a rival's bond.
-The share that it never bids is its profit when all keepers bid alike. It takes every setting of
-`closer`, so a keeper can change between the two. Its `min_profit` is lower, because a bid made in
-advance grows with its task, and so does everything that was held back from it.
+
+While μ is 0, the share that it holds back is its profit when all keepers bid alike. A rival that
+bids a little more would then win everything. So a keeper that has won less than an even share of
+the recent auctions raises its bid, up to the whole profit. Such a win still earns rewards.
+
+It takes every setting of `closer`, so a keeper can change between the two. Its `min_profit` is 0,
+because a rival could outbid any amount that it always holds back.
 """
 
 from collections.abc import Sequence
 
+from keeper.common.units import ceil_div
 from policies.api import (
     PPM,
-    USD,
     Bond,
     Decision,
     LiquidationPolicy,
     MarketView,
+    PastAuction,
     TaskQuote,
     plot,
     setting,
@@ -35,20 +40,24 @@ class Pacing(LiquidationPolicy):
     """Bids nearly its profit while bonds are ample, and less as they run out."""
 
     bid_share_ppm = setting(980_000, "Share of the profit above min_profit to bid.", ge=0, le=PPM)
-    min_profit = setting(USD // 10, "Minimum profit after the bid, µUSD.", ge=0)
+    raise_ppm = setting(20_000, "Share to add while it wins less than an even share.", ge=0, le=PPM)
+    min_profit = setting(0, "Minimum profit after the bid, µUSD.", ge=0)
     forecast_ppm = setting(80_000, "Further bonuses to expect per dollar of lacking margin.", ge=0)
-    step_ppm = setting(100_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
+    step_ppm = setting(300_000, "The least μ while bonds are scarce; rivals should win.", ge=0)
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Compute μ once, and return one decision per open task."""
         self._mu_ppm = self._multiplier_ppm(view)
+        self._share_ppm = self.bid_share_ppm
+        if view.tasks and view.bond and not self._mu_ppm and _is_behind(view.auctions):
+            self._share_ppm = min(PPM, self.bid_share_ppm + self.raise_ppm)
         plot("μ", self._mu_ppm / PPM)
         return super().decide(view, state)
 
     def bid(self, quote: TaskQuote, view: MarketView) -> int:
         """Return the paced bid. It reaches the reserve, so pacing declines no profitable task."""
         most = quote.profit - self.min_profit
-        paced = most * self.bid_share_ppm // (PPM + self._mu_ppm)
+        paced = most * self._share_ppm // (PPM + self._mu_ppm)
         return min(most, max(paced, quote.task.reserve))
 
     def _multiplier_ppm(self, view: MarketView) -> int:
@@ -60,6 +69,13 @@ class Pacing(LiquidationPolicy):
         if demand <= sum(rival.free for rival in _active_rivals(view)):
             return 0
         return max(self.step_ppm, bonuses * PPM // max(1, view.bond.free) - PPM)
+
+
+def _is_behind(auctions: Sequence[PastAuction]) -> bool:
+    """Return whether a keeper lacks a whole win to an even share of the auctions that it bid in."""
+    entered = [past for past in auctions if past.own_bid is not None]
+    even_ppm = sum(ceil_div(PPM, 1 + len(past.rival_bids)) for past in entered)
+    return sum(past.won for past in entered) < even_ppm // PPM
 
 
 def _open_bonuses(view: MarketView) -> int:

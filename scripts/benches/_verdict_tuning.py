@@ -77,12 +77,19 @@ def pacing() -> None:
     shares = {"bid_share_ppm": [percent * PPM // 100 for percent in PERCENTS]}
     found = sweep(None, FIXED_BID, shares, prices=tuning_days(), worlds=DAY_WORLDS, test_worlds=0)
     best_percent = found.best()[0]["bid_share_ppm"] * 100 / PPM
+    for row in found.best():
+        figure(f"on the tuning days: {row['bid_share_ppm']} ppm", row["total"] / USD, "USD a world")
     figure("verdict_best_fixed_bid_on_the_tuning_days", best_percent, "%")
     with TemporaryDirectory() as folder:
-        days, pair = unseen_days(Path(folder)), ("pacing", _with_best_settings(found))
-        paced, fixed = _means(compare(*pair, prices=days, worlds=DAY_WORLDS, seed=UNSEEN_SEED))
+        days, best = unseen_days(Path(folder)), _with_best_settings(found)
+        highest = [f"{FIXED_BID},bid_share_ppm={share}" for share in shares["bid_share_ppm"][-2:]]
+        names = list(dict.fromkeys(("pacing", best, *highest)))
+        verdict = compare(*names, prices=days, worlds=DAY_WORLDS, seed=UNSEEN_SEED)
+    means = dict(zip(names, _means(verdict), strict=True))
+    paced, fixed = means["pacing"], means[best]
     figure("verdict_unseen_crashes", len(days), "crashes")
-    figure("verdict_fixed_bid_on_unseen_days", fixed, "USD a world")
+    for name, mean in means.items():
+        figure(f"on unseen days: {name}", mean, "USD a world")
     at_least("verdict_pacing_on_unseen_days", paced / fixed, "of the fixed bid", 1)
 
 
