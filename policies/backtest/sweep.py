@@ -126,7 +126,10 @@ def sweep(
     description = notebook.description_of(spec, runner.local)
     kind = notebook.kind_of([description["kind"]])
     ranges = _ranges_of(choices, spec, description)
-    search = GuidedSearch(ranges, options.settings.seed) if guided else None
+    defaults = {name: one.get("default") for name, one in fields_of(description["schema"]).items()}
+    search = (
+        GuidedSearch(ranges, {**defaults, **spec.config}, options.settings.seed) if guided else None
+    )
     configs = [] if search else combinations(ranges, draw, options.settings.seed)
     seen, unseen = _seeds_of(options, kind, worlds, test_worlds)
     with ExitStack() as stack:
