@@ -16,14 +16,14 @@ import msgspec
 
 from keeper.devnet.cluster import Strategy
 from keeper.devnet.scenarios.trader_prices import STEP_S, crash_steps, price_steps, worst_fall
-from policies.api import USD, Kind
+from policies.api import USD, Gas, Kind, MarketView
 from policies.backtest.compare import compare
-from policies.backtest.costs import GWEI
+from policies.backtest.costs import CHAINS, MarketConditions
 from policies.backtest.crash_worlds import CrashWorlds
 from policies.backtest.network_terms import bond_value
-from policies.backtest.trial import Settings
 from policies.backtest.world import BOND, MEMBER_POLICY, MIXED, WorldOptions
 from policies.data.crashes import invented
+from policies.data.initial_state import CHAIN, ETH
 from policies.sandbox.discovery import spec_of, split_settings
 from scripts.benches._competition_members import DAY, backtest_profit, members_profit
 from scripts.benches._figure import at_least, at_most, figure
@@ -43,9 +43,7 @@ MINUTES, MIN_FALL_PPM = 2, 50_000
 TRADERS, BOND_ETHER = 12, 0.1
 README_POLICY = "closer@bid_share_ppm=990000,min_profit=0"
 """It bids as the README's policy does."""
-FIRST_DEFAULT_SEED = 20_101
-DEVNET_GAS = Settings(gas_wei=GWEI, crash_gas_wei=GWEI)
-"""About what the members' chain charges. Rivals hold their gas back, which a winner then keeps."""
+FIRST_DEFAULT_SEED = 20_201
 
 
 def _played(plan: CrashPlan, path: Path) -> CrashResult:
@@ -87,6 +85,16 @@ def _seconds_of(prices: tuple[int, ...]) -> int:
     return len(prices) * STEP_S + LAST_AWARDS_S
 
 
+def _default_gas(prices: tuple[int, ...]) -> tuple[int, ...]:
+    """Return the default world's gas price at each price, in wei."""
+    start = MarketView(view=0, now_ms=0, seed=0, gas=(Gas(CHAIN, 0, 0),))
+    conditions, gas_wei = MarketConditions(start, CHAINS["base"]), []
+    for step, price in enumerate(prices):
+        conditions.advance(1000 * STEP_S * step, {ETH: price})
+        gas_wei.append(conditions.gas()[0].price_wei)
+    return tuple(gas_wei)
+
+
 def same_order(runs: Path) -> None:
     """Print whether the policy that `compare` names also earns more among whole keepers."""
     totals = dict.fromkeys(PAIR, 0)
@@ -107,11 +115,11 @@ def same_order(runs: Path) -> None:
 def default_world(runs: Path | None = None) -> None:
     """Print the default backtest's error for the README's policy among two default members."""
     strategies = tuple(map(_strategy, (README_POLICY, MEMBER_POLICY, MEMBER_POLICY)))
-    live_total = tested_total = same_gas_total = 0
+    live_total = tested_total = 0
     for seed in islice(filter(_steepest_minutes, count(FIRST_DEFAULT_SEED)), WORLDS):
         prices = _steepest_minutes(seed)
-        seconds = _seconds_of(prices)
-        plan = CrashPlan(strategies, BOND / bond_value(1), prices, seed=seed, seconds=seconds)
+        seconds, ether, gas_wei = _seconds_of(prices), BOND / bond_value(1), _default_gas(prices)
+        plan = CrashPlan(strategies, ether, prices, seed=seed, seconds=seconds, gas_wei=gas_wei)
         with TemporaryDirectory() as temporary:
             result = _played(plan, (runs or Path(temporary)) / f"default-{seed}.json")
         live, tested = members_profit(result, 0), backtest_profit(result, README_POLICY, seconds)
@@ -119,11 +127,8 @@ def default_world(runs: Path | None = None) -> None:
         figure(f"default members, world {seed}: backtest", tested / USD, "USD")
         live_total += live
         tested_total += tested
-        same_gas_total += backtest_profit(result, README_POLICY, seconds, DEVNET_GAS)
     error = 100 * abs(tested_total - live_total) / live_total
     at_most("verdict_default_backtest_against_a_whole_keeper", error, "% apart", 25)
-    error = 100 * abs(same_gas_total - live_total) / live_total
-    figure("verdict_the_same_with_the_devnets_gas", error, "% apart")
 
 
 def fixed_bids(runs: Path) -> None:

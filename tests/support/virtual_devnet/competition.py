@@ -21,6 +21,7 @@ class CrashPlan(msgspec.Struct, frozen=True):
     """Each member's policy and bond, and a price for every `trader_prices.STEP_S`.
 
     `seed` draws the traders' leverages, and the run ends `seconds` after the first price.
+    `gas_wei` is the chains' gas price at each of the prices; by default, anvil's 1 gwei.
     """
 
     strategies: tuple[Strategy, ...]
@@ -29,6 +30,7 @@ class CrashPlan(msgspec.Struct, frozen=True):
     traders: int = 30
     seed: int = 1
     seconds: int = CRASH_S
+    gas_wei: tuple[int, ...] = ()
 
 
 class Long(msgspec.Struct, frozen=True):

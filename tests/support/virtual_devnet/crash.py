@@ -13,16 +13,19 @@ clock.install()
 
 import sys
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
 import msgspec
 import trio
 
+from keeper.common.chain_facts import BASE
 from keeper.common.store import Store
-from keeper.common.units import symbol_text
+from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.contracts.records.events import address, unsigned
+from keeper.devnet.chains import AnvilSpec
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.launch import run_cluster, stop_keepers
@@ -55,6 +58,11 @@ BLOCK_S = 4
 """Anvil keeps a copy of its state for each block until finality."""
 TICK_MS = 2_000
 TIMEOUT_S = 200
+_usual_chain = DevnetSize.chain
+
+
+def _chain_like_base(size: DevnetSize, chain: ChainId, history: int) -> AnvilSpec:
+    return replace(_usual_chain(size, chain, history), like=replace(BASE, block_ms=1000 * BLOCK_S))
 
 
 async def _stop_until(cluster: Cluster, deadline: float) -> None:
@@ -92,6 +100,13 @@ async def _publish(feeds: Feeds, prices: list[int]) -> None:
     for number, price in enumerate(prices):
         await trio.sleep_until(start + number * STEP_S)
         await feeds.set(symbol_text(MARKET), price)
+
+
+async def _set_gas(cluster: Cluster, gas_wei: tuple[int, ...]) -> None:
+    for wei in gas_wei:
+        for anvil in cluster.chains.values():
+            anvil.base_fee = wei - BASE.calm_tip
+        await trio.sleep(STEP_S)
 
 
 async def _skip_wait_for_finality(cluster: Cluster, traders: int) -> None:
@@ -198,6 +213,7 @@ async def main(plan: CrashPlan, folder: Path) -> CrashResult:
             await _open_positions(cluster, traders)
             start_s = int(clock.now())
             nursery.start_soon(_publish, feeds, prices)
+            nursery.start_soon(_set_gas, cluster, plan.gas_wei)
             nursery.start_soon(_skip_wait_for_finality, cluster, len(traders))
             await trio.sleep(plan.seconds)
         await stop_keepers(cluster)
@@ -205,14 +221,15 @@ async def main(plan: CrashPlan, folder: Path) -> CrashResult:
 
 
 if __name__ == "__main__":
+    given = msgspec.json.decode(sys.argv[1], type=CrashPlan)
     with (
         virtual_anvils(),
         keepers_as_tasks(),
         inline_policies(),
         patch("keeper.devnet.cluster.POLL_S", STATUS_POLL_S),
         patch.object(DevnetSize, "block_s", BLOCK_S),
+        patch.object(DevnetSize, "chain", _chain_like_base if given.gas_wei else _usual_chain),
     ):
-        given = msgspec.json.decode(sys.argv[1], type=CrashPlan)
         virtual = clock.go_virtual(clock.now(), SocketClock())
         result = trio.run(main, given, Path(sys.argv[2]), clock=virtual)
     sys.stdout.buffer.write(msgspec.json.encode(result))

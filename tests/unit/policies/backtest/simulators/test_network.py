@@ -7,6 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 import policies
+from keeper.chain.gas_estimates import CallKind
 from keeper.cli.policy.app import app
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.margin_terms import with_margin_terms
@@ -83,6 +84,8 @@ def test_the_terms_are_those_of_a_new_network():
             margin.latency, margin.underlying_of[market.underlying], latency_s
         )
         assert ratio_ppm == round(market.maintenance_ppm + haircut, -2)
+    execution = CallKind.AWARD
+    assert execution.measured(False) <= network_terms.EXECUTION_GAS <= execution.assumed(False)
     assert network_terms.MAX_BIDS == bids.MAX_BIDS
     assert network_terms.MAX_STANDING == standing_bids.MAX_STANDING
     assert network_terms.MIN_STANDING_PPM == award.MIN_STANDING_PPM
