@@ -22,6 +22,7 @@ from policies.backtest.charts import COLOURS, Chart, Trace, html_of
 from policies.backtest.network_terms import bond_value
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
+from policies.signals import SignalHistory
 
 UUSD_PER_USD = 1_000_000
 PLOTS = (
@@ -253,6 +254,8 @@ def as_json(
             names = [name for name, _, _ in (*ROWS, *_rows_of(settings, scores))]
             row["seeds"] = {name: [getattr(seed, name) for seed in seeds] for name in names}
         policies.append(row)
+    if settings is not None and settings.signals:  # its file stands for the values
+        settings = msgspec.structs.replace(settings, signals=SignalHistory(settings.signals.file))
     return {
         "record": record,
         "settings": None if settings is None else msgspec.to_builtins(settings),
@@ -286,7 +289,11 @@ def path_text(is_random: bool) -> str:
 
 def world_text(settings: Settings, rivals: str = "") -> str:
     """Return the words that name a simulated world. `rivals` replaces those for its rivals."""
-    rivals = rivals or _rivals_text(settings)
+    signals = f"; {settings.signals.describe()}" if settings.signals else ""
+    return _market_text(settings, rivals or _rivals_text(settings)) + signals
+
+
+def _market_text(settings: Settings, rivals: str) -> str:
     gas = f"the gas of {settings.chain.title()}" if settings.chain else "constant gas"
     if settings.kind is Kind.HEDGING:
         return "holdings drift for hours, and three venues hedge them"
