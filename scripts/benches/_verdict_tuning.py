@@ -10,6 +10,8 @@ from statistics import fmean
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from scipy.stats import ttest_1samp
+
 from policies.api import PPM, USD
 from policies.backtest.commands import name_of
 from policies.backtest.compare import compare
@@ -39,6 +41,8 @@ DAY_WORLDS = 60
 RANGES = ("bid_share_ppm=500000..1000000", "forecast_ppm=0..400000", "step_ppm=0..2000000")
 GUIDED_TRIALS, RANDOM_TRIALS = 40, 120
 SEARCH_WORLDS, UNSEEN_WORLDS = 10, 60
+SEARCHES, SEED_STEP = 4, 1_000
+"""Each pair of searches has its own worlds."""
 
 
 def tuning_days() -> list[Path]:
@@ -93,15 +97,25 @@ def pacing() -> None:
     at_least("verdict_pacing_on_unseen_days", paced / fixed, "of the fixed bid", 1)
 
 
-def guided(seed: int) -> None:
-    """Print what the best settings of a guided and of a random search earn in unseen worlds."""
+def _searched(seed: int) -> list[float]:
+    """Return the unseen profit after a guided search, after a random one, and without any."""
     ranges = [parse_range(text) for text in RANGES]
     options: dict[str, Any] = {"worlds": SEARCH_WORLDS, "settings": Settings(seed=seed)}
     search = partial(sweep, None, "pacing", ranges, test_worlds=0, **options)
     bests = map(_with_best_settings, (search(guided=GUIDED_TRIALS), search(draw=RANDOM_TRIALS)))
-    verdict = compare(*bests, "pacing", worlds=UNSEEN_WORLDS, seed=UNSEEN_SEED + seed)
-    by_guide, by_chance, untuned = _means(verdict)
-    figure("verdict_untuned", untuned, "USD a world")
-    figure(f"verdict_random_search_of_{RANDOM_TRIALS}", by_chance, "USD a world")
-    name = f"verdict_guided_search_of_{GUIDED_TRIALS}"
-    at_least(name, by_guide / by_chance, "of the random search", 1)
+    return _means(compare(*bests, "pacing", worlds=UNSEEN_WORLDS, seed=UNSEEN_SEED + seed))
+
+
+def guided(first_seed: int) -> None:
+    """Print what the best settings of guided and of random searches earn in unseen worlds."""
+    ratios = []
+    for seed in range(first_seed, first_seed + SEARCHES * SEED_STEP, SEED_STEP):
+        by_guide, by_chance, untuned = _searched(seed)
+        for name, mean in (("guided", by_guide), ("random", by_chance), ("untuned", untuned)):
+            figure(f"seed {seed}: {name}", mean, "USD a world")
+        ratios.append(by_guide / by_chance)
+    name, unit = f"verdict_guided_search_of_{GUIDED_TRIALS}", "of the random search"
+    interval = ttest_1samp(ratios, 1).confidence_interval()
+    figure(f"{name}_at_least", interval.low, unit)
+    figure(f"{name}_at_most", interval.high, unit)
+    at_least(name, fmean(ratios), unit, 1)
