@@ -145,6 +145,15 @@ def test_a_guided_search_finds_a_narrow_optimum_and_repeats_itself() -> None:
     assert search().rows == found.rows
 
 
+@pytest.mark.parametrize("values", ["0..100", "90,3,70"])
+def test_a_guided_search_begins_with_the_current_settings(values) -> None:
+    ranges = [parse_range(f"min_profit={values}"), parse_range("bid_share_ppm=1..9")]
+    options = {"guided": 1, "worlds": 1, "accounts": 20, "test_worlds": 0}
+    (row,) = policies.sweep(None, "pacing@min_profit=70", ranges, **options).rows
+    assert row["min_profit"] == 70
+    assert 1 <= row["bid_share_ppm"] <= 9
+
+
 def test_a_guided_search_without_its_extra_says_so(monkeypatch) -> None:
     monkeypatch.setitem(sys.modules, "optuna", None)
     with pytest.raises(ValueError, match="install the extra `tuning`"):

@@ -11,17 +11,17 @@ TASK = replace(make_task("ETH-USD", 5), reserve=USD)
 
 
 def usual_bid(act):
-    return (act.profit - USD // 10) * 98 // 100
+    return act.profit * 98 // 100
 
 
-def act_with(free, *idle, own_free=TOTAL, **settings):
-    past = PastAuction(b"task", 1, USD, USD, won=False, rival_bids=((b"rival", USD),))
+def act_with(free, *idle, own_free=TOTAL, wins=(False,), own_bid=USD, **settings):
+    bids = (b"rival", USD), (b"other", USD)
     view = make_view(
         {"ETH-USD": 2_000},
         tasks=[TASK],
         bond=Bond(b"own", TOTAL, own_free),
         rival_bonds=(*idle, Bond(b"rival", TOTAL, free)),
-        auctions=(past,),
+        auctions=tuple(PastAuction(b"task", 1, USD, USD, won, own_bid, bids) for won in wins),
     )
     return decide(Pacing, view, **settings)[0]
 
@@ -29,9 +29,25 @@ def act_with(free, *idle, own_free=TOTAL, **settings):
 def test_the_bid_falls_from_the_profit_to_the_reserve():
     ample = act_with(free=TOTAL)
     assert ample.price == usual_bid(ample)
-    assert act_with(free=0).price == (ample.profit - USD // 10) * 98 // 110
+    assert act_with(free=0).price == ample.profit * 98 // 130
     assert 19 * USD < act_with(free=0, own_free=20 * USD).price <= 20 * USD
     assert act_with(free=0, own_free=0).price == TASK.reserve
+
+
+def test_it_bids_its_whole_profit_while_it_lacks_a_win_to_an_even_share():
+    behind = act_with(TOTAL, wins=[False] * 3)
+    assert behind.price == behind.profit
+    for wins in ([False] * 2, [True, *[False] * 4]):
+        assert act_with(TOTAL, wins=wins).price == usual_bid(behind)
+    assert act_with(TOTAL, wins=[False] * 3, own_bid=None).price == usual_bid(behind)
+
+
+def test_a_raised_bid_respects_the_settings_and_scarce_bonds():
+    lost = {"wins": [False] * 3}
+    low = act_with(TOTAL, bid_share_ppm=500_000, **lost)
+    assert low.price == low.profit * 52 // 100
+    assert act_with(TOTAL, bid_share_ppm=PPM, min_profit=USD, **lost).price == low.profit - USD
+    assert act_with(0, **lost) == act_with(0)
 
 
 def test_the_margin_that_accounts_lack_lowers_the_bid_before_the_bonds_run_out():
