@@ -34,7 +34,7 @@ from policies.backtest.judge import (
 from policies.backtest.parallel import Run
 from policies.backtest.routing.runs import count_weeks
 from policies.backtest.setting_ranges import MAX_RUNS, SettingRange, combinations
-from policies.backtest.sweep_results import Row, Sweep
+from policies.backtest.sweep_results import Row, Sweep, column_of
 from policies.backtest.sweep_runs import SweepRuns
 from policies.backtest.sweep_sources import Periods, SweepSource, of_record, of_worlds
 from policies.backtest.time_range import Moment, needed_prices
@@ -165,7 +165,8 @@ def sweep(
         else:
             runs.profits_of(configs)
         result = _result_of(runs, searched, ranges, spec, kind, path)
-        kept = {name: value for name, value in spec.config.items() if name not in result.names}
+        varied = {choice.name for choice in ranges}
+        kept = {name: value for name, value in spec.config.items() if name not in varied}
         untuned = replace(spec, config=kept)
         if others is not None:
             result = _with_verdict(result, untuned, description, others, runner, progress)
@@ -233,7 +234,7 @@ def _result_of(
         export.save(export.columns_of(runs.rows), out)
     result = Sweep(
         rows=runs.rows,
-        names=tuple(choice.name for choice in ranges),
+        names=tuple(column_of(choice.name) for choice in ranges),
         headline=source.headline,
         remarks=(*source.remarks, *too_slow(list(runs.slow.values()))),
         goal=source.goal,
@@ -244,7 +245,7 @@ def _result_of(
         failure = result.failed()[0]
         values = ", ".join(f"{name}={failure[name]}" for name in result.names)
         raise PolicyFault("every setting failed", f"with {values}: {failure['fault']}")
-    best = {**spec.config, **result.settings_of(ranking[0])}
+    best = {**spec.config, **{one.name: ranking[0][column_of(one.name)] for one in ranges}}
     return replace(result, policy=replace(spec, config=best))
 
 

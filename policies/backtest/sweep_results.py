@@ -25,7 +25,13 @@ had recovered), and `no_shows` the awards that were won and not executed. In µU
 auction prices or fees, `max_inventory` the most own funds in use at once, and `regret` the best
 possible profit less the actual one. `total` is the net profit with the `rewards`.
 """
+_OWN_COLUMNS = {*SCORE_COLUMNS, "run", "runs", "stretch", "seed", "fault", "best"}
 Row = dict[str, Any]
+
+
+def column_of(setting: str) -> str:
+    """Return a setting's column, which must not be that of a score."""
+    return f"setting.{setting}" if setting in _OWN_COLUMNS else setting
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +40,7 @@ class Sweep:
 
     rows: tuple[Row, ...]
     names: tuple[str, ...]
-    """The settings that vary."""
+    """The columns of the settings that vary."""
     headline: str = ""
     """The line that names the worlds of the search."""
     remarks: tuple[str, ...] = ()
@@ -60,6 +66,11 @@ class Sweep:
             return (*ties, self.no_verdict)
         worlds = f"The verdict's worlds, which the search did not see: {self.verdict.headline}"
         return (*ties, worlds, self.verdict.sentence)
+
+    @property
+    def has_lost(self) -> bool:
+        """Whether the verdict found the best settings worse than the untuned policy."""
+        return self.verdict is not None and self.verdict.winner == self.verdict.outcomes[-1].policy
 
     def toml(self) -> str:
         """Return the best settings as the lines for `keeper.toml`."""

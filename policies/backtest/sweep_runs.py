@@ -17,7 +17,7 @@ import msgspec
 from policies.backtest.assumptions import too_slow
 from policies.backtest.parallel import Run
 from policies.backtest.score import Score
-from policies.backtest.sweep_results import SCORE_COLUMNS, Row
+from policies.backtest.sweep_results import SCORE_COLUMNS, Row, column_of
 from policies.backtest.sweep_sources import SweepSource
 from policies.records.format import files_in
 from policies.sandbox.discovery import source_of
@@ -78,9 +78,9 @@ class SweepRuns:
         cases = self._source.cases
         numbers = self._tried[repr(config)] = range(self._count, self._count + len(cases))
         self._count = numbers.stop
-        plans = []
+        plans, values = [], {column_of(name): value for name, value in config.items()}
         for number, (stretch, run) in zip(numbers, cases, strict=True):
-            row = {"run": number, **config, "stretch": stretch, "seed": run.settings.seed}
+            row = {"run": number, **values, "stretch": stretch, "seed": run.settings.seed}
             policy = replace(run.policy, config={**run.policy.config, **config})
             plans.append((row, Run(policy, run.settings, run.record)))
         return plans

@@ -60,7 +60,7 @@ _MAY_HOLD = {
     "deadline": re.compile("deadline|expir|until|valid|ttl|timeout|frist"),
 }
 """The names of unread columns that may hold a value which would otherwise be assumed."""
-_TOKEN = re.compile("token|asset|symbol|currency|coin")
+_TOKEN = re.compile("token|asset|symbol|ticker|currency|coin")
 _UNIT = re.compile(r"(?<=.)(?:in)?(?:usd[ct]?|utc|bps?|ppm|percent|pct)$")
 _SHARE = re.compile(r"%|(?:bps?|ppm|percent|pct)\W*$", re.IGNORECASE)
 _UNKNOWN_CHAINS = 1_000_001
@@ -163,6 +163,11 @@ def _positions(header: Sequence[str], choices: ColumnChoices) -> dict[str, int]:
             positions[role] = chosen[role]
         elif found and role not in choices.names:
             positions[role] = min(found, key=lambda at: not _names_dollars(header[at]))
+    if "token" in positions and "token" not in chosen:  # a swap has a second token
+        is_symbol = "symbol" in names[positions["token"]]
+        alike = (at for name in of_amount if ("symbol" in name) == is_symbol for at in free[name])
+        if (other := next((at for at in alike if at != positions["token"]), None)) is not None:
+            positions["other_token"] = other
     return positions
 
 
@@ -205,6 +210,7 @@ def _used_columns(header: Sequence[str], choices: ColumnChoices, has_fee: bool) 
         positions.pop("fee_token", None)
     if not in_tokens - ({"fee"} if "fee_token" in positions else set()):
         positions.pop("token", None)
+        positions.pop("other_token", None)
     return positions
 
 
@@ -221,7 +227,8 @@ class _OrderTable:
             note += f" It ignores {listed(unread)}."
         self._how, self._notes = how, [note]
         is_in_dollars = _names_dollars(table.header[positions["amount"]])
-        self._units = ("token", "fee" if is_in_dollars else "amount"), ("fee_token", "fee")
+        paid = "fee" if is_in_dollars else "amount"
+        self._units = ("token", paid), ("other_token", paid), ("fee_token", "fee")
         self._rows: list[tuple[int, dict[str, str]]] = []
         for line, cells in table.rows():
             if len(self._rows) == MAX_ORDERS:
@@ -312,6 +319,8 @@ class _OrderTable:
             fee = cell("fee", self._dollars)
         elif (fee := cell("payment", self._dollars) - amount) < 0:
             raise ValueError("the payment is below the amount")
+        if fee > amount and "payment" in row:
+            raise ValueError("the payment is over twice the amount; both must be in dollars")
         deadline_ms = cell("deadline", self._time) if row.get("deadline") else at_ms + LIFE_MS
         if not at_ms < deadline_ms <= at_ms + MAX_LIFE_MS:
             raise ValueError("the deadline is not within 30 days after the time")

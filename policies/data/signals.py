@@ -17,6 +17,8 @@ from policies.signals import DatedValue, SignalHistory, check_signal, signal_nam
 
 MAX_VALUES = 200_000
 """Every run of a backtest receives all of them."""
+_PARTS_OF_TIME = frozenset({"hour", "minute", "closetime", "endtime"})
+"""Beside such a column, the time would show a value before it was known."""
 
 
 def read_signals(path: Path, how: ReadOptions | None = None) -> SignalHistory:
@@ -46,7 +48,11 @@ def _cells(path: Path) -> tuple[list[tuple[int, str, str, str]], str]:
     table = table_reader.read(path, _is_header, "signals with a `time`")
     roles = [normalized(cell) for cell in table.header]
     time, *other_times = (roles.index(name) for name in TIME_COLUMNS if name in roles)
-    if other_times:
+    if roles[time] == "opentime":
+        raise ValueError(
+            f"{table.header[time]!r} is before the values were known; give that moment as `time`"
+        )
+    if other_times or _PARTS_OF_TIME.intersection(roles):
         raise ValueError("it has several columns of times; keep one with the date and the time")
     name_at = next((roles.index(name) for name in ("name", "signal") if name in roles), None)
     if name_at is not None and "value" not in roles:

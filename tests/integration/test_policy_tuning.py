@@ -171,3 +171,9 @@ def test_a_sweep_on_orders_is_judged_on_the_weeks_that_follow(policy, choice, tm
     assert found["best"][0]["net"] > 0
     assert [world["seed"] for world in found["verdict"]["worlds"]] == [3, 4]
     assert list(tomllib.loads(found["toml"])["policy"]) == [policy]
+
+
+def test_a_setting_with_the_name_of_a_score_keeps_its_value():
+    found = policies.sweep(None, "filling", {"return_ppm": [100, 400]}, worlds=1, test_worlds=0)
+    assert sorted(row["setting.return_ppm"] for row in found.best()) == [100, 400]
+    assert found.policy.config["return_ppm"] == found.best()[0]["setting.return_ppm"]

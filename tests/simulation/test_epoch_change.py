@@ -322,7 +322,7 @@ def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path
         )
         hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
         rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)
-        spec: Any = SimpleNamespace(id=SECOND.network, with_rule_set=lambda _: rules)
+        spec: Any = SimpleNamespace(id=SECOND.network, rule_set=1, with_rule_set=lambda _: rules)
         seated = tuple(member.address for member in SECOND.members)
         for config, known in ((SECOND.config, SECOND), (bytes(32), None)):
             epoch = Epoch(2, 1, config, seated)

@@ -135,9 +135,8 @@ def sweep(
     console().print(result.headline, markup=False, soft_wrap=True)
     _print_tables(result, spec.name, top)
     lines = [*result.remarks, *([f"all runs: {out}"] if out else [])]
-    lines.append(
-        f"\nThese lines give a keeper the best settings in keeper.toml:\n{result.toml()}\n"
-    )
+    advice = f"These lines give a keeper the best settings in keeper.toml:\n{result.toml()}"
+    lines.append(f"\n{'Keep your settings: the best row lost.' if result.has_lost else advice}\n")
     if command:
         is_whole = walk_forward_parts == 1
         repeats = "repeats the best row" if is_whole else "runs them on all parts at once"

@@ -148,3 +148,19 @@ def test_a_user_can_say_that_no_column_has_a_role(tmp_path):
     assert "It ignores `fee`" in notes[0]
     with pytest.raises(ValueError, match="ROLE=COLUMN"):
         read(tmp_path, CLEAN, how=ReadOptions(columns=("price=fee",)))
+
+
+@pytest.mark.parametrize(
+    ("columns", "cells", "cause"),
+    [
+        ("input_amount,output_amount,input_symbol,output_symbol", "9,8,USDC,WETH", "is in WETH"),
+        ("input_amount,output_amount,input_token,output_token", "9,8,WETH,USDC", "is in WETH"),
+        ("amount,fee,ticker", "1,0.004,WETH", "is in WETH"),
+        ("input_amount,output_amount", "1016,0.34", "over twice the amount"),
+    ],
+)
+def test_an_amount_in_another_token_is_never_taken_for_dollars(tmp_path, columns, cells, cause):
+    file = tmp_path / "orders.csv"
+    file.write_text(f"time,origin,destination,{columns}\n2024-08-03,base,arbitrum,{cells}\n")
+    with pytest.raises(ValueError, match=cause):
+        orders.read(file)
