@@ -41,7 +41,7 @@ def backtest(record, asked, fixed, bond, rival):
     settings = Settings(bond=bond * USD, rival_bond=AMPLE * USD, rival_ppm=0)
     start, ticks = load_with_settings(record, settings)
     other = SimpleNamespace(
-        name="other", needs=bool, decide=lambda view: (act_on(view.tasks[0].task, rival),)
+        name="other", is_sandboxed=False, decide=lambda view: (act_on(view.tasks[0].task, rival),)
     )
     simulator = NetworkSimulator("own", start, settings, [other])
     *_, view = (simulator.view(tick.at_ms, tick.prices) for tick in ticks)
