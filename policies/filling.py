@@ -55,9 +55,11 @@ class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     return_ppm: Annotated[
         int,
         msgspec.Meta(
-            ge=0, le=PPM, description="Cost of moving a payment back if no route is known."
+            ge=0,
+            le=PPM,
+            description="Cost of moving a payment back if no route is known; by default CCTP's.",
         ),
-    ] = 500
+    ] = 100
     holding_ppm_per_day: Annotated[
         int, msgspec.Meta(ge=0, le=PPM, description="Cost per day of funds that wait to be paid.")
     ] = 200

@@ -46,7 +46,7 @@ STRETCH_MS = 3 * 3_600_000
 KEEPERS_GAS = Settings(chain="ethereum", gas_wei=GWEI)
 """The gas price of the whole keepers' chains."""
 RIVALRY_SEEDS, RIVALRY_ORDERS, ORDER_GAP_MS, ORDER_LIFE_MS = (1, 2, 3), 30, 20_000, 300_000
-KEEN = "\n[policy.filling]\nreturn_ppm = 150\n"
+KEEN = "\n[policy.filling]\nleast_profit_ppm = 50\n"
 """The first of the whole keepers bids a little more than its rivals."""
 
 

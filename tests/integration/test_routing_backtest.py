@@ -71,7 +71,7 @@ def test_a_routing_policy_without_prices_runs_on_invented_orders():
 
 def test_filling_policies_are_compared_against_rivals():
     result = json.loads(
-        keeper("compare filling filling@return_ppm=300 mine.py:Any --worlds 2 --json")
+        keeper("compare filling filling@least_profit_ppm=50 mine.py:Any --worlds 2 --json")
     )
     usual, keen, lazy = (sum(one["by_world"]) for one in result["policies"])
     assert keen > usual > 0

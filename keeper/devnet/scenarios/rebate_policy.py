@@ -4,10 +4,10 @@ from policies.api import USD, FillingPolicy, MarketView, OrderQuote
 
 
 class Rebates(FillingPolicy):
-    """Offers the user an order's fee, less the gas and 0.025 % of its value."""
+    """Offers the user an order's fee, less the gas and 0.015 % of its value."""
 
     most_value = 200_000 * USD  # the largest order to fill; the default is half of that
 
     def bid(self, quote: OrderQuote, view: MarketView) -> int:
         """Return the rebate."""
-        return quote.fee - quote.gas_cost - quote.value // 4_000
+        return quote.fee - quote.gas_cost - quote.value * 15 // 100_000

@@ -37,10 +37,6 @@ ROUNDS_PER_ORDER = 50
 """An estimate, for the progress and the charts' resolution."""
 _KINDS = Kind.ROUTING, Kind.FILLING
 _WEEKS = "Each world is a week of one run, so a policy keeps its balances."
-_IDLE = (
-    "The column without routing has a policy that never acts, so its filler also prices the way"
-    " back at the bridge's fee."
-)
 _INVENTED = "The orders are invented, with the number, sizes and directions of a bridge in 2022."
 
 
@@ -94,7 +90,6 @@ def backtest_routing(
     runs = _with_baselines([set_up.run(spec, kind) for spec in specs], set_up, kind)
     scores = _scores_of(runs, flow, local, progress)
     source = "invented orders" if options.file is None else Path(options.file).name
-    notes += [_IDLE] if kind is Kind.ROUTING else []
     remarks = (*notes, *set_up.assumptions(flow), *too_slow(scores))
     return RoutingResults(
         source, flow, runs[0].settings, scores, remarks, set_up.headline(flow, kind)
@@ -102,7 +97,7 @@ def backtest_routing(
 
 
 def _with_baselines(tested: Sequence[Run], set_up: OrderSetUp, kind: Kind) -> list[Run]:
-    """Return the runs, then that of the built-in policy, and for routing one without transfers."""
+    """Return the runs, then that of the built-in policy, and for routing one without any."""
     built_in = spec_of(BUILT_IN if kind is Kind.ROUTING else kind.value)
     settings = set_up.run(built_in, kind).settings
     specs = [

@@ -97,7 +97,8 @@ class OrderSimulator:
         self._funds, self._router = self._own.funds, own.get(ROUTER)
         targets = [(one.role, one.target) for one in settings.against]
         targets.append((FILLER if self._tests_filler else ROUTER, target))
-        self._router_target = dict(targets).get(ROUTER)
+        # The observer stands for a keeper without a routing policy.
+        self._router_target = {role: one for role, one in targets if one != OBSERVER}.get(ROUTER)
         self._has_timed_filler = any(
             role != ROUTER and one not in (BUILT_IN_FILLER, OBSERVER) for role, one in targets
         )
@@ -132,7 +133,7 @@ class OrderSimulator:
                 self._fault = fault
                 return False
 
-        has_timed_router = self._router_target not in (None, BUILT_IN_ROUTER, OBSERVER)
+        has_timed_router = self._router_target not in (None, BUILT_IN_ROUTER)
         while True:
             yield RecordedMarket(at_ms=rounds.now_ms, prices=())
             if not (self._coming or self._waiting):
@@ -366,7 +367,7 @@ class OrderSimulator:
         router = self._router.name if self._router else score.policy
         for why, times in self._refusals.most_common(1):
             score.caveats.append(f"A node refuses {times:,} acts of {router}: {why}.")
-        if TRANSFERS not in score.places and self._router_target not in (None, OBSERVER):
+        if TRANSFERS not in score.places and self._router_target:
             reasons = "".join(f": {why}" for why, _ in self._skips.most_common(1))
             score.caveats.append(f"{router} sent no transfer{reasons}.")
         if not score.executed and self._declined[1]:

@@ -152,10 +152,18 @@ def test_no_skipped_round_changes_a_result(run, policy):
     assert policy is Counting or some.ticks * 2 < every.ticks
 
 
-def test_a_policy_that_never_acts_fills_what_no_routing_fills(run):
+@pytest.mark.parametrize("against", ["none", ()], ids=["alone", "among rivals"])
+def test_a_policy_that_never_acts_earns_what_a_keeper_without_routing_earns(run, against):
     flow = invent(1, 3, fee_ppm=1_000)
-    idle, observer = (run(policy, *flow, against=()) for policy in (Idle, "observer"))
-    assert idle.net == observer.net > 0
+    idle, observer = (run(policy, *flow, against=against) for policy in (Idle, "observer"))
+    without = run("filling", *flow, against=against, kind=Kind.FILLING)
+    assert idle.net == observer.net == without.net > 0
+
+
+def test_the_filler_of_the_baseline_sees_no_bridge(run, tmp_path):
+    (tmp_path / "keeper.toml").write_text("[policy.filling]\nreturn_ppm = 3_000\n")
+    idle, observer = (run(one, order(0, 9_000), home=tmp_path) for one in (Idle, "observer"))
+    assert (outcomes(idle), outcomes(observer)) == ([simulator.FILLED], [simulator.DECLINED])
 
 
 def test_the_highest_rebate_wins_and_pays_the_second_highest(run):
@@ -163,8 +171,8 @@ def test_the_highest_rebate_wins_and_pays_the_second_highest(run):
         return run(policy, order(0, 10_000), against=against, kind=Kind.FILLING)
 
     won = score_of(Generous, "filling", "filling@least_profit_ppm=500")
-    # The best rival keeps 0.01 %, and 0.05 % for the way back, besides gas and interest.
-    assert won.rebates == pytest.approx((20 - 1 - 5.01) * USD, abs=0.03 * USD)
+    # The best rival keeps 0.01 %, and 0.01 % for the way back, besides gas and interest.
+    assert won.rebates == pytest.approx((20 - 1 - 1.01) * USD, abs=0.03 * USD)
     assert won.net == 20 * USD - won.rebates - won.gas
     assert score_of(Generous, "none").rebates == 0
     assert outcomes(score_of("filling@least_profit_ppm=500", "filling")) == [simulator.OUTBID]
