@@ -261,15 +261,18 @@ def _quote(
 def _return_cost(view: MarketView, order: Order, income: int, config: FillingConfig) -> int:
     """Return the lowest expected cost in µUSD of bridging the payment back.
 
-    A lane's capacity does not matter, because the payment can return later, or in parts.
+    A lane's capacity does not matter, because the payment can return later, or in parts. Nor does
+    its gas, because one transfer returns many payments. With it, turning routing on would lose
+    every tie against a filler that sees no lane.
     """
     if order.origin == order.destination or not config.bridges_back:
         return 0
     price = next(row for row in view.prices if row.market == order.given)
-    costs = (
-        sizing.value_ceil(lane.expected_cost(order.given_amount), price.price, price.decimals)
+    fees = (
+        lane.expected_cost(order.given_amount) - lane.coin_cost
         for lane in view.bridges
         if (lane.origin, lane.destination, lane.asset)
         == (order.origin, order.destination, order.given)
     )
+    costs = (sizing.value_ceil(fee, price.price, price.decimals) for fee in fees)
     return min(costs, default=ceil_div(income * config.return_ppm, PPM))

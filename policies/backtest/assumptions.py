@@ -40,6 +40,11 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
         raise ValueError(f"the {settings.kind} simulator has its own fixed fees; omit --chain")
     else:
         sentences.append("Fees and delays are the simulator's own, and do not depend on prices.")
+    if settings.only_loans and not load_with_settings(record, settings)[0].accounts:
+        raise ValueError(
+            "a standalone keeper liquidates only loans, and there is none here; judge the perps"
+            " with --bond 1"
+        )
     if settings.bond:
         sentences += _network(record, settings)
     elif settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER):

@@ -303,7 +303,8 @@ def _market_text(settings: Settings, rivals: str) -> str:
         return f"a duty is auctioned for each loan and day, {rivals}; {gas}"
     if settings.bond:
         return f"a network with a bond of {settings.bond / bond_value(1):g} ETH, {rivals}; {gas}"
-    return f"loans and perps without a bond, {rivals}; {gas}"
+    accounts = "loans" if settings.only_loans else "loans and perps"
+    return f"{accounts} without a bond, {rivals}; {gas}"
 
 
 def page(

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from policies.api import DEBT, Kind, legs_of
+from policies.api import Kind
 from policies.backtest.assumptions import WITH_GAS
 from policies.backtest.network_terms import TERMS, bond_value
 from policies.backtest.rival_policies import MAX_RIVAL_POLICIES, RivalPolicy, built_in_rival
 from policies.backtest.rivals import CROWD, Rival, read_rivals
 from policies.backtest.routing.flow import ONLY_ON_ORDERS, RoutingOptions
-from policies.backtest.trial import Settings, load
+from policies.backtest.trial import Settings, is_loan, load
 from policies.data.convert import NeededPrices
 from policies.data.series import ReadOptions
 from policies.data.sources import Opening, as_record
@@ -173,7 +173,7 @@ class WorldOptions:
 def _has_own_loans(record: Path) -> bool:
     if ACCOUNTS_SOURCE_KEY not in head_of(record):
         return False
-    return any(leg.kind == DEBT for account in load(record)[0].accounts for leg in legs_of(account))
+    return any(map(is_loan, load(record)[0].accounts))
 
 
 def _rival_policies(names: Sequence[str], kind: Kind) -> list[RivalPolicy]:

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 import policies
 from keeper.cli.main import app
+from keeper.policy_runtime.versions import VersionStore
 from keeper.settings import config, template
 from keeper.settings.editing import change_settings
 from policies.api import LiquidationPolicy, setting
@@ -91,11 +92,66 @@ def test_a_backtest_takes_a_homes_policy_and_settings(tmp_path, monkeypatch) -> 
     settings = {"bid_share_ppm": 990_000, "max_volume": 20_000_000_000}
     change_settings(tmp_path, {"policy": {"liquidation": settings}})
     assert config.load(tmp_path).policies["liquidation"] == "closer"
-    at_home = backtest(f"--home {tmp_path}")
+    at_home = backtest(f"--home {tmp_path} --unlimited-bond")
     named = "closer@bid_share_ppm=990000,max_volume=20000000000"
     spelt_out = backtest(f"--policy {named} --unlimited-bond")
     assert at_home["world"] == spelt_out["world"]
     assert at_home["policies"][0]["total"] == spelt_out["policies"][0]["total"] > 0
+
+
+STANDALONE = """
+[node]
+mode = "shadow"
+[http]
+port = 1
+[chains.1]
+rpc = ["http://127.0.0.1:1"]
+[chains.42161]
+rpc = ["http://127.0.0.1:1"]
+[policies]
+liquidation = "{}"
+"""
+
+
+def test_a_standalone_home_is_judged_on_loans_with_its_highest_gas(tmp_path) -> None:
+    (tmp_path / "keeper.toml").write_text(STANDALONE.format("closer@bid_share_ppm=990000"))
+    result = backtest(f"--home {tmp_path}")
+    assert "; loans without a bond" in result["world"]
+    assert "the gas of Ethereum" in result["world"]
+    (mine,) = result["policies"]
+    assert mine["executed"] > mine["rewards"] == 0
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("", "`keeper policy backtest --home . --scenario sample`"),
+        ("--scenario sample --accounts perps.csv", "liquidates only loans"),
+    ],
+)
+def test_a_standalone_home_needs_prices_and_loans(options, message, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "keeper.toml").write_text(STANDALONE.format("closer"))
+    (tmp_path / "perps.csv").write_text(
+        "account,asset,kind,amount\nbob,ETH,perp,3\nbob,USDC,collateral,900\n"
+    )
+    result = CliRunner().invoke(app, f"policy backtest --home . {options}")
+    assert result.exit_code != 0
+    assert message in " ".join(f"{result.output} {result.exception}".split())
+
+
+def test_a_backtest_names_an_edit_that_the_keeper_does_not_run(tmp_path) -> None:
+    name = f"{tmp_path / 'mine.py'}:Mine"
+    code = "from policies.closer import Closer\nclass Mine(Closer):\n    pass\n"
+    (tmp_path / "mine.py").write_text(code)
+    (tmp_path / "keeper.toml").write_text(STANDALONE.format(name))
+    store = VersionStore(tmp_path)
+    store.deploy("liquidation", store.copy(name, name))
+    line = f"policy backtest --home {tmp_path} --scenario sample --accounts 10"
+    for edit in ("", "# edited\n"):
+        (tmp_path / "mine.py").write_text(code + edit)
+        result = CliRunner().invoke(app, line)
+        assert (result.exit_code, "differs from the code" in result.stderr) == (0, bool(edit))
 
 
 @pytest.mark.parametrize("is_lazy", [False, True])

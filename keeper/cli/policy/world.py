@@ -1,6 +1,7 @@
 """The options with which `backtest`, `sweep` and `compare` change the default world."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import wraps
 from inspect import signature
@@ -8,8 +9,10 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from msgspec.structs import replace as replace_struct
 
 from keeper.cli.common.options import amount_option, duration_option, percent_option
+from keeper.cli.common.output import console
 from keeper.cli.policy.options import (
     CandlePath,
     ColumnOption,
@@ -24,6 +27,7 @@ from keeper.cli.policy.options import (
 )
 from keeper.cli.policy.orders import FeeOption, FillingOption, HomeOption, OrdersOption
 from keeper.guard.chain_names import chain_id
+from keeper.policy_runtime.versions import SourceWatch, VersionStore
 from keeper.settings import config
 from policies.api import USD, Kind
 from policies.backtest.costs import CHAINS, GWEI
@@ -133,6 +137,8 @@ def _world(
     how = read_options_of(market, decimal, dates, skip_bad, columns)
     with user_errors():
         history = None if signals is None else read_signals(signals, how)
+        if home is not None:
+            _name_edits(_folder_of(home))
     known = (name for name in CHAINS if chain_id(name) == chain_id(chain) is not None)
     settings = Settings(
         delay=delay,
@@ -191,8 +197,8 @@ def at_home(
     """Return the world and the policies of the keeper that `--home` names, if it names one.
 
     The home's own policy gets its settings, unless the command gives others. With `takes_policy`,
-    it replaces the first. A standalone keeper has no bond, and one on a single chain pays its gas.
-    The simulator of orders reads a home by itself.
+    it replaces the first. A standalone keeper liquidates loans, without a bond. A keeper pays the
+    gas of its most expensive chain. The simulator of orders reads a home by itself.
 
     Raises:
         ConfigError: the home's settings cannot be read.
@@ -203,21 +209,46 @@ def at_home(
     kind = kind_of([describe(spec.target)["kind"] for spec in specs])
     if kind in ON_ORDERS:
         return world, list(specs)
-    home = Path(world.orders.limits)
-    keeper = config.load(home.parent if home.name == "keeper.toml" else home)
+    keeper = config.load(_folder_of(Path(world.orders.limits)))
     own = spec_of(keeper.policies.get(kind, kind), home=keeper.home)
     settings = {**own.config, **keeper.settings_of(kind)}
     if takes_policy:
         specs = [replace(own, config=specs[0].config), *specs[1:]]
     chains = [name for name in CHAINS if chain_id(name) in keeper.chains]
     has_no_bond = keeper.standalone and kind is Kind.LIQUIDATION and not world.settings.bond
+    only_loans = has_no_bond and not world.unlimited_bond
     world = replace(
         world,
         orders=replace(world.orders, limits=None),
+        settings=replace_struct(world.settings, only_loans=only_loans),
         unlimited_bond=world.unlimited_bond or has_no_bond,
-        usual_chain=chains[0] if len(chains) == 1 else CHAIN,
+        usual_chain=max(chains, key=_gas_price, default=CHAIN),
     )
     return world, [
         replace(spec, config=settings | dict(spec.config)) if spec.target == own.target else spec
         for spec in specs
     ]
+
+
+def _folder_of(home: Path) -> Path:
+    return home.parent if home.name == "keeper.toml" else home
+
+
+def _gas_price(chain: str) -> int:
+    return CHAINS[chain].calm_wei * CHAINS[chain].token_price
+
+
+def _name_edits(home: Path) -> None:
+    """Name the policies whose files differ from the copies that the home's keeper runs."""
+    if not (store := VersionStore(home)).folder.is_dir():
+        return
+    for kind, name in config.load(home).policies.items():
+        with suppress(LookupError):  # a missing file matters only if it is judged
+            version = store.deployment(kind).versions.get(spec_of(name, home=home).target)
+            if version is not None and SourceWatch(version).differs():
+                console(err=True).print(
+                    f"The file of {name} differs from the code that the keeper runs. A backtest"
+                    " takes the file, and `keeper policy swap` deploys it.",
+                    markup=False,
+                    soft_wrap=True,
+                )

@@ -75,6 +75,11 @@ def backtest_routing(
     if not policies and options.limits is not None:
         own = set_up.keeper.policies
         policies = tuple(own[kind] for kind in _KINDS if kind in own)[:1]
+        if not (policies or options.filling):
+            raise ValueError(
+                f"{options.limits} runs no policy for orders; judge its liquidations with"
+                f" `keeper policy backtest --home {options.limits} --scenario sample`"
+            )
     specs = notebook.distinct(
         [notebook.resolve_policy(policy, local, in_process, "") for policy in policies]
     )

@@ -223,7 +223,7 @@ def test_a_filler_that_does_not_bridge_back_takes_a_smaller_fee():
         def bid(self, quote, view):
             return quote.profit
 
-    order = make_order("USDC", asked=10_000, given=10_004)
+    order = make_order("USDC", asked=10_000, given=10_001)
     view = make_view({"USDC": 1}, orders=[order], inventory={(1, "USDC"): 50_000})
     assert isinstance(decide(Netting, view)[0], Skip)
     assert isinstance(decide(Netting, view, bridges_back=False)[0], Act)

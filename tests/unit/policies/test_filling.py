@@ -96,6 +96,14 @@ def test_the_lowest_expected_fee_returns_the_funds_whatever_the_capacity(capacit
     assert act.profit == 500_000 - 10_000
 
 
+def test_a_filler_bids_the_same_with_and_without_a_lane_of_cctp() -> None:
+    terms = 1, 2, USDC, 1_400, 0, 1, 1, 0, Wide(0)
+    lane = BridgeQuote(b"\1" * 20, *terms, coin_cost=4_000, expected_fee_ppm=100)
+    (act,) = decide(view(order(), bridges=(lane,)), FillingConfig())
+    assert [act] == decide(view(order()), FillingConfig())
+    assert act.price > 0
+
+
 @pytest.mark.parametrize(
     ("changes", "seen", "config", "why"),
     [

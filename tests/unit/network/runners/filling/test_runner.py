@@ -129,7 +129,7 @@ async def test_the_filler_bids_its_profit_and_delivers_only_after_the_award():
         order = node.env.open()
         (bid,) = await node.view()
         assert (bid.subject, bid.payee) == (order, payee(ME))
-        assert 8 * USD < bid.price < 9 * USD  # a spread of 10, less gas, the way back and a minimum
+        assert 9 * USD < bid.price < 9.4 * USD  # a spread of 10, less gas, way back and minimum
         for _ in range(COMMIT_VIEWS):
             assert (await node.view(), node.sent) == ([], [])
         await node.view()

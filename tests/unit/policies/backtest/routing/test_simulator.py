@@ -182,7 +182,8 @@ def test_the_highest_rebate_wins_and_pays_the_second_highest(run):
 def test_a_rival_takes_an_order_for_which_funds_are_still_moving(run):
     first, second = order(0, 40_000), order(60, 30_000)
     assert outcomes(run(ForOrders, first, second))[1] == simulator.FILLED
-    assert outcomes(run(ForOrders, first, second, against=()))[1] == simulator.ELSEWHERE
+    among = run(ForOrders, first, second, against="filling@least_profit_ppm=500")
+    assert outcomes(among) == [simulator.FILLED, simulator.ELSEWHERE]
 
 
 def test_each_order_pays_the_gas_of_its_destination(run):
