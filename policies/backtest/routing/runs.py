@@ -37,10 +37,6 @@ ROUNDS_PER_ORDER = 50
 """An estimate, for the progress and the charts' resolution."""
 _KINDS = Kind.ROUTING, Kind.FILLING
 _WEEKS = "Each world is a week of one run, so a policy keeps its balances."
-_IDLE = (
-    "The column without routing has a policy that never acts, so its filler also prices the way"
-    " back at the bridge's fee."
-)
 _INVENTED = "The orders are invented, with the number, sizes and directions of a bridge in 2022."
 
 
@@ -79,6 +75,11 @@ def backtest_routing(
     if not policies and options.limits is not None:
         own = set_up.keeper.policies
         policies = tuple(own[kind] for kind in _KINDS if kind in own)[:1]
+        if not (policies or options.filling):
+            raise ValueError(
+                f"{options.limits} runs no policy for orders; judge its liquidations with"
+                f" `keeper policy backtest --home {options.limits} --scenario sample`"
+            )
     specs = notebook.distinct(
         [notebook.resolve_policy(policy, local, in_process, "") for policy in policies]
     )
@@ -94,7 +95,6 @@ def backtest_routing(
     runs = _with_baselines([set_up.run(spec, kind) for spec in specs], set_up, kind)
     scores = _scores_of(runs, flow, local, progress)
     source = "invented orders" if options.file is None else Path(options.file).name
-    notes += [_IDLE] if kind is Kind.ROUTING else []
     remarks = (*notes, *set_up.assumptions(flow), *too_slow(scores))
     return RoutingResults(
         source, flow, runs[0].settings, scores, remarks, set_up.headline(flow, kind)
@@ -102,7 +102,7 @@ def backtest_routing(
 
 
 def _with_baselines(tested: Sequence[Run], set_up: OrderSetUp, kind: Kind) -> list[Run]:
-    """Return the runs, then that of the built-in policy, and for routing one without transfers."""
+    """Return the runs, then that of the built-in policy, and for routing one without any."""
     built_in = spec_of(BUILT_IN if kind is Kind.ROUTING else kind.value)
     settings = set_up.run(built_in, kind).settings
     specs = [
