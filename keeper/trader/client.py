@@ -297,7 +297,8 @@ class Client:
         The first call gives back unused credit and starts the exit, and a call after the vault's
         delay pays it. With `wait`, one call does both.
         """
-        receiver, exits = arguments.address(to or self.address), self._exits(chain)
+        receiver = arguments.address(to or self.address)
+        exits = self._exits(chain)
         return exits.follow(receiver) if wait else exits.advance(receiver)
 
     def exit_status(self, *, chain: Chain | None = None) -> AccountExit:

@@ -235,6 +235,15 @@ def test_nothing_is_paid_to_a_token_contract(net):
         assert "is a token or a contract" in str(net.command(f"{line} --to {to}").exception)
 
 
+def test_nothing_is_paid_to_a_contract_wallet_of_another_chain(net):
+    net.client.deposit(100, chain=HUB)
+    safe = "0x" + "5a" * 20
+    net.client.connection.request(VENUE, "anvil_setCode", safe, "0x00")
+    for pay in (net.client.withdraw, net.client.plan_withdrawal):
+        with pytest.raises(RefusedError, match="does not exist on"):
+            pay(5, chain=HUB, to=safe)
+
+
 def test_an_exit_takes_back_a_release_that_keepers_left_in_the_queue(net):
     net.deposit(850_000)
     net.client.withdraw(850_000, chain=HUB, wait=False)

@@ -127,7 +127,11 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
 
         withdraw = ("wallet", "withdraw", OUTSIDE)
         assert "exactly one balance" in await run(*withdraw, "--token", "usdc", "--amount", "1")
-        assert "token contract" in await run("wallet", "withdraw", usdc[BASE].address, "--yes")
+        assert "is a token" in await run("wallet", "withdraw", usdc[BASE].address, "--yes")
+        safe = "0x" + "5a" * 20
+        await harnesses[0].anvil.rpc.call("anvil_setCode", [safe, "0x00"])
+        assert "does not exist on" in await run("wallet", "withdraw", safe, "--yes")
+        assert await usdc[BASE].call("balanceOf", safe) == 0
         assert "Aborted" in await run(*withdraw, typed="n\n")
         await run(
             *withdraw, "--token", "usdc", "--chain", "arbitrum", "--amount", "0.5", typed="y\n"

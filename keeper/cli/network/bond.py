@@ -21,6 +21,7 @@ from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import call_view, print_progress, read_secret, send, session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
+from keeper.cli.common.receiver import check_payment
 from keeper.cli.network.bond_locks import find_locks
 from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.clock import CLOCK
@@ -385,6 +386,7 @@ async def withdraw(
     until, status = await bonds.existing()
     if status.can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper network bond leave")
+    await check_payment(bonds.settings, receiver, [bonds.spec.hub])
     try:
         sent = await bonds.withdraw(read_secret(admin_key), receiver, tasks)
     except WouldRevert as error:
@@ -421,6 +423,7 @@ async def claim(
 ) -> None:
     """Claim the rewards for reporting faults and for taking over other keepers' tasks."""
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
+    await check_payment(bonds.settings, receiver, [bonds.spec.hub])
     await bonds.show(await bonds.send(bonds.keys.operator, "claim", receiver), as_json)
 
 

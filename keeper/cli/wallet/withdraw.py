@@ -15,6 +15,7 @@ from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.cli.common.receiver import check_payment
 from keeper.cli.wallet.claims import (
     MARGIN,
     claim_row,
@@ -93,7 +94,7 @@ async def withdraw(
     has_claims = bool(claims or unread)
     unread |= {holding.chain: holding.error for holding in holdings if holding.error}
     _print_obstacles(holdings, unread, keeps_gas=not token)
-    _refuse_token_contract(recipient, holdings, claims)
+    tokens = {item.token.address for item in (*wallet_items(holdings), *claims)}
     collected = [
         claim for claim in collectable(claims, recipient, wait=wait) if claim.chain in chains
     ]
@@ -105,6 +106,9 @@ async def withdraw(
     else:
         planned = plan(holdings, token, amount, own_account, has_claims=has_claims)
         collected = collected if is_everything else []
+    paying = {one.holding.chain for one in planned} | {claim.chain for claim in collected}
+    if recipient not in addresses.values():  # the keeper's own accounts have keys
+        await check_payment(settings, recipient, paying, tokens)
     margins = [claim for claim in collected if claim.kind is ClaimKind.MARGIN]
     collected = [claim for claim in collected if claim not in margins]
     is_exact = amount.strip().lower() != "all"
@@ -171,14 +175,6 @@ def _print_obstacles(
     for holding in holdings:
         if holding.incoming:
             console(err=True).print(holding.incoming_text + gas_note, markup=False)
-
-
-def _refuse_token_contract(
-    recipient: bytes, holdings: Sequence[AccountBalances], claims: Sequence[KeeperClaim]
-) -> None:
-    if any(item.token.address == recipient for item in (*wallet_items(holdings), *claims)):
-        cause = f"{to_checksum_address(recipient)} is a token contract"
-        raise ConfigError(cause, where="TO", remedy="give a wallet's address")
 
 
 def _confirm(rows: Sequence[dict[str, Any]], recipient: bytes) -> None:

@@ -31,6 +31,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.market import read_outputs
 from keeper.guard.orders.reads import vault_v2_read
 from keeper.guard.position import TokenPosition
+from keeper.transactions.receiver import is_contract_code
 from keeper.transactions.session import Session
 from keeper.venues import morpho_api
 from keeper.venues.aave_v3 import calls as aave_v3
@@ -45,8 +46,6 @@ T = TypeVar("T")
 MAX_DEPOSITS = 20
 """The newest deposits whose vaults are read. Anyone can emit such events, and each costs a call."""
 _DEPOSIT_TOPIC = type_hash("Deposit(address,address,uint256,uint256)")
-_DELEGATION = b"\xef\x01\x00"
-"""The code prefix of an EIP-7702 account, which still signs with its own key."""
 
 
 class FundsKind(StrEnum):
@@ -111,8 +110,7 @@ class FoundFunds:
 
 async def is_contract_wallet(chain: EvmChain, owner: bytes) -> bool:
     """Return whether an address is a contract, such as a Safe, and has no key of its own."""
-    code = await code_at(chain, owner)
-    return bool(code) and not code.startswith(_DELEGATION)
+    return is_contract_code(await code_at(chain, owner))
 
 
 async def wallet_owners(chain: EvmChain, wallet: bytes) -> list[bytes]:

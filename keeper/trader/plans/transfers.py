@@ -20,6 +20,7 @@ from keeper.contracts.order import OrderTerms
 from keeper.settings.network import ChainSpec, Token
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.reader import LOG_SPAN, find_token
+from keeper.trader.connection.receiver import check_order_payment, check_payment
 from keeper.trader.connection.session import hex_of
 from keeper.trader.connection.waits import deadline_warning, waits_on
 from keeper.trader.intents.intent import TraderIntent
@@ -132,6 +133,9 @@ class TransferPlanner(PlanBuilder):
     def _add_transfer(self, router: TransferRouter, route: PricedRoute, amount: int) -> None:
         self.routes += route.ranking
         if route.bridge:
+            # A bridge reaches a margin account through the owner's wallet on the destination.
+            wallet = self.connection.owner if len(router.recipient) == 32 else router.recipient
+            check_payment(self.connection, wallet, router.destination.id)
             self.steps += router.bridge_steps(*route.bridge, amount, route.max_input)
             return
         offered, requested = (
@@ -149,6 +153,7 @@ class TransferPlanner(PlanBuilder):
         input_token = self.connection.token(origin, hex_of(order.input_token))
         output_token = self.connection.token(destination, hex_of(order.output_token[12:]))
         self.connection.address(origin, "Intents")
+        check_order_payment(self.connection, order)
         self.fees_uusd += self._pricer.value(order.input_amount, input_token) - self._pricer.value(
             order.output_amount, output_token
         )
@@ -281,6 +286,7 @@ class TransferPlanner(PlanBuilder):
         self, chain: ChainSpec, name: str, amount: int, receiver: bytes, is_all: bool = False
     ) -> tuple[ChainSpec, Token, int]:
         token = self.connection.token(chain, name)
+        check_payment(self.connection, receiver, chain.id)
         text = (
             f"withdraw {vault.amount_text(amount, token)} from the vault on chain {chain.id}"
             f" to {'your wallet' if receiver == self.connection.owner else _name(receiver)}"

@@ -28,6 +28,7 @@ from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.trader.venue.credit import lower_credit, without_unused
 from keeper.trader.venue.trigger_review import danger_texts
@@ -207,17 +208,6 @@ def above_limit(
     )
 
 
-def check_receiver(connection: Connection, to: bytes) -> None:
-    """Raise `RefusedError` for a token or contract of the network, which could not return funds."""
-    for chain in connection.chains:
-        if to in (*(token.address for token in chain.tokens), *dict(chain.contracts).values()):
-            raise RefusedError(
-                f"{to_checksum_address(to)} is a token or a contract of the network",
-                where="--to",
-                remedy="give a wallet's address",
-            )
-
-
 def request_withdrawal(
     connection: Connection, chain: ChainSpec, token: Token, amount: int, to: bytes, *, check: bool
 ) -> Withdrawal:
@@ -226,7 +216,7 @@ def request_withdrawal(
     Raises:
         RefusedError: the vault holds less or can never pay it, or positions need the collateral.
     """
-    check_receiver(connection, to)
+    check_payment(connection, to, chain.id)
     balance, vault = largest_balance(connection, chain, token)
     if balance < amount:
         raise BalanceTooLowError(

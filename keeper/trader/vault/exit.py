@@ -27,9 +27,10 @@ from keeper.trader.account.newest import pending_orders, read_venue, vaults
 from keeper.trader.account.queued_releases import queued_releases
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError, StillPendingError
+from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.trader.connection.waits import waits_on
-from keeper.trader.vault.balances import cancel_withdrawal, check_receiver, has_open_request
+from keeper.trader.vault.balances import cancel_withdrawal, has_open_request
 from keeper.trader.venue.credit import lower_credit
 
 ExitState = Literal[
@@ -139,7 +140,7 @@ class Exits:
 
         A challenged exit is reported once, and started by the next call or with `restart`.
         """
-        check_receiver(self._connection, to)
+        check_payment(self._connection, to)
         exits = list(self._read_all())
         if queued := [one for one in exits if one.queued]:
             for one in queued:
@@ -266,6 +267,7 @@ class Exits:
             if one.queued and not one.held:
                 raise RefusedError("the queued withdrawal could not be taken back")
             if one.state == "ready":
+                check_payment(self._connection, to, chain.id)
                 return self._finish(one, to)
             if one.state == "expired":
                 started = self._start(chain, address)

@@ -11,6 +11,7 @@ from keeper.contracts.records.escrow import STAGE_LOCKED, STAGE_PLEDGED, Flow, F
 from keeper.flows.terms import token_text
 from keeper.settings.waits import wait_text
 from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.connection.waits import waits_on
 from keeper.trader.venue.flow_triggers import refuse_beside_triggers
@@ -54,6 +55,10 @@ def pledge_or_lock(
         refuse_beside_triggers(connection, own)
     _check_together(connection, dues)
     for leg, due in dues.items():
+        # A payer with a deposit at stake must be able to lock.
+        is_first = target == STAGE_PLEDGED or not flow.terms.arm_by
+        if is_first and not (leg.trades or any(leg.vault)):
+            check_payment(connection, leg.receiver[12:], leg.chain)
         _simulate(connection, flow, leg, calls[leg], due)
     sent = []
     for leg, due in dues.items():

@@ -49,6 +49,7 @@ from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.terms import read_token
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.trader.connection.receiver import check_payment
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.plans.planner import Planner
 from keeper.trader.plans.transfers import order_fee_note
@@ -85,7 +86,8 @@ def open_order(
     recipient, and optionally fill_within_s or health_ppm. Amounts are in a token's smallest unit.
     """
     if (network_file := network_of(network, home)) is not None:
-        client, row = open_client(network_file, home, rpc, key, api=api), read_object(order)
+        client = open_client(network_file, home, rpc, key, api=api)
+        row = read_object(order)
         origin, parsed_order = read_order(client.connection.spec, row, str(order))
         # `health_ppm` sets the deadline: before the receiving account may fall below that health.
         if "health_ppm" in row:
@@ -245,6 +247,7 @@ def collect(
         return
     if not owed:
         raise ConfigError("nothing is owed", where=f"chain {chain}")
+    check_payment(connection, owner, spec.id)
     call = ContractCall(settler, encode_call("Intents", "collect", owner, asset))
     _print_transactions(connection.transact(spec.id, [call], "collect the payout"), as_json)
 

@@ -31,6 +31,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.order import GaslessOrder, OnchainOrder, ResolvedOrder, decode_order, resolve
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
+from keeper.trader.connection.receiver import check_order_payment
 from keeper.trader.connection.session import ContractCall
 
 _INTEGER_FIELDS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
@@ -57,6 +58,7 @@ def sign(
     connection, row = connect(network, home, rpc, None, api), read_object(order)
     spec, secret = connection.spec, read_secret(key)
     origin, parsed_order = read_order(spec, row, str(order))
+    check_order_payment(connection, parsed_order)
     now = connection.head(origin.id).timestamp
     inner = order_with_deadline(home, row, parsed_order, now)
     signed = GaslessOrder(
