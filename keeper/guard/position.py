@@ -27,9 +27,9 @@ from keeper.guard.rescue import RescueMethod
 REPAID_PPM = 1_000 * PPM
 """The health factor from which a loan counts as repaid. A repayment often leaves some interest."""
 CORRELATED_THRESHOLD_PPM = 900_000
-"""The liquidation threshold from which collateral is taken to track its debt."""
-UNRELATED_GROUPS = frozenset({"", "ETH", "BTC"})
-"""Dollars, ether and bitcoin do not track each other, although Morpho has such pairs at 91.5 %."""
+"""The liquidation threshold from which collateral can count as tracking its debt."""
+_VOLATILE_GROUPS = ("ETH", "BTC")
+"""An unrelated token, such as gold, can have a price near theirs by chance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,10 +128,10 @@ class Position:
             return 100 if 2 * _value(held) > _value(self.collaterals) else 0
         secured = max(
             min(
-                sum(part.value * part.threshold_ppm for part in _related(held, group)) // PPM,
-                _value(_related(self.debts, group)),
+                sum(part.value * part.threshold_ppm for part in _tracking(held, debt)) // PPM,
+                _value(_tracking(self.debts, debt)),
             )
-            for group in UNRELATED_GROUPS
+            for debt in self.debts
         )
         return (100 * secured + self.debt // 2) // self.debt
 
@@ -272,10 +272,22 @@ def _value(parts: Sequence[TokenPosition]) -> int:
     return sum(part.value for part in parts)
 
 
-def _related(parts: Sequence[TokenPosition], group: str) -> list[TokenPosition]:
-    """Return the tokens that are not known to be unrelated to one of `UNRELATED_GROUPS`."""
-    others = UNRELATED_GROUPS - {group}
-    return [part for part in parts if price_group(part.symbol) not in others]
+def _tracking(parts: Sequence[TokenPosition], debt: TokenPosition) -> list[TokenPosition]:
+    return [part for part in parts if _move_together(part, debt)]
+
+
+def _move_together(one: TokenPosition, other: TokenPosition) -> bool:
+    """Return whether two tokens share a price group, or have prices within a factor of two.
+
+    The prices identify an unknown stablecoin. Beside ether or bitcoin, the symbol must name it too.
+    """
+    groups = {price_group(one.symbol), price_group(other.symbol)}
+    if len(groups) == 1:
+        return True
+    symbols = one.symbol.upper(), other.symbol.upper()
+    if any(name in groups and name not in text for name in _VOLATILE_GROUPS for text in symbols):
+        return False
+    return max(one.price, other.price) < 2 * min(one.price, other.price)
 
 
 def adds_collateral(source: FundingSource) -> bool:

@@ -225,6 +225,25 @@ def test_a_high_threshold_does_not_make_unrelated_assets_a_correlated_pair(held,
     assert plan([account], RICH)[0].trigger_ppm == trigger
 
 
+@pytest.mark.parametrize(
+    ("held", "price", "debt", "debt_price", "trigger"),
+    [
+        ("PAXG", 2_000, "USDC", 1, 1_120_000),
+        ("USDC", 1, "XAUt", 2_000, 1_120_000),
+        ("PAXG", 2_000, "WETH", 2_100, 1_120_000),
+        ("LINK", 15, "newUSD", 1, 1_120_000),
+        ("newUSD", 1.15, "USDC", 1, 1_020_000),
+        ("PT-new", 0.8, "newUSD", 1, 1_020_000),
+        ("PT-weETH-26JUN2025", 1_900, "WETH", 2_000, 1_020_000),
+        ("PAXG", 2_000, "XAUt", 2_010, 1_020_000),
+    ],
+)
+def test_an_unknown_token_is_correlated_only_on_evidence(held, price, debt, debt_price, trigger):
+    owed = TokenPosition(b"d", debt, 6, int(10_000 * USD / debt_price), int(debt_price * 10**8))
+    part = TokenPosition(b"c", held, 6, int(12_000 * USD / price), int(price * 10**8), 915_000)
+    assert mixed_loan([owed], [part]).rule.level(0) == trigger
+
+
 def test_short_funds_raise_the_lowest_health_factors_to_one_level():
     healths = 1_100_000, 1_200_000, 1_260_000, 1_550_000
     accounts = [PlannedAccount(FLOOR, loan(health), [HERE]) for health in healths]
