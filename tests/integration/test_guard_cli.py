@@ -239,3 +239,18 @@ async def test_a_correlated_pair_gets_its_own_target(anvil_binary: Path, tmp_pat
         rows = await add("--target", "1.5")
         assert ("restores", "1.500") in rows
         assert "--target auto" in str(rows)
+
+
+async def test_a_limit_fits_a_new_loan_and_a_stored_one_stays(anvil_binary, tmp_path):
+    async with lending(anvil_binary) as env:
+        owner = env.harness.accounts[OWNER]
+        await env.aave.borrow(owner, env.weth, 100 * ETHER, env.usdc, 100_000 * USD)
+        home = create_home(env, tmp_path / "home")
+
+        def limit_after(*options):
+            keeper(home, "add", owner, "--venue", "aave", *options)
+            return json.loads(keeper(home, "list", "--json"))[0]["max"]
+
+        assert await trio.to_thread.run_sync(limit_after) == "$33,000"
+        assert await trio.to_thread.run_sync(limit_after, "--max", "10000") == "$10,000"
+        assert await trio.to_thread.run_sync(limit_after) == "$10,000"

@@ -59,6 +59,14 @@ def desk(tmp_path, monkeypatch):
         yield SimpleNamespace(hyperliquid=hyperliquid, **exchanges)
 
 
+def test_the_limit_of_an_exchange_account_fits_its_position(desk):
+    desk.bybit.open("ETH", -200)
+    guard("bybit")
+    (row,) = answer("guard", "list")
+    loss = 200 * desk.bybit.listings["ETH"].mark * Decimal("0.3") - desk.bybit.cash
+    assert loss < int(row["max"].strip("$").replace(",", "")) < 2 * loss
+
+
 def test_a_terminal_is_asked_for_the_grace_period_unless_it_is_stated(desk, monkeypatch):
     desk.bybit.open("ETH", -50)
     desk.binance.open("ETH", 50)

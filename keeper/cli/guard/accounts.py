@@ -15,9 +15,10 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol
 from keeper.guard.chain_names import chain_id
 from keeper.guard.formatting import NO_DEBT, USD, ratio, round_up
-from keeper.guard.planner import needed_limit
+from keeper.guard.margin.state import MarginState
+from keeper.guard.planner import ANY_OWN_FUNDS, needed_limit
 from keeper.guard.position import Position
-from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.intent import FOLLOWS_LOAN, Intent
@@ -25,6 +26,10 @@ from keeper.guard.setup.search import (
     new_account,
 )
 from keeper.guard.status import AccountStatus
+
+AUTO_TARGET_RESCUES = 3
+CRASH_PPM = 300_000
+"""The adverse move within a day for which the limit of an exchange account has room."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +74,6 @@ class AccountOptions:
         intent: Intent,
         venue: str,
         defaults: GuardSettings | None,
-        *,
-        fit: bool,
     ) -> tuple[GuardedAccount, report.Rows]:
         """Return an account with its new settings, and its report. Nothing is stored.
 
@@ -79,7 +82,6 @@ class AccountOptions:
             intent: that of the account's address.
             venue: its `--venue`.
             defaults: the settings in a copy of orders, which replace the stored ones.
-            fit: raise a new account's default limit, so that it allows a full rescue.
         """
         owner, is_exchange = intent.owner, guard.is_exchange(venue)
         name = (
@@ -101,7 +103,6 @@ class AccountOptions:
             sources = sources if is_exchange else guard.bridged_sources(sources)
         settings = typed(earlier or (margin.DEFAULTS if is_exchange else None))
         account = GuardedAccount(owner, name, settings, sources)
-        fit |= intent.all_loans and not is_exchange
         is_default = not (earlier or self.limit or intent.of(name).daily_limit)
 
         async def explain_new(running: Guard) -> report.Rows:
@@ -115,11 +116,8 @@ class AccountOptions:
             assert status.planned is not None
             if not earlier and isinstance(state := status.planned.state, Position):
                 status = change(typed(new_account(intent, name, state).settings))
-            if (is_default and fit) or self.limit == FOLLOWS_LOAN:
-                assert status.planned is not None
-                assert status.decision is not None
-                # A rescue that starts below the trigger, or that pays fees, needs more.
-                needed = round_up(needed_limit(status.planned, status.decision) * 5 // 4) * USD
+            if is_default or self.limit == FOLLOWS_LOAN:
+                needed = _fitted_limit(status)
                 if needed > account.settings.daily_limit:
                     status = change(replace(account.settings, daily_limit=needed))
             margin.check_account(status)
@@ -129,6 +127,21 @@ class AccountOptions:
         await guard.session.check_chain_ids()
         rows = await guard.inspect(explain_new, account)
         return account, rows
+
+
+def _fitted_limit(status: AccountStatus) -> int:
+    """Return a daily limit in µUSD that lasts an account through a day's crash."""
+    assert status.planned is not None
+    assert status.decision is not None
+    one_rescue, state = needed_limit(status.planned, status.decision), status.planned.state
+    # A rescue that starts below the trigger, or that pays fees, needs more.
+    dollars = one_rescue * 5 // 4
+    if status.account.settings.target_ppm == AUTO:  # it is near the trigger, so rescues repeat
+        dollars = one_rescue * AUTO_TARGET_RESCUES
+    if isinstance(state, MarginState):  # one rescue covers a move of only a few percent
+        margin_needed = state.shocked(CRASH_PPM).needs(ANY_OWN_FUNDS, status.decision.target_ppm)
+        dollars = max(dollars, margin_needed // USD)
+    return round_up(dollars) * USD
 
 
 def parse_source(text: str) -> tuple[ChainId, bytes]:

@@ -18,7 +18,6 @@ from keeper.cli.guard import report
 from keeper.cli.guard.accounts import AccountOptions
 from keeper.cli.guard.choices import choices_file, decided_plan
 from keeper.cli.guard.options import (
-    DEFAULT_DAILY_LIMIT,
     DEFAULT_FLOOR,
     DEFAULT_TARGET,
     Address,
@@ -72,11 +71,10 @@ async def add(
         typer.Option(
             "--max",
             metavar=AMOUNT,
-            help="Dollars that rescues may use within 24 hours, or `auto` for a limit that follows"
-            " the loan. Default: auto with orders or without --venue, and otherwise 10,000.",
-            show_default=False,
+            help="Dollars that rescues may use within 24 hours, or `auto` for a limit that fits"
+            " the account, and is at least 10,000.",
         ),
-    ] = DEFAULT_DAILY_LIMIT,
+    ] = "auto",
     browser: Browser = False,
     key: KeyFile = None,
     signatures: Annotated[
@@ -249,7 +247,7 @@ async def add(
     for name in names:
         source, orders = copied.get(name, (None, []))
         defaults = source.settings if source else None
-        account, rows = await settings.account(guard, intent, name, defaults, fit=signs or is_whole)
+        account, rows = await settings.account(guard, intent, name, defaults)
         accounts.append(account)
         reports.append(rows)
         copies.append(usable_copies(guard, account, orders) if copied else [])

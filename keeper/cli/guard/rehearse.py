@@ -147,7 +147,7 @@ async def _plan(
         if venue
         else [one.venue for one in await find_accounts(guard, owner)]
     )
-    accounts = [(await settings.account(guard, intent, name, None, fit=True))[0] for name in names]
+    accounts = [(await settings.account(guard, intent, name, None))[0] for name in names]
     facts = await read_facts(guard, accounts, signer, edit.funds or ())
     intent = settings.apply(facts.intent, accounts, is_whole=not venue)
     plan = plan_orders(
