@@ -250,9 +250,11 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         await harness.anvil.mine()
         await run("deploy-helper", "--venue", "aave")
 
+        for option in ("--below", "--above"):
+            assert "too low" in await run(*arguments, option, "1.09")
         typed = await printed(*arguments)
         message = typed["order"]["message"]
-        assert (message["slip"], message["below"]) == (75, 105 * 10**16)
+        assert (message["slip"], message["below"]) == (75, 110 * 10**16)
         assert (message["maxAmount"], message["allowFull"]) == (13_000 * USD, False)
         await env.aave.borrow(owner, env.weth, ETHER, env.usdc, 1_000 * USD)
         signatures = "--signature", hardware(typed["order"]), "--permit", hardware(typed["permit"])

@@ -28,6 +28,7 @@ from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
+from keeper.guard.formatting import ratio
 from keeper.guard.loans import repay_helper
 from keeper.guard.orders import calls as order_calls
 from keeper.guard.orders import reads as order_reads
@@ -72,10 +73,10 @@ async def order(
         str,
         typer.Option(
             metavar=HEALTH,
-            help="Health factor below which collateral may be sold. `auto` is the recommended"
-            " 1.10, and the default with --browser.",
+            help="Health factor below which collateral may be sold. `auto` is 1.10. A level below"
+            " the one at which the guard sells is refused.",
         ),
-    ] = "1.05",
+    ] = "auto",
     above: Annotated[
         str, typer.Option(metavar=HEALTH, help="Health factor that a sale must not exceed.")
     ] = "1.2",
@@ -138,7 +139,7 @@ async def order(
     inputs: SigningInputs = await _on_chain(
         guard, chain, lambda on: read_signing_inputs(on, pool, position, collateral, debt, block)
     )
-    automatic = below.strip() == "auto" or (browser and "below" not in explicit)
+    automatic = below.strip().lower() == "auto"
     unwind_order = UnwindOrder(
         account.owner,
         inputs.collateral.token,
@@ -150,6 +151,7 @@ async def order(
         slip_bps=int(parse_percent(slip, "--slippage", 0, 10) * 10_000),
         until=until or CLOCK.unix_s() + days * 86_400,
     )
+    _check_levels(unwind_order, position.rule.unwind_below_ppm)
     draft = draft_file(guard.settings.home, account.owner)
     units = parse_units(max_amount, inputs.debt.decimals, "--max-amount") if max_amount else None
     terms = replace(unwind_order, allow_full=allow_full, executor=sender)
@@ -187,6 +189,20 @@ async def order(
     draft.unlink(missing_ok=True)
     if previous is not None and previous.order != unwind_order:
         _report_replaced(previous, signed, chain)
+
+
+def _check_levels(terms: UnwindOrder, level_ppm: int) -> None:
+    """Refuse an order that cannot keep the loan at the level from which the guard sells."""
+    for option, is_low in (
+        ("--below", terms.below_ppm < level_ppm),
+        ("--above", terms.above_ppm <= level_ppm),
+    ):
+        if is_low:
+            raise ConfigError(
+                f"this is too low: in a crash, the guard must sell from {ratio(level_ppm)}",
+                where=option,
+                remedy="leave the option out",
+            )
 
 
 def _report_replaced(previous: SignedOrder, signed: SignedOrder, chain: ChainId) -> None:
