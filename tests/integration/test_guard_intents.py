@@ -187,12 +187,15 @@ async def test_a_doubt_is_copied_and_a_confirmation_names_its_limits(
         add, key, copy = ("guard", "add", owner), f"--key={tmp_path / 'key'}", tmp_path / "copy"
         await add_swap_pool(stage)
         await stage.aave.borrow(owner, stage.weth, 100 * ETHER, usdc, 90_000 * USD)
-        await keeper(*add, key, "--stop-loss=1650", "--publish")
+        executors = []
+        for name in ("same", "released", "later"):
+            second = await create_home(stage, tmp_path / name)
+            await stage.harnesses[BASE].anvil.rpc.call("anvil_setBalance", [second, hex(ETHER)])
+            executors.append(f"--executor={second}")
+        await keeper(*add, key, "--stop-loss=1650", "--publish", *executors)
         (exported,) = printed_json(await keeper("guard", "export", owner))
 
         async def is_copy_in_doubt(name, account):
-            second = await create_home(stage, tmp_path / name)
-            await stage.harnesses[BASE].anvil.rpc.call("anvil_setBalance", [second, hex(ETHER)])
             copy.write_text(json.dumps([account]))
             words = *add, "--orders", copy, "--home", tmp_path / name
             return "guard confirm" in await while_mining(stage, keeper, *words)

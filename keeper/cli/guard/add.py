@@ -117,7 +117,8 @@ async def add(
         str,
         typer.Option(
             metavar=AMOUNT,
-            help="Close the loan by selling its collateral at this price, in the debt's token.",
+            help="Close the loan by selling its collateral at this price, in the debt's token."
+            " Only named keepers may execute it.",
             rich_help_panel=_ORDERS,
         ),
     ] = "",

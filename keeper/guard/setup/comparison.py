@@ -24,6 +24,7 @@ from keeper.guard.setup.limits import cover, fitted_limit, one_rescue
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, place_of, stop_loss_problem
 from keeper.guard.setup.text import order_title, token_text
 
+_OPEN_STOP = "a stop loss that anyone may execute can also close a later loan"
 _EXPIRES = "expires in"
 SAME_PERCENT = 98
 """An amount counts as another from this share on, because an order's amounts are rounded."""
@@ -284,6 +285,13 @@ def compare_sale(
     Raises:
         ConfigError: the sale is new, and the loan cannot have such a stop loss.
     """
+    is_open_stop = bool(sale.stop_loss) and sale.terms.anyone
+    if is_open_stop and is_new:
+        raise ConfigError(
+            _OPEN_STOP,
+            where="--stop-loss",
+            remedy="name its keepers with `keeper guard add --executor ADDRESS`",
+        )
     position, wanted = planner.position, planner.sale(checked=is_new)
     if position is None or wanted is None:
         if sale.stop_loss:
@@ -312,6 +320,8 @@ def compare_sale(
             problem = problem or "it is in doubt, so only --stop-loss PRICE publishes it again"
     if problem:
         result.note(OrderChange.CHOOSE, f"the stop loss cannot close the loan: {problem}", sale)
+    elif is_open_stop:  # an earlier release signed it; it stays in use, and is not renewed
+        result.note(OrderChange.CHOOSE, problem := _OPEN_STOP, sale)
     if signed and (problem or not flaw):
         result.kept.append(replace(wanted, order=signed.order))
         if not problem and _is_below(signed.allowance, needed):

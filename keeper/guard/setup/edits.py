@@ -96,7 +96,10 @@ class IntentEdit:
         ]
         if sold:
             earlier = chosen.sales[-1].terms if chosen.sales else ChosenTerms()
-            terms = chosen.terms if self.funds else with_options(earlier, self.terms)
+            terms = chosen.terms if self.funds else earlier
+            if self.stop_loss and terms.anyone:  # a stop loss must name its executors
+                terms = replace(terms, anyone=False, publish=False)
+            terms = with_options(terms, self.terms)
             job = sold.lower(), bool(self.stop_loss)
             sales = [one for one in sales if (one.collateral.lower(), bool(one.stop_loss)) != job]
             sales = [one for one in sales if not (one.suspended and self.stop_loss)]

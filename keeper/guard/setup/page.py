@@ -123,12 +123,7 @@ def sale_warnings(plan: OrderPlan) -> list[str]:
         if not (position and isinstance(order, ProtectionOrder) and is_sale(order)):
             continue
         advised_ppm = default_slippage_ppm(position)
-        if order.stop_price and not order.terms.executors:
-            clauses.append(
-                "anyone can execute this stop loss, also against a later loan in this market,"
-                " until it expires or you end it with `keeper guard revoke`"
-            )
-        elif order.terms.executors and order.slippage_ppm < advised_ppm:
+        if order.terms.executors and order.slippage_ppm < advised_ppm:
             clauses.append(
                 f"a sale with a slippage of {order.slippage_ppm / 10_000:g} % may fail in a crash;"
                 f" --slippage {advised_ppm / 10_000:g}% still costs less than a liquidation"

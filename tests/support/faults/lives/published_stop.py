@@ -37,18 +37,20 @@ class PublishedStop(Life):
             shutil.copytree(
                 self._world.machine.home, home, ignore=_RUNTIME_FILES, dirs_exist_ok=True
             )
-            await self._start_serving()
+            serving = await self._start_serving()
             await trio.sleep(SETTLED_S + self.outcome.seed % TIMINGS * SCAN_S / TIMINGS)
-            options = f"--browser --stop-loss {stop} --publish --home {home}"
+            options = f"--browser --stop-loss {stop} --publish --executor {serving} --home {home}"
             await self._run(f"keeper guard add {market.owner} {options}")
         await self._wait(SCAN_S + RECOVERY_S)
         market.set_price(stop - 5)
         await self._after_change(RECOVERY_S)
         self._checker.check_rescue(AAVE)
 
-    async def _start_serving(self) -> None:
+    async def _start_serving(self) -> str:
+        """Return the guard account of the keeper that now serves published orders."""
         balances = await self._run("keeper wallet balances --json")
         for account in sorted(set(re.findall(r"0x\w{40}\b", balances))):
             self._market.base.send(self._market.owner, account, wei=ETHER)
         await self._run("keeper guard serve --venue aave_v3@base")
         self._world.machine.kill(2)
+        return str(re.findall(r'"guard",[^}]*?"(0x\w{40})"', balances)[0])

@@ -141,7 +141,7 @@ def test_a_renewal_removes_a_doubt_only_if_it_gives_the_price(store, options, do
 
 def test_a_published_stop_loss_in_doubt_is_renewed_only_with_its_price():
     owner = Owner()
-    owner.sign(stop_loss=Decimal(1_650), terms={"publish": True})
+    owner.sign(stop_loss=Decimal(1_650), terms={"publish": True, "executors": ["0x" + "22" * 20]})
     owner.change_orders(left_s=DAY, doubt=CHANGED)
     renewal = owner.plan()
     assert not renewal.orders

@@ -6,7 +6,9 @@ from dataclasses import replace
 from decimal import Decimal
 
 import pytest
+from msgspec import structs
 
+from keeper.common.errors import ConfigError
 from keeper.guard.orders.model import OrderAction
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource
@@ -219,6 +221,33 @@ def test_a_renewal_keeps_the_signed_slippage_and_advises_a_wider_one(options):
     assert (wider.orders[-1].order.slippage_ppm, sale_warnings(wider)) == (37_000, [])
 
 
-def test_a_stop_loss_for_anyone_is_signed_with_a_warning():
-    (warning,) = sale_warnings(Owner().plan(stop_loss=STOP, terms={"publish": True}))
-    assert "anyone can execute this stop loss, also against a later loan" in warning
+@pytest.mark.parametrize("terms", [{"publish": True}, {"executors": ["anyone"]}])
+def test_a_stop_loss_for_anyone_is_refused(terms):
+    owner = Owner()
+    with pytest.raises(ConfigError, match="anyone may execute"):
+        owner.plan(stop_loss=STOP, terms=terms)
+    owner.sign(stop_loss=STOP)
+    with pytest.raises(ConfigError, match="anyone may execute"):
+        owner.plan(terms=terms)
+
+
+def test_a_stored_stop_loss_for_anyone_stays_until_its_price_replaces_it():
+    owner = Owner()
+    owner.sign(stop_loss=STOP)
+    (sale,) = owner.intent.of("base").sales
+    stored = structs.replace(sale, terms=structs.replace(sale.terms, anyone=True, publish=True))
+    owner.intent = owner.intent.changed(["base"], sales=(stored,))
+    owner.change_orders(left_s=3_600)
+    plan = owner.plan()
+    assert (len(plan.kept), plan.orders, plan.ending) == (1, [], [])
+    assert "anyone may execute" in str(plan.differences)
+    plan = owner.sign(stop_loss=STOP)
+    assert plan.ending
+    assert plan.orders[0].order.terms.executors
+
+
+def test_a_stop_loss_does_not_inherit_anyone_from_another_sale():
+    owner = Owner()
+    owner.sign(sell="WETH", terms={"publish": True})
+    (planned,) = owner.plan(stop_loss=STOP).orders
+    assert planned.order.terms.executors
