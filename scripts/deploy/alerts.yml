@@ -167,7 +167,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "An order must be signed again.",
+      "summary": "Sign an order again.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Sign a new order with the alert's command. It shows how to cancel the old one. The keeper's dashboard shows the cause."
      }
     },
@@ -887,7 +887,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Members run different releases.",
+      "summary": "Members' releases differ.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Upgrade all members to the same release. The keeper's dashboard shows the cause."
      }
     },

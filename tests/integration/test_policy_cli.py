@@ -16,6 +16,7 @@ from keeper.settings import config as configs
 from keeper.settings import template
 from policies.api import Act
 from policies.liquidation import Liquidation
+from policies.records.endings import AwardEnded, Ending
 from policies.records.format import (
     Awarded,
     Decided,
@@ -124,7 +125,7 @@ def test_backtests_agree_to_the_byte_and_write_a_page(record: Path, tmp_path: Pa
     assert liquidation["net"] == liquidation["gross"] - liquidation["paid"]
     assert liquidation["regret"] < idle["regret"]
     text = page.read_text().replace(get_plotlyjs(), "")
-    assert text.count("<svg") == 5
+    assert text.count("<svg") == 9
     assert "http" not in text.replace("http-equiv", "")
 
 
@@ -176,6 +177,21 @@ def test_explain_shows_a_tasks_history_and_replays_it(node_record: tuple[Path, A
     assert (history["replay"]["views"], history["replay"]["different"]) == (5, [])
     other = run("explain", act.task.hex(), str(path), "--policy", "observer")
     assert other["replay"]["different"] == [1, 2, 3, 4, 5]
+
+
+def test_tasks_and_explain_give_the_outcome_of_a_won_award(node_record: tuple[Path, Act]) -> None:
+    path, act = node_record
+    commands = ["tasks", str(path)], ["explain", act.task.hex(), str(path)]
+    assert "no outcome yet" in CliRunner().invoke(app, commands[1]).stdout
+    with RecordWriter(path) as record:
+        record.append(AwardEnded(act.task, 1, "", Ending.MISSED, "it expired"))
+    for command in commands:
+        assert "ended as missed: it expired." in CliRunner().invoke(app, command).stdout
+    (row,) = (row for row in run(*commands[0]) if row["won"])
+    assert (row["outcome"], row["cause"]) == ("missed", "it expired")
+    assert run(*commands[1])["outcomes"] == [
+        {"view": 1, "outcome": "missed", "cause": "it expired"}
+    ]
 
 
 def test_replay_compares_byte_for_byte(node_record: tuple[Path, Act]) -> None:
@@ -274,21 +290,21 @@ def home_of(folder: Path, mode: str) -> Path:
 def test_promote_raises_the_mode_one_step_at_a_time(tmp_path: Path) -> None:
     home = home_of(tmp_path / "home", "off")
     before = (home / "keeper.toml").read_text()
-    done = CliRunner().invoke(app, ["promote", "closer", "--home", str(home), "--to", "dry"])
+    done = CliRunner().invoke(app, ["promote", "pacing", "--home", str(home), "--to", "dry"])
     assert "skips shadow" in str(done.exception)
     done = CliRunner().invoke(app, ["promote", "observer", "--home", str(home), "--to", "shadow"])
     assert "which no keeper runs" in str(done.exception)
     assert (home / "keeper.toml").read_text() == before
     for mode in ("shadow", "dry", "live"):
-        promotion = run("promote", "closer", "--home", str(home), "--to", mode)
+        promotion = run("promote", "pacing", "--home", str(home), "--to", mode)
         assert promotion["mode"] == mode
     loaded = configs.load(home)
-    assert loaded.policies["liquidation"] == "closer"
+    assert loaded.policies["liquidation"] == "pacing"
     assert "# The node's execution mode" in (home / "keeper.toml").read_text()
-    assert run("promote", "closer", "--home", str(home), "--to", "off")["mode"] == "off"
+    assert run("promote", "pacing", "--home", str(home), "--to", "off")["mode"] == "off"
     for mode in ("shadow", "dry"):
         assert run("promote", "routing", "--home", str(home), "--to", mode)["kind"] == "routing"
-    assert configs.load(home).policies == {"liquidation": "closer", "routing": "routing"}
+    assert configs.load(home).policies == {"liquidation": "pacing", "routing": "routing"}
 
 
 def test_a_policy_that_fails_its_checks_stays_in_shadow_mode(
@@ -322,7 +338,7 @@ def test_a_new_policy_begins_in_shadow_mode(tmp_path: Path) -> None:
     assert configs.load(home).node.mode == "live"
     promotion = run("promote", "liquidation", "--home", str(home))
     assert (promotion["was"], promotion["mode"]) == ("live", "shadow")
-    assert promotion["replaces"] == "closer"
+    assert promotion["replaces"] == "pacing"
     assert "replaces" not in run("promote", "liquidation", "--home", str(home))
     assert "restart" in promotion["next"]
 

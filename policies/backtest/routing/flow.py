@@ -9,7 +9,7 @@ from keeper.common.routing_limits import RoutingLimits
 from policies.api import Gas
 from policies.data.orders import PastOrder
 
-ONLY_ON_ORDERS = "--orders, --filling, --fee-ppm and --home are for routing and filling policies"
+ONLY_ON_ORDERS = "--orders, --filling and --fee-ppm are for routing and filling policies"
 FILLER, ROUTER = "filling policy", "routing policy"
 """The role of the keeper's own policy that is not the tested one. The others are rivals."""
 

@@ -42,6 +42,8 @@ class OrderSetUp:
     def __init__(
         self, options: RoutingOptions, settings: Settings, against: Sequence[str] | str
     ) -> None:
+        if settings.signals and options.file is None:
+            raise ValueError("invented orders have no real dates, so --signals needs --orders")
         self._options, self.keeper = options, read_keeper(options.limits)
         self.settings = replace(settings, on_orders=True, funds=settings.funds or FUNDS)
         settings.costs()  # refuses an unknown chain
@@ -109,6 +111,7 @@ class OrderSetUp:
         names = ", ".join(dict.fromkeys(f"`{rival.name}`" for rival in self._rivals))
         rivals = f"{count(len(self._rivals), 'rival')} with {names}, equal funds and no routing"
         parts.append(rivals if self._rivals else "no rival")
+        parts += [self.settings.signals.describe()] if self.settings.signals else []
         return "; ".join((*parts, f"{self.settings.finality_s:,} s to finality"))
 
     def assumptions(self, flow: OrderFlow) -> tuple[str, ...]:
