@@ -30,4 +30,4 @@ def check_payment(connection: Connection, to: bytes, *paying: ChainId) -> None:
 def check_order_payment(connection: Connection, order: OrderTerms) -> None:
     """Check the recipient of an order, unless it is a margin account in a vault."""
     if not any(order.vault):
-        check_payment(connection, order.recipient[12:], order.destination_chain)
+        check_payment(connection, order.recipient[12:], ChainId(order.destination_chain))
