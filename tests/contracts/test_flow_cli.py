@@ -9,6 +9,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 from typer.testing import CliRunner
 
 from keeper.cli.audit.snapshot import bring as cli_bring
@@ -160,6 +161,12 @@ def home(
         def balance(_, chain, token, owner):
             return test_home.net.envs[chain - FIRST].call("DevToken", "balanceOf", owner).value
 
+        async def as_used_key(method, _params):
+            return {"eth_getCode": "0x", "eth_getTransactionCount": "0x1"}[method]
+
+        node = SimpleNamespace(endpoints=SimpleNamespace(call=as_used_key))
+        nodes = {chain.id: node for chain in test_home.net.spec.chains}
+        monkeypatch.setattr(Connection, "run_on_all", lambda _, work: trio.run(work, nodes))
         monkeypatch.setattr(Connection, "gas_balance", lambda *_: 1)
         monkeypatch.setattr(Connection, "call", client_call)
         monkeypatch.setattr(Connection, "_transact", transact)
