@@ -39,7 +39,8 @@ class PublishedStop(Life):
             )
             serving = await self._start_serving()
             await trio.sleep(SETTLED_S + self.outcome.seed % TIMINGS * SCAN_S / TIMINGS)
-            options = f"--browser --stop-loss {stop} --publish --executor {serving} --home {home}"
+            options = f"--browser --stop-loss {stop} --publish --home {home}"
+            options += f" --executor {serving} --fee 0.3% --fixed-fee 2"
             await self._run(f"keeper guard add {market.owner} {options}")
         await self._wait(SCAN_S + RECOVERY_S)
         market.set_price(stop - 5)
@@ -47,10 +48,10 @@ class PublishedStop(Life):
         self._checker.check_rescue(AAVE)
 
     async def _start_serving(self) -> str:
-        """Return the guard account of the keeper that now serves published orders."""
+        """Return the operator account, from which the keeper now serves published orders."""
         balances = await self._run("keeper wallet balances --json")
         for account in sorted(set(re.findall(r"0x\w{40}\b", balances))):
             self._market.base.send(self._market.owner, account, wei=ETHER)
         await self._run("keeper guard serve --venue aave_v3@base")
         self._world.machine.kill(2)
-        return str(re.findall(r'"guard",[^}]*?"(0x\w{40})"', balances)[0])
+        return str(re.findall(r'"operator",[^}]*?"(0x\w{40})"', balances)[0])
