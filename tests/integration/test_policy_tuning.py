@@ -145,6 +145,15 @@ def test_a_guided_search_finds_a_narrow_optimum_and_repeats_itself() -> None:
     assert search().rows == found.rows
 
 
+@pytest.mark.parametrize("values", ["0..100", "90,3,70"])
+def test_a_guided_search_begins_with_the_current_settings(values) -> None:
+    ranges = [parse_range(f"min_profit={values}"), parse_range("bid_share_ppm=1..9")]
+    options = {"guided": 1, "worlds": 1, "accounts": 20, "test_worlds": 0}
+    (row,) = policies.sweep(None, "pacing@min_profit=70", ranges, **options).rows
+    assert row["min_profit"] == 70
+    assert 1 <= row["bid_share_ppm"] <= 9
+
+
 def test_a_guided_search_without_its_extra_says_so(monkeypatch) -> None:
     monkeypatch.setitem(sys.modules, "optuna", None)
     with pytest.raises(ValueError, match="install the extra `tuning`"):
@@ -162,3 +171,9 @@ def test_a_sweep_on_orders_is_judged_on_the_weeks_that_follow(policy, choice, tm
     assert found["best"][0]["net"] > 0
     assert [world["seed"] for world in found["verdict"]["worlds"]] == [3, 4]
     assert list(tomllib.loads(found["toml"])["policy"]) == [policy]
+
+
+def test_a_setting_with_the_name_of_a_score_keeps_its_value():
+    found = policies.sweep(None, "filling", {"return_ppm": [100, 400]}, worlds=1, test_worlds=0)
+    assert sorted(row["setting.return_ppm"] for row in found.best()) == [100, 400]
+    assert found.policy.config["return_ppm"] == found.best()[0]["setting.return_ppm"]
