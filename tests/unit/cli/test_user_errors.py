@@ -297,7 +297,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
         lambda _, home, *options: (home.mkdir(), (home / "keeper.toml").touch()),
     )
     http = SimpleNamespace(host="127.0.0.1", port=1)
-    monkeypatch.setattr(join.config, "load", lambda _: SimpleNamespace(http=http))
+    monkeypatch.setattr(join.config, "load", lambda _: SimpleNamespace(http=http, policies={}))
     monkeypatch.setattr(join, "has_bond", AsyncMock(side_effect=bonded))
     monkeypatch.setattr(join, "load", lambda *_: keys)
     monkeypatch.setattr(join, "fund_newcomer", AsyncMock())
