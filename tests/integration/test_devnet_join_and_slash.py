@@ -166,7 +166,7 @@ async def prove_solvency(control: Control, folder: Path) -> None:
     result = await keeper(
         "prove", str(folder), "--out", out, "--signature", str(folder / "signature"), "--json"
     )
-    check = shlex.split(json.loads(result.stdout)["to check"])[3:]
+    check = shlex.split(json.loads(result.stdout)["to check"])[4:]
     check[check.index("network.json")] = str(control.folder / "network.json")
     assert (await keeper("verify", *check)).returncode == 0
 

@@ -125,16 +125,14 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
     assert isinstance(recovered, KeyShare)
     assert recovered.signing_share == lost.signing_share
 
-    # new shares among other members, in another order or for other rules would halt the network
+    # new shares among other members or in another order would halt the network
     peers = ", ".join(json.loads(card.read_text())["peer"] for card in cards)
-    for number, (chosen, rules, advised) in enumerate(
-        [(cards[:2], 0, "--epoch 1`"), (cards[::-1], 0, "--rules"), (cards, 2, "--rules")]
-    ):
+    for number, chosen in enumerate([cards[:2], cards[::-1]]):
         other = folder / f"other{number}.json"
         arguments = [*map(str, chosen), "--home", str(homes[0]), "--out", str(other), "--json"]
-        other_config = json.loads(keeper("create", *arguments, "--rules", str(rules)))["config"]
+        other_config = json.loads(keeper("create", *arguments))["config"]
         options = ["--config", other_config, "--dealers", "0,1", "--home", str(homes[0])]
-        with pytest.raises(ConfigError, match=f"{advised}.*{peers}"):
+        with pytest.raises(ConfigError, match=f"--epoch 1`.*{peers}"):
             keeper("reshare", str(other), *options)
 
     (later := homes[0] / "keys" / "share-2.key").touch()

@@ -32,7 +32,7 @@ class Mine(LiquidationPolicy, budget_ms=2000):
 
 class Clock(LiquidationPolicy):
     def bid(self, quote, view):
-        minute = view.signal("minute")
+        minute = view.signal("count")
         assert (minute.value, minute.age_ms) == divmod(view.now_ms, 60_000)
         return "in time"
 
@@ -109,13 +109,10 @@ def test_a_home_holds_a_bounded_number_of_signals(home):
 
 def test_a_backtest_shows_the_newest_past_value(home):
     minutes = reversed(range(START_S // 60 - 5, START_S // 60 + 60))
-    (home / "clock.csv").write_text(
-        "time,minute\n" + "".join(f"{60 * at},{at}\n" for at in minutes)
-    )
+    (home / "clock.csv").write_text("time,count\n" + "".join(f"{60 * at},{at}\n" for at in minutes))
     options = "--policy", "mine.py:Clock", "--signals", "clock.csv", "--export", "out.csv"
     assert (
-        "the signals `minute` from 2024-08-04 23:55"
-        in run("backtest", "eth.csv", *options)["world"]
+        "the signals `count` from 2024-08-04 23:55" in run("backtest", "eth.csv", *options)["world"]
     )
     with (home / "out-decisions.csv").open() as file:
         assert any("in time" in row for row in csv.reader(file))

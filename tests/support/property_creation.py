@@ -46,10 +46,7 @@ def _founders_copy(change: Change | None, lengths: dict[str, int]) -> Iterator[N
             data[change.offset] ^= 1
         return bytes(data)
 
-    def of_version(name: str, _version: int, *args: object) -> bytes:
-        return changed(name, *args)
-
-    with patch.multiple(creation, deploy_data=changed, creation_data=of_version):
+    with patch.object(creation, "deploy_data", changed):
         yield
 
 
