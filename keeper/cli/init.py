@@ -30,6 +30,7 @@ from keeper.node.earlier_home import mark_imported
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.config import configured_password
+from keeper.settings.encryption_key import remember_public_key
 from keeper.transactions.addresses import remember_addresses
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
@@ -183,6 +184,7 @@ def init(
     if operator_key is not None:
         mark_imported(home.expanduser() / "keys")
     remember_addresses(home.expanduser(), new_keys)
+    remember_public_key(home.expanduser(), new_keys.operator)
     value: dict[str, Any] = {
         "home": str(home.expanduser()),
         "address": to_checksum_address(new_keys.address),

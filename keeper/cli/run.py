@@ -31,6 +31,8 @@ from keeper.node.reload import request, run_reloading
 from keeper.node.standalone import StandaloneNode
 from keeper.policy_runtime.control import PolicyControl, control_of
 from keeper.settings import config, keys, network
+from keeper.settings.api_keys import encrypt_api_keys
+from keeper.settings.encryption_key import remember_public_key
 from keeper.settings.home import check_addresses
 from keeper.transactions.addresses import remember_addresses
 
@@ -143,6 +145,8 @@ def run(
         kdf_cost = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
         stack.enter_context(supervisor.locked(settings.home))
         remember_addresses(settings.home, own_keys)
+        remember_public_key(settings.home, own_keys.operator)
+        encrypt_api_keys(settings, own_keys.operator)
         opener = None if record is None else FlightRecordFiles(record, stack).open
         build: Callable[[config.Config], Node | StandaloneNode]
         if spec is None:

@@ -216,10 +216,11 @@ def _reject_fraction(text: str) -> int:
     raise ValueError(f"{text[:80]} is not an integer")
 
 
-def replace_file(path: Path, content: bytes) -> None:
+def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
     """Write a file so that a crash or a power loss leaves either its old or its new content."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
+        temporary.touch(mode)
         with temporary.open("wb") as file:
             file.write(content)
             file.flush()

@@ -1,9 +1,10 @@
 """Back up a keeper into one file, and restore it without ever voting twice.
 
     HOME ─▶ settings, encrypted keys, policies' code and pauses ──┐
-         └▶ databases, without votes and what can be refetched ───┴─▶ FILE.tar.gz ─▶ new HOME
+         └▶ databases, without votes and what can be refetched ───┴─▶ FILE ─▶ new HOME
 
 A backup contains only files that `home_files.py` declares, so it never contains the password.
+`backup_file.py` encrypts it.
 
 A backup is older than the keeper's last vote. It therefore holds no votes, and a restored home is
 marked (`earlier_home.py`). Transactions, bridge messages in transit, earnings and peers' addresses
@@ -17,7 +18,7 @@ import sqlite3
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from fnmatch import fnmatch
 from itertools import takewhile
@@ -27,6 +28,7 @@ from typing import IO, cast
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.common.text import printable
+from keeper.node import backup_file
 from keeper.node.backed_up import mark_backed_up, records_in
 from keeper.node.backup_state import BackupState, add_newest_state, has_state
 from keeper.node.earlier_home import RESTORED_FILE, mark_restored
@@ -67,8 +69,9 @@ def save(home: Path, target: Path) -> int:
 
     Raises:
         ConfigError: the target exists, or the directory is not a keeper's home.
+        KeyFileError: the home has no public key yet, and its keys cannot be opened.
     """
-    config.load(home)
+    settings = config.load(home)
     if target.exists():
         raise ConfigError(
             "the file already exists", where=str(target), remedy="choose another name"
@@ -78,7 +81,8 @@ def save(home: Path, target: Path) -> int:
     target.touch(mode=0o600)
     try:
         with (
-            tarfile.open(target, "w:gz", dereference=True) as archive,
+            backup_file.create(target, settings) as file_stream,
+            tarfile.open(fileobj=file_stream, mode="w|gz", dereference=True) as archive,
             tempfile.TemporaryDirectory() as scratch,
         ):
             for name in _entries(home):
@@ -151,11 +155,14 @@ def _has_state(database: Path) -> bool:
     return False
 
 
-def restore(source: Path, home: Path) -> None:
+def restore(source: Path, home: Path, password: Callable[[], str]) -> None:
     """Create a home from a backup. If that fails, everything that was written is removed.
+
+    `password` is called once, if the backup is encrypted.
 
     Raises:
         ConfigError: the home is not empty, or the file is damaged, too large or not a backup.
+        KeyFileError: the password is wrong.
     """
     if home.exists() and (not home.is_dir() or _contents(home)):
         raise ConfigError("the home is not empty", where=str(home), remedy="choose another one")
@@ -164,7 +171,8 @@ def restore(source: Path, home: Path) -> None:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
         # The markers come first and the settings last, so that a killed restore cannot vote.
         mark_restored(home / "keys")
-        _unpack(source, home)
+        with backup_file.open_archive(source, password) as archive:
+            _unpack(archive, home)
         if _has_state(home / "keeper.db"):
             mark_backed_up(home / "keys", records_in(home / "keys"))
         (home / _UNPACKED_SETTINGS_FILE).rename(home / SETTINGS_FILE)
@@ -217,7 +225,7 @@ class _LimitedStream:
         return data
 
 
-def _unpack(source: Path, home: Path) -> None:
+def _unpack(source: IO[bytes], home: Path) -> None:
     total = 0
     with gzip.open(source) as compressed:
         stream = _LimitedStream(compressed)

@@ -44,6 +44,7 @@ HOME_FILES = {
     "keys/group-*.bin": Backup.COPY,
     "keys/addresses-*.txt": Backup.COPY,  # where the members of an epoch listen
     "keys/addresses.json": Backup.COPY,  # this keeper's accounts
+    "keys/encryption.pub": Backup.COPY,  # to which backups are encrypted
     "keys/epoch-*.voted": Backup.COPY,
     "keys/coins.signed": Backup.COPY,
     "keys/backed-up": Backup.SKIP,  # what the last backup holds; each restore writes its own

@@ -8,6 +8,7 @@ keys/share-E.key    the share of epoch E's threshold key (FROST), written by p2p
 """
 
 import hmac
+import json
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -26,7 +27,7 @@ from keeper.common.encrypted_file import (
     write_new,
 )
 from keeper.common.errors import KeyFileError
-from keeper.common.files import decode_text, parse_toml, read_json, read_text
+from keeper.common.files import read_json, read_text
 from keeper.common.hashing import keccak
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
@@ -96,20 +97,12 @@ def read_secret(path: Path, password: Callable[[], str]) -> bytes:
     return raw
 
 
-def read_api_key(path: Path) -> dict[str, str]:
-    """Return an exchange's credentials from a TOML file that only its owner can read.
+def new_keystore(password: str) -> tuple[bytes, bytes]:
+    """Return a new private key, and the version 3 Ethereum keystore that holds it."""
+    from eth_account import Account  # imported here because it takes half a second
 
-    Raises:
-        KeyFileError: it is missing, other users can read it, or it has other content.
-    """
-    try:
-        credentials = parse_toml(decode_text(read_private(path.expanduser())))
-    except ValueError:
-        credentials = {}  # the parser's message could quote the secret
-    if credentials.keys() - {"password"} != {"api_key", "secret"}:
-        remedy = 'write the lines api_key = "…" and secret = "…", and for OKX password = "…"'
-        raise KeyFileError("this is not an API key file", where=str(path), remedy=remedy)
-    return {name: str(value).strip() for name, value in credentials.items()}
+    secret = PrivateKey().secret
+    return secret, json.dumps(Account.encrypt(secret, password)).encode()
 
 
 def _decrypt_keystore(keystore: Any, password: str) -> bytes:

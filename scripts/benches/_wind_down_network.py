@@ -285,7 +285,8 @@ class WindDownNetwork(Journey):
         await launch.stop_keepers(self.cluster)
         for member in self.members:
             shutil.rmtree(member.home)
-            await self.run(f"backup restore {member.index}.tar.gz {member.home}")
+            password = f"--password-file {self.cluster.folder / 'password'}"
+            await self.run(f"backup restore {member.index}.tar.gz {member.home} {password}")
         await self.start_halted()
 
     async def start_halted(self) -> None:

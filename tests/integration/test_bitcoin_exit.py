@@ -31,7 +31,13 @@ async def keeper(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run a command as its user does."""
     command = [sys.executable, "-m", "keeper", "trade", "bitcoin", *arguments]
     return await trio.run_process(
-        command, cwd=ROOT, capture_stdout=True, capture_stderr=True, check=False
+        command,
+        cwd=ROOT,
+        stdin=b"a password\n",
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+        start_new_session=True,  # without a terminal
     )
 
 

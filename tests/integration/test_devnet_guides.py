@@ -13,6 +13,7 @@ from tests.support.timeouts import fail_after
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 
 
+ASKS_FOR_A_PASSWORD = "keeper trade bitcoin (key|exit)"
 MISTAKES = """
 OTHER=$(keeper trade bitcoin key other.key --json | field public)
 ! keeper trade bitcoin register $OTHER --key eth.key --home net/keeper-0
@@ -31,8 +32,11 @@ async def follow(guide, folder, *more):
     shell = Shell(folder)
     async with shell.terminal(start, "running in", 300):
         with fail_after(300), (folder / "steps.log").open("wb") as log:
-            script = ["bash", "-exc", "\n".join((*steps, *more))]
-            done = await trio.run_process(script, stdout=log, check=False, **shell.shell)
+            text = re.sub(ASKS_FOR_A_PASSWORD, r"echo word | \g<0>", "\n".join((*steps, *more)))
+            options = shell.shell | {"start_new_session": True}  # without a terminal
+            done = await trio.run_process(
+                ["bash", "-exc", text], stdout=log, check=False, **options
+            )
     output = (folder / "steps.log").read_text()
     assert done.returncode == 0, output
     return output

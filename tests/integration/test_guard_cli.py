@@ -152,7 +152,9 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert "no rescue was needed" in await run("history")
         copy = tmp_path / "copy"
         await trio.to_thread.run_sync(lambda: save(home, tmp_path / "keeper.tar.gz"))
-        await trio.to_thread.run_sync(lambda: restore(tmp_path / "keeper.tar.gz", copy))
+        await trio.to_thread.run_sync(
+            lambda: restore(tmp_path / "keeper.tar.gz", copy, lambda: "guard")
+        )
         restored = await trio.to_thread.run_sync(lambda: keeper(copy, "list", "--json"))
         assert json.loads(restored)[0]["unwinds"] == "yes", "a backup has the guard's accounts"
 

@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 import trio
 
+from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.store import Store
 from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch.state_transfer import StateServer
@@ -12,6 +13,8 @@ from keeper.network.sync.newest_state import NewestState
 from keeper.network.sync.table_server import TableServer
 from keeper.node import backup
 from keeper.node.backup_state import BackupState
+from keeper.settings import keys
+from keeper.settings.encryption_key import remember_public_key
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import payload_bytes
 from p2p.consensus.signing import EcdsaSigner, vote_hash
@@ -53,13 +56,14 @@ def finalize(store, view, signers=SIGNERS[:3]):
 
 def restored(home, *views, **options):
     """Let a home finalize views, and return a new home that is restored from its backup."""
-    home.mkdir(exist_ok=True)
+    if not (home / "keys" / keys.OPERATOR_KEY_FILE).exists():
+        remember_public_key(home, keys.create(home / "keys", "word", TEST_KDF_COST).operator)
     (home / "keeper.toml").write_text(SETTINGS)
     with closing(Store(home / "keeper.db")) as store:
         for view in views:
             finalize(store, view, **options)
     backup.save(home, home.with_suffix(".tar"))
-    backup.restore(home.with_suffix(".tar"), new := home.with_name(home.name + "+"))
+    backup.restore(home.with_suffix(".tar"), new := home.with_name(home.name + "+"), lambda: "word")
     return new
 
 

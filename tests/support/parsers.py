@@ -43,7 +43,7 @@ class Reader:
 
 def _restore(path: Path) -> None:
     path.write_bytes(gzip.compress(path.read_bytes(), 1))
-    backup.restore(path, path.with_name("home"))
+    backup.restore(path, path.with_name("home"), lambda: "")
     shutil.rmtree(path.with_name("home"))
 
 

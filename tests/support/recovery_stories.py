@@ -16,7 +16,7 @@ from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
 from keeper.devnet.feeds import FIRST_PRICES, publishing_prices
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.devnet.launch import bootstrap_multiaddr, fund, make_home, stop_keepers
+from keeper.devnet.launch import PASSWORD, bootstrap_multiaddr, fund, make_home, stop_keepers
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.node import backup
 from keeper.web.client import get_json
@@ -118,7 +118,7 @@ class Stories:
         await keeper.stop()
         backup.save(keeper.home, cluster.folder / "backup.tar.gz")
         shutil.rmtree(keeper.home)
-        backup.restore(cluster.folder / "backup.tar.gz", keeper.home)
+        backup.restore(cluster.folder / "backup.tar.gz", keeper.home, lambda: PASSWORD)
         settings = keeper.home / "keeper.toml"
         for chain, url in cluster.providers.items():
             settings.write_text(settings.read_text().replace(cluster.chains[chain].url, url))

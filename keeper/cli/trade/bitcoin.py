@@ -11,8 +11,6 @@ is set only for a Bitcoin-family chain, and names it. `index` selects one of an 
 accounts.
 """
 
-import os
-import secrets
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -36,13 +34,16 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
+from keeper.cli.common.passwords import ask_password
 from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
 from keeper.common.amounts import may_have_decimal_comma
+from keeper.common.encrypted_file import write_new
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts import encode_call
 from keeper.contracts.records.vault import balance, withdraw_requests
 from keeper.flows.certified_state import CertifiedState, account_id, load_state
 from keeper.flows.deposits import deposit_address
+from keeper.settings.keys import new_keystore
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.trader.connection.session import Connection, ContractCall
 
@@ -69,22 +70,27 @@ def key(
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Generate an exit key, which can withdraw without keepers, and show its public key."""
+    """Generate an exit key, which can withdraw without keepers, and show its public key.
+
+    The file is an Ethereum keystore. Without a terminal, its password is the first line of input.
+    """
     path = file.expanduser()
-    if not show:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-        try:
-            with os.fdopen(os.open(path, flags, 0o600), "w") as target:
-                target.write(secrets.token_hex(32) + "\n")
-        except OSError as error:
-            raise ConfigError(
-                f"cannot write the key: {error.strerror}",
-                where=str(path),
-                remedy="name a new file, or add --show to see an existing key",
-            ) from error
-    title = "The existing key" if show else "Protect this file like a wallet key"
-    public = PrivateKey(read_secret(path)).public_key.format()[1:]
-    print_value(title, {"public": public}, as_json=as_json)
+    secret = read_secret(path) if show else _new_exit_key(path)
+    title = "The existing key" if show else "Keep this file and its password"
+    print_value(title, {"public": PrivateKey(secret).public_key.format()[1:]}, as_json=as_json)
+
+
+def _new_exit_key(path: Path) -> bytes:
+    if path.exists():
+        remedy = "name a new file, or add --show to see an existing key"
+        raise ConfigError("cannot write the key: the file exists", where=str(path), remedy=remedy)
+    remedy = "run the command in a terminal, or pipe a password into it"
+    password = ask_password("Password for the exit key", remedy, confirm=True)
+    if not password.strip():
+        raise ConfigError("the password is empty", remedy=remedy)
+    secret, keystore = new_keystore(password)
+    write_new(path, keystore)
+    return secret
 
 
 @app.command()

@@ -37,7 +37,7 @@ from keeper.guard.port import (
 )
 from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, RescueState
-from keeper.settings.keys import read_api_key
+from keeper.settings.api_keys import read_api_key
 from keeper.venues.exchanges import open_exchange
 from keeper.venues.exchanges.base import (
     CROSS,
@@ -85,7 +85,8 @@ class ExchangeVenue(base.MarginVenue):
     def __init__(self, context: base.VenueContext, transport: Transport | None = None) -> None:
         super().__init__(context)
         section = self.section = section_of(ExchangeSection, self.name, context.section)
-        key = read_api_key(context.home / Path(section.api_key_file).expanduser())
+        key_file = context.home / Path(section.api_key_file).expanduser()
+        key = read_api_key(key_file, context.operator_key)
         self._exchange = open_exchange(
             self.name, section.kind, key, section.url, clock=self.clock, transport=transport
         )

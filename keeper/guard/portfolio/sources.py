@@ -17,7 +17,7 @@ from keeper.common.units import ChainId
 from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.portfolio import loans
 from keeper.guard.portfolio.view import Portfolio
-from keeper.settings.keys import read_api_key
+from keeper.settings.api_keys import read_api_key
 from keeper.transactions.session import open_session
 from keeper.venues import deployments, exchanges, gmx
 from keeper.venues.hyperliquid import accounts as hyperliquid

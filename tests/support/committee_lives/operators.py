@@ -4,6 +4,7 @@
 # ruff: noqa: ASYNC240
 import io
 import json
+import os
 import re
 import shutil
 from collections import defaultdict
@@ -13,6 +14,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import count
 from pathlib import Path
+from unittest.mock import patch
 
 import trio
 
@@ -146,8 +148,12 @@ class Operators:
             await self._create_from_key(keeper)
         elif source.is_dir():
             shutil.copytree(source, keeper.home)
-        elif (result := await self.attempt(keeper, f"backup restore {source} {keeper.home}"))[0]:
+        elif (result := await self._unpack(keeper, source, keeper.home))[0]:
             raise RuntimeError(result[1])
+
+    async def _unpack(self, keeper: KeeperProcess, source: Path, home: Path) -> tuple[int, str]:
+        with patch.dict(os.environ, KEEPER_PASSWORD=launch.PASSWORD):
+            return await self.attempt(keeper, f"backup restore {source} {home}")
 
     async def _create_from_key(self, keeper: KeeperProcess) -> None:
         assert keeper.keys is not None
@@ -214,7 +220,7 @@ class Operators:
         """Run the command as advised, if this operator's newest backup has its record."""
         (name,) = re.findall(r"recovery-\d+\.bin", command)
         folder = Path(f"unpacked-{next(self._numbers)}")
-        await self.attempt(keeper, f"backup restore {self.backups[keeper.index][-1]} {folder}")
+        await self._unpack(keeper, self.backups[keeper.index][-1], folder)
         if not (record := folder / "keys" / name).exists():
             return False
         await self._must_run(keeper, command.removeprefix("keeper ").replace(name, str(record)))

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, TypeVar
 
 import msgspec
+from coincurve import PrivateKey
 
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.common.errors import FlowkeeperError
@@ -123,7 +124,7 @@ class Owner:
 
     async def deposit_bitcoin(self, satoshis: int) -> None:
         """Register an exit key, wait for the deposit address, and pay to it."""
-        public = json.loads(await commands.keeper("trade bitcoin key exit.key --json"))["public"]
+        public = PrivateKey(keccak(self.address)).public_key.format().hex()
         await self._bitcoin(f"register {public} --key {self._key_file} --network net.json")
         for _ in range(2):  # the hub finalizes the key, and then a Bitcoin block names it
             await self._world.skip()

@@ -24,7 +24,7 @@ import trio
 from keeper.common.units import symbol
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import first_prices, publishing_prices
-from keeper.devnet.launch import run_cluster
+from keeper.devnet.launch import PASSWORD, run_cluster
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.traders import USD, TraderActions, make_trader, venue_chain
 from keeper.margin.breaker import RestrictedAction
@@ -83,7 +83,7 @@ async def restore(members: list[KeeperProcess], *, has_state: bool = True) -> No
     for member in members:
         await member.stop()
         shutil.rmtree(member.home)
-        backup.restore(member.home.with_suffix(".tar.gz"), member.home)
+        backup.restore(member.home.with_suffix(".tar.gz"), member.home, lambda: PASSWORD)
         if not has_state:  # as from a backup of release 0.5.0
             with closing(sqlite3.connect(member.home / "keeper.db")) as database, database:
                 database.execute("DROP TABLE backup_state")

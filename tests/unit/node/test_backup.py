@@ -6,23 +6,26 @@ import tarfile
 from contextlib import closing
 from io import BytesIO
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from keeper.common.clock import CLOCK
-from keeper.common.errors import ConfigError
+from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.store import Store
 from keeper.network.epoch.session import ConsensusSession
-from keeper.node import backup
+from keeper.node import backup, backup_file
 from keeper.node.backed_up import is_backed_up
-from keeper.node.backup import not_backed_up, restore, save
+from keeper.node.backup import not_backed_up, save
 from keeper.node.backup_state import BackupState
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.monitoring.alerts import Urgency
 from keeper.policy_runtime.versions import VersionStore
-from keeper.settings import config
+from keeper.settings import config, keys
+from keeper.settings.encryption_key import PUBLIC_KEY_FILE, remember_public_key
 from keeper.snapshot.archive import Archive
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.address_store import StoredAddresses
@@ -44,6 +47,19 @@ port = 1
 [chains.1]
 rpc = ["http://127.0.0.1:1"]
 """
+KEY_FILES = {"keys/operator.key", "keys/identity.key", "keys/encryption.pub", "keys/epoch-1.voted"}
+
+
+def restore(file, home, password="secret"):
+    backup.restore(file, home, lambda: password)
+
+
+def names_in(file):
+    with (
+        backup_file.open_archive(file, lambda: "secret") as stream,
+        tarfile.open(fileobj=stream, mode="r|gz") as archive,
+    ):
+        return set(archive.getnames())
 
 
 @pytest.fixture
@@ -53,7 +69,7 @@ def home(tmp_path: Path) -> Path:
     (home / "records").mkdir()
     (home / "keeper.toml").write_text(FILE)
     (home / "password").write_text("secret")
-    (home / "keys" / "operator.key").write_bytes(b"sealed")
+    remember_public_key(home, keys.create(home / "keys", "secret", TEST_KDF_COST).operator)
     (home / "keys" / "epoch-1.voted").write_text("voted")
     return home
 
@@ -72,10 +88,7 @@ def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_p
     store.close()
     other.close()
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
-    with tarfile.open(file) as archive:
-        names = set(archive.getnames())
-    keys = {"keys/operator.key", "keys/epoch-1.voted"}
-    assert names == {"keeper.toml", "keeper.db", "guard.db", *keys}
+    assert names_in(file) == {"keeper.toml", "keeper.db", "guard.db", *KEY_FILES}
 
     new = tmp_path / "new"
     restore(file, new)
@@ -130,8 +143,7 @@ def test_a_home_made_of_a_backup_can_be_saved_and_restored_again(
         restore(file, third)
         assert (third / "keys" / "restored").read_text() == "200\n"
     save(home, home / "next.tar.gz")
-    with tarfile.open(home / "next.tar.gz") as archive:
-        assert "keeper.tar.gz" not in archive.getnames()
+    assert "keeper.tar.gz" not in names_in(home / "next.tar.gz")
 
 
 def test_an_interruption_leaves_no_partial_backup_or_home(
@@ -162,9 +174,54 @@ def test_a_damaged_backup_creates_no_home(home: Path, tmp_path: Path) -> None:
         raw = bytearray(intact)
         raw[at] ^= 0xFF
         (tmp_path / "file").write_bytes(raw)
-        with pytest.raises(ConfigError, match="cannot read"):
+        with pytest.raises((ConfigError, KeyFileError), match="cannot read"):
             restore(tmp_path / "file", tmp_path / "new")
         assert not (tmp_path / "new").exists()
+
+
+def test_a_backup_that_was_cut_between_two_chunks_creates_no_home(home, tmp_path):
+    model = Random(1).randbytes(300_000)
+    (home / "network.json").write_bytes(model)
+    save(home, tmp_path / "file")
+    restore(tmp_path / "file", tmp_path / "whole")
+    assert (tmp_path / "whole/network.json").read_bytes() == model
+    intact = (tmp_path / "file").read_bytes()
+    key_file = (home / "keys/operator.key").read_bytes()
+    first_chunk = intact.index(key_file) + len(key_file) + 80 + 24
+    for end in range(first_chunk, len(intact), 65_536 + 17):
+        (tmp_path / "file").write_bytes(intact[:end])
+        with pytest.raises(ConfigError, match="damaged or incomplete"):
+            restore(tmp_path / "file", tmp_path / "new")
+
+
+def test_a_backup_needs_no_password_and_shows_no_secret_without_it(home, tmp_path, monkeypatch):
+    monkeypatch.delenv("KEEPER_PASSWORD", raising=False)
+    (home / "password").unlink()
+    (home / "keeper.toml").write_text(FILE.replace(':1"]', ':1/rpc-key"]'))
+    save(home, tmp_path / "file")
+    assert b"rpc-key" not in (tmp_path / "file").read_bytes()
+    assert not tarfile.is_tarfile(tmp_path / "file")
+    with pytest.raises(KeyFileError, match="password is wrong"):
+        restore(tmp_path / "file", tmp_path / "new", "another")
+    assert not (tmp_path / "new").exists()
+    restore(tmp_path / "file", tmp_path / "new")
+    assert "rpc-key" in (tmp_path / "new/keeper.toml").read_text()
+
+
+@pytest.mark.parametrize("stored", ["none", "of another operator key", "changed"])
+def test_a_backup_is_never_encrypted_to_a_key_that_nobody_has(home, tmp_path, stored):
+    public = home / PUBLIC_KEY_FILE
+    if stored == "none":
+        public.unlink()
+    elif stored == "changed":
+        public.write_bytes(bytes(4) + public.read_bytes()[4:])
+    else:
+        for path in (home / "keys").glob("*.key"):
+            path.unlink()
+        keys.create(home / "keys", "secret", TEST_KDF_COST)
+    save(home, tmp_path / "file")
+    restore(tmp_path / "file", tmp_path / "new")
+    assert keys.load(tmp_path / "new/keys", "secret") == keys.load(home / "keys", "secret")
 
 
 def test_a_restored_member_signs_for_new_coins_only(home: Path, tmp_path: Path) -> None:
@@ -203,9 +260,7 @@ def test_a_backup_packs_known_files_only_and_names_the_others(home, tmp_path):
     for name in ("password~", ".env", "keys/password.txt", "keys/share-1.key", "keeper.log"):
         (home / name).write_text("secret")
     save(home, tmp_path / "file")
-    with tarfile.open(tmp_path / "file") as archive:
-        keys = {"keys/operator.key", "keys/epoch-1.voted", "keys/share-1.key"}
-        assert set(archive.getnames()) == {"keeper.toml", *keys}
+    assert names_in(tmp_path / "file") == {"keeper.toml", "keys/share-1.key", *KEY_FILES}
     assert not_backed_up(home) == [".env", "password", "password~", "records", "keys/password.txt"]
 
 
@@ -281,6 +336,6 @@ def test_both_homes_know_the_records_of_a_backup_with_an_agreed_state(home, tmp_
     assert not is_backed_up(home / "keys", b"record")
     save(home, tmp_path / "keeper.tar.gz")
     restore(tmp_path / "keeper.tar.gz", tmp_path / "new")
-    for keys in (home / "keys", tmp_path / "new" / "keys"):
-        assert is_backed_up(keys, b"record") is has_state
-        assert not is_backed_up(keys, b"a later record")
+    for folder in (home / "keys", tmp_path / "new" / "keys"):
+        assert is_backed_up(folder, b"record") is has_state
+        assert not is_backed_up(folder, b"a later record")

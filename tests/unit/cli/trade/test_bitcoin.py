@@ -107,12 +107,25 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     assert later.address != deposit.address  # the old one is never shown again
 
 
-def test_a_public_key_is_printed_in_hex_and_can_be_shown_again(tmp_path) -> None:
-    command = ["key", str(tmp_path / "key")]
-    shown = [CliRunner().invoke(coins.app, command + flags) for flags in ([], ["--show"])]
+def test_an_exit_key_is_encrypted_and_can_be_shown_again(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("keeper.cli.common.passwords._has_terminal", lambda: False)
+
+    def key(password, *flags):
+        arguments = ["key", str(tmp_path / "key"), *flags]
+        return CliRunner().invoke(coins.app, arguments, input=password + "\n")
+
+    assert "password is empty" in str(key("").exception)
+    shown = key("word"), key("word", "--show")
     first, again = (re.findall("0x[0-9a-f]{64}", output.stdout) for output in shown)
     assert first == again != []
-    assert CliRunner().invoke(coins.app, command).exit_code != 0
+    assert "wrong password" in str(key("another", "--show").exception)
+    assert "the file exists" in str(key("word").exception)
+
+
+def test_a_plain_exit_key_still_opens(tmp_path) -> None:
+    (tmp_path / "key").write_text("11" * 32 + "\n")
+    shown = CliRunner().invoke(coins.app, ["key", str(tmp_path / "key"), "--show"])
+    assert PrivateKey(b"\x11" * 32).public_key.format()[1:].hex() in shown.stdout
 
 
 def test_a_second_exit_key_is_refused(sent, monkeypatch) -> None:
