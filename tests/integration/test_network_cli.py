@@ -15,7 +15,6 @@ from typer.testing import CliRunner
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.head_age import HeadAge
 from keeper.cli.main import app
-from keeper.cli.network import app as network_cli
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
@@ -77,15 +76,10 @@ async def others(
     return "0x" + made.contract.hex(), "0x" + feed.contract.hex()
 
 
-GENERATED = {
-    "epoch": 1,
-    "group_key": "0x79be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798",
-    "config": "0x" + "0c" * 32,
-    "members": [f"0x{number:040x}" for number in range(1, 5)],
-}
+OTHER_GROUP_KEY = 0x79BE667EF9DCBBAC55A06295CE870B07029BFCDB2DCE28D959F2815B16F81798
 
 
-async def found_by_record(hub, spec, outcome, monkeypatch):
+async def found_by_record(hub, spec, outcome):
     """The record is refused until it is whole and all its members are bonded."""
     net, path = Ceremonies(3, 4), Path(outcome[1]).with_name("recovery-1.bin")
     wallets = [BatchSender(hub.rpc, hub.chain, hub.key(6 + seat)) for seat in range(4)]
@@ -119,18 +113,18 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     assert (done.exit_code, "key is not checked. Ask" in done.stderr) == (1, True)
     kept.write_bytes(record.encode())
     first = (
-        int(GENERATED["group_key"], 16),
+        OTHER_GROUP_KEY,
         committee.config,
         *("0x" + one.hex() for one in operators),
     )
     with pytest.raises(LocalError, match="not those of the record"):  # the founder's own key
         key_text(spec, first, kept)
-    made = {"group_key": "0x" + key, "config": "0x" + committee.config.hex()}
-    made["members"] = ["0x" + operator.hex() for operator in operators]
-    monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": made})
-    assert f"chain {VENUE}: registered" in await invoke(*outcome)
-    made["group_key"] = GENERATED["group_key"]
-    assert "already has the first key" in await invoke(*outcome, code=1)
+    assert f"chain {VENUE}: registered" in await invoke(*arguments)
+    other = Ceremonies(3, 4)
+    other.seed += 1  # the same members make another key
+    other.agree_on(terms_of(committee))
+    path.write_bytes(other.run().recovery().encode())
+    assert "already has the first key" in await invoke(*arguments, code=1)
 
 
 async def deploy_with_an_interruption(hub, venue, file, key, monkeypatch):
@@ -246,7 +240,7 @@ async def an_edited_descriptor_is_named(spec, file):
 async def a_founders_own_committee_is_refused(venue, spec, file):
     before, chain = await venue.rpc.call("evm_snapshot"), spec.chain(VENUE)
     founder = BatchSender(venue.rpc, venue.chain, venue.key(0))
-    own = {"group_key": int(GENERATED["group_key"], 16), "config": b"\1" * 32}
+    own = {"group_key": OTHER_GROUP_KEY, "config": b"\1" * 32}
     await install_committee({VENUE: founder}, [chain], epoch=2, members=[founder.address], **own)
     assert "did not begin with epoch 1" in await invoke("verify", file, code=1)
     await venue.rpc.call("evm_revert", [before])
@@ -344,7 +338,9 @@ async def test_a_network_is_deployed_from_one_file(
             assert cause in await invoke("verify", str(file), code=1)
         file.write_text(text)
         assert "final after" in await invoke("verify", str(file))
-        assert "is not deployed" in await invoke("found", str(file), "--key", str(key), code=1)
+        assert "is not deployed" in await invoke(
+            "found", str(file), "--key", str(key), "--record=none", code=1
+        )
         await deploy_with_an_interruption(hub, venue, file, key, monkeypatch)
         spec = network.load(tmp_path / "mine.json")
         assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [900, HUB, VENUE])
@@ -380,12 +376,7 @@ async def test_a_network_is_deployed_from_one_file(
         await a_founders_own_committee_is_refused(venue, spec, str(file))
         await the_founders_other_choices_are_named(hub, spec, str(file), monkeypatch)
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
-        monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": None})
-        assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
-        monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": GENERATED})
-        output = await invoke("found", str(file), "--key", str(key), code=1)
-        assert "members without an active bond" in output
-        await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
+        await found_by_record(hub, spec, ("found", str(file), "--key", str(key)))
         after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
         assert "the 4 members have 400" in after["a third of the seats"]
         assert after["a quorum without a list"].startswith("325 in bonds")

@@ -19,13 +19,12 @@ import trio
 import typer
 
 from keeper.cli.common.amounts import with_chain_ids
-from keeper.cli.common.keeper_api import fetch
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import new_session, read_secret
 from keeper.cli.common.options import chain_option
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.network.costs import costs
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError
 from keeper.network.deploy import (
     deployment,
     first_committee,
@@ -233,28 +232,15 @@ async def found(
     path: File,
     key: Key,
     record: Annotated[
-        Path | None, typer.Option(help="keys/recovery-1.bin of any member: the ceremony's record.")
-    ] = None,
-    yes: Annotated[
-        bool, typer.Option("--yes", help="With --record: register without asking.")
-    ] = False,
-    http: Annotated[
-        str,
-        typer.Option(
-            help="Without --record: HOST:PORT of a member. Its key is registered unverified."
-        ),
-    ] = "127.0.0.1:9640",
+        Path, typer.Option(help="keys/recovery-1.bin of any member: the ceremony's record.")
+    ],
+    yes: Annotated[bool, typer.Option("--yes", help="Register without asking.")] = False,
 ) -> None:
     """Start a deployed network: check its first key ceremony and register the key on every chain.
 
     The ceremony is the members' distributed key generation. The command shows the members first.
     Each chain accepts only one first key. Repeat an interrupted command to finish it.
     """
-    host, _, port = http.removeprefix("http://").rstrip("/").rpartition(":")
-    if not port.isdecimal():
-        raise ConfigError(
-            f"{http!r} is not HOST:PORT", where="--http", remedy="for example 127.0.0.1:9640"
-        )
     plan = network_plan.read(path)
     if not deployment.descriptor_file(path).exists():
         remedy = f"keeper network deploy {path} --key {key}"
@@ -264,16 +250,7 @@ async def found(
     spec = descriptor.load(deployment.descriptor_file(path))
     refuse_older_contracts(spec)
     session = _session(path, plan)
-    if record is not None:
-        first = await first_committee.from_record(session, spec, record)
-    else:
-        generated = fetch(host, int(port)).get("generated")
-        if not generated:
-            raise LocalError(
-                "that keeper has generated no key yet", where=http, remedy="keeper status"
-            )
-        first = await first_committee.from_status(session, spec, generated)
-        typer.echo("The key comes from one keeper. Use --record to verify it.", err=True)
+    first = await first_committee.from_record(session, spec, record)
     addresses = ["0x" + member.address.hex() for member in first.committee.members]
     if unadmitted := "; ".join(unadmitted_members(spec, addresses)):
         raise ConfigError(unadmitted, remedy="register a key that the listed operators made")
@@ -281,12 +258,11 @@ async def found(
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
     cost = takeover_cost(bonds, seats, plan.min_bond)
     print_rows("First committee", [*first.rows(), (SEATS, f"{cost / 10**18:g} in bonds")])
-    if record is not None and not yes:
+    if not yes:
         typer.confirm("Register this committee? It cannot be undone.", abort=True)
     secret = read_secret(key)
     for chain in plan.chains:
         await first_committee.register(session, chain.id, spec, first, secret)
         typer.echo(f"chain {chain.id}: registered", err=True)
-    if record is not None:
-        deployment.record_file(path).write_bytes(await trio.Path(record).read_bytes())
+    deployment.record_file(path).write_bytes(await trio.Path(record).read_bytes())
     deployment.forget_notes(path)

@@ -5,13 +5,12 @@ is its record. `Bonds` maps a keeper's address to (bond in wei, peer id), and `c
 that identifies a committee.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 from itertools import islice, product
 from pathlib import Path
-from typing import Any
 
 from eth_utils.address import to_checksum_address
 
@@ -116,30 +115,6 @@ async def from_record(session: Session, spec: NetworkSpec, path: Path) -> FirstC
         where=str(path),
         remedy="check that every member's network.json is the file that the deployment wrote",
     )
-
-
-async def from_status(
-    session: Session, spec: NetworkSpec, status: Mapping[str, Any]
-) -> FirstCommittee:
-    """Return the committee that one keeper's status names; its key cannot be checked.
-
-    Raises:
-        ConfigError: the members are not bonded, or the config hash is not theirs.
-    """
-    bonds = await active_bonds(session, spec)
-    addresses = [bytes.fromhex(member[2:]) for member in status["members"]]
-    if unbonded := [to_checksum_address(address) for address in addresses if address not in bonds]:
-        raise ConfigError(f"members without an active bond: {', '.join(unbonded)}", where="--http")
-    members = tuple(Member(address, bonds[address][1]) for address in addresses)
-    committee = committee_of(spec, FIRST_EPOCH, members, spec.rule_set)
-    if "0x" + committee.config.hex() != status["config"]:
-        raise ConfigError(
-            f"that keeper has config {status['config']}, and the bonds give"
-            f" 0x{committee.config.hex()}",
-            where="--http",
-            remedy="check that it is a keeper of this network",
-        )
-    return FirstCommittee(committee, int(status["group_key"], 16), bonds)
 
 
 async def register(

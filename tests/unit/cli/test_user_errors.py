@@ -192,13 +192,6 @@ def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Pat
     )
 
 
-def test_the_address_of_a_member_has_a_port(tmp_path: Path) -> None:
-    command = ["network", "found", tmp_path / "plan.toml", "--key", "key", "--http"]
-    assert "'localhost' is not HOST:PORT" in refused(*command, "localhost")
-    (tmp_path / "plan.toml").write_text("")  # read next: the address was one
-    assert "the network's plan" in refused(*command, "http://127.0.0.1:9640/")
-
-
 def test_a_unit_may_be_named_as_systemd_does(home: Path, tmp_path: Path) -> None:
     arguments = [
         "service",

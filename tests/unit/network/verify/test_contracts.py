@@ -24,7 +24,7 @@ def test_venues_with_one_address_are_named():
 
 
 @pytest.mark.parametrize("version", [0, 4, 5])
-@pytest.mark.parametrize("command", [["verify"], ["found", "--key=key"]])
+@pytest.mark.parametrize("command", [["verify"], ["found", "--key=key", "--record=record"]])
 def test_older_contracts_are_neither_proven_nor_founded(tmp_path, command, version):
     plan = str(tmp_path / "mine.toml")
     CliRunner().invoke(app, ["network", "new", plan, "--chain=1=http://127.0.0.1:9"])
