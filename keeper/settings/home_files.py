@@ -30,7 +30,7 @@ HOME_FILES = {
     "orders-*.json": Backup.COPY,  # orders of an unfinished set-up
     "unwind-order-*.json": Backup.COPY,
     "bridge-test-*.json": Backup.COPY,  # a test transfer in flight
-    "trader": Backup.COPY,  # unconfirmed intents of `keeper trade`
+    "trader": Backup.COPY,  # unconfirmed intents of `keeper trade`, and Bitcoin descriptors
     "policy-versions/*.request": Backup.SKIP,  # a swap in progress, which must not be repeated
     "policy-versions/*.answer": Backup.SKIP,
     "policy-versions/.*": Backup.SKIP,  # a copy in progress

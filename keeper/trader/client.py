@@ -245,7 +245,7 @@ class Client:
         chain: Chain | None = None,
         short: bool = False,
         close: bool = False,
-        worst: Amount = 0,
+        worst: Amount | None = None,
         wait: bool = True,
         stop: Amount | None = None,
         take: Amount | None = None,
@@ -253,11 +253,16 @@ class Client:
     ) -> perps.Trade:
         """Open or close a position at the next oracle price, and request the credit for it.
 
-        `worst` is the worst acceptable price in dollars. An order cannot be withdrawn.
+        `worst` is the worst acceptable price in dollars, or 0 for any. By default, an opening
+        accepts 2 % beyond the present price, and a close any price. An order cannot be withdrawn.
         An opening sets the whole position's `stop` and `take`, as `plan_triggers` does later.
         """
         listed, units = self._order_terms(market, size, chain, short, close)
-        limit = arguments.units(arguments.usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True)
+        if worst is None:
+            limit = 0 if close else listed.worst_price(perps.OPENING_SLIPPAGE_PPM, buys=units > 0)
+        else:
+            price = arguments.usd(worst)
+            limit = arguments.units(price, PRICE_DECIMALS, "--worst", allow_zero=True)
         prices = arguments.trigger_prices(stop, take)
         order = DirectOrder(self.connection, listed, units, close, prices, force)
         return order.send(limit, check=self._check, wait=wait)
@@ -438,7 +443,8 @@ class Client:
         Below the level, the client restores `target`, which is 20 % higher by default. It deposits
         at most `budget` dollars from the wallet and then, with `reduce`, shrinks the positions.
         At the price `stop` or `take`, it closes the position in `market`, or the only one.
-        With `close_other_side`, it closes the side of a hedge that is left open alone.
+        It always closes the side of a hedge that is left open alone; `close_other_side` asks for
+        a protection that needs to do nothing else.
         """
         stop_e8, take_e8 = (
             0 if price is None else arguments.units(arguments.usd(price), PRICE_DECIMALS, option)

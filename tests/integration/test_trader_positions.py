@@ -107,6 +107,15 @@ def publish(keeper, dollars):
         keeper.publish(venue, dollars)
 
 
+@pytest.mark.parametrize(("is_short", "price"), [(False, 3_070), (True, 2_930)])
+def test_an_opening_is_not_filled_beyond_two_percent_by_default(net, is_short, price):
+    client, keeper = net
+    client.order("ETH-USD", 1, chain=VENUE, short=is_short, wait=False)
+    keeper.publish(VENUE, price)
+    client.fill(chain=VENUE)
+    assert not client.show().positions
+
+
 def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, monkeypatch):
     client, keeper = net
     monkeypatch.setenv("XDG_STATE_HOME", str(client.state_dir))

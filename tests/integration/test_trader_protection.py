@@ -158,21 +158,29 @@ def test_a_position_that_follows_a_stopped_one_is_no_side_of_a_hedge(net):
     assert unhedged(client) == []
 
 
-@pytest.mark.parametrize("closes", [False, True])
-def test_a_protection_reports_the_open_side_and_closes_it_only_if_asked(net, monkeypatch, closes):
+REDUCES = {"health": "1.1", "reduce": True}
+
+
+@pytest.mark.parametrize(
+    ("terms", "closes"),
+    [({"close_other_side": True}, True), (REDUCES, True), (REDUCES, False)],
+    ids=["alone", "with a level", "stored by 0.7.0"],
+)
+def test_a_protection_reports_the_open_side_and_closes_it(net, monkeypatch, terms, closes):
     client, keeper = net
     hedge(client, short=3)
-    terms = {"close_other_side": True} if closes else {"health": "1.1", "reduce": True}
     plan, held = client.plan_protection(**terms), []
+    if not closes:
+        del plan.steps[0].terms["closes_other_side"]
     statuses, titles = watch(
         client, monkeypatch, plan,
         lambda: touch(client, keeper), lambda: held.append(sizes(client)), wait,
     )  # fmt: skip
     assert held == [{OTHER_VENUE: -3 * E8}]  # one reading closes nothing
     assert ["UNHEDGED" in detail for _, detail in statuses] == [False, True, not closes, not closes]
-    assert statuses[-1][0] == ("protected" if closes else "unconfirmed")
+    assert statuses[-1][0] == ("unconfirmed" if terms == REDUCES else "protected")  # no keepers
     assert titles == ["Hedge is open", *["Positions reduced"] * closes]
-    assert "above the level" not in statuses[-1][1]  # `close_other_side` alone sets no level
+    assert "above the level" not in statuses[-1][1]
     assert ("this command has closed the other" in statuses[2][1]) is closes
     assert sizes(client) == {OTHER_VENUE: -E8 if closes else -3 * E8}
 

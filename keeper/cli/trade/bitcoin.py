@@ -39,6 +39,7 @@ from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
 from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.encrypted_file import write_new
 from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.files import read_text, replace_file
 from keeper.contracts import encode_call
 from keeper.contracts.records.vault import balance, withdraw_requests
 from keeper.flows.certified_state import CertifiedState, account_id, load_state
@@ -49,6 +50,7 @@ from keeper.trader.connection.session import Connection, ContractCall
 
 app = typer.Typer(no_args_is_help=True, help="Use coins (bitcoin or litecoin) as collateral.")
 
+DESCRIPTORS_FILE = "trader/descriptors.txt"
 SATOSHIS_PER_COIN = 10**8
 P2WPKH_SCRIPT_BYTES = 22
 """A version byte, a length byte and the key's hash of 20 bytes."""
@@ -139,11 +141,19 @@ def address(
 ) -> None:
     """Show the deposit address, and the output descriptor that `exit` takes as LINE.
 
-    Both change with each committee: run this before every deposit, and keep every descriptor.
+    Both change with each committee, so run this before every deposit. Each descriptor is added to
+    trader/descriptors.txt in the home.
     """
     state = load_state(home)
+    if state.staleness_warning:
+        raise ConfigError(
+            f"this keeper's state is {state.age_s:,} s old, so its address may be an old or a"
+            " revoked one",
+            remedy="repeat this once `keeper status` shows new views",
+        )
     spec = _utxo_chain(state.spec, chain)
     deposit = deposit_address(state, spec, account_id(state.spec, name, index))
+    _store_descriptor(home / DESCRIPTORS_FILE, deposit.recovery_descriptor)
     value = {
         "address": deposit.address,
         "line": deposit.recovery_descriptor,
@@ -154,9 +164,15 @@ def address(
         return
     rows = [("address", deposit.address), ("smallest deposit", f"{value['least']} coins")]
     print_rows("Deposit address", rows)
-    typer.echo(
-        f"Keep this descriptor for `keeper trade bitcoin exit`:\n{deposit.recovery_descriptor}"
-    )
+    typer.echo(f"`keeper trade bitcoin exit` needs this descriptor. It is in {DESCRIPTORS_FILE}:")
+    typer.echo(deposit.recovery_descriptor)
+
+
+def _store_descriptor(path: Path, descriptor: str) -> None:
+    stored = read_text(path).splitlines() if path.exists() else []
+    if descriptor not in stored:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        replace_file(path, "\n".join([*stored, descriptor, ""]).encode())
 
 
 @app.command()

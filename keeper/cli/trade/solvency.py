@@ -58,6 +58,7 @@ app = typer.Typer(
 File = Annotated[Path, typer.Argument(help="A statement of account.")]
 MARGINS, SIGN = "margins.json", "sign.json"
 KEY_DIGITS = 64
+DEFAULT_MAX_AGE = "24h"
 MISSING_FIELD_WARNINGS = {
     "holder": "the statement names no holder, so the party that presents it may not have made it",
     "challenge": "the statement has no challenge, so it may be a copy of an earlier one",
@@ -196,7 +197,9 @@ def verify(
     max_age: Annotated[
         str | None,
         typer.Option(
-            metavar=DURATION, help="Reject an older statement, like 24h. Needs --network."
+            metavar=DURATION,
+            help=f"Reject an older statement. Needs --network. Default: {DEFAULT_MAX_AGE}, or"
+            " any age with --challenge.",
         ),
     ] = None,
     reader: Annotated[str | None, typer.Option(help="Require this reader: your name.")] = None,
@@ -212,6 +215,8 @@ def verify(
     proof = _read(file)
     claim, date = proof.statement, None
     fault = _fault_on_hub(proof, network, rpc) if group_key is None else _fault(proof, group_key)
+    if network is not None and not challenge:
+        max_age = max_age or DEFAULT_MAX_AGE
     max_age_s = _max_age_s(max_age, network)
     for name, expected in (("reader", reader), ("holder", holder), ("challenge", challenge)):
         actual = claim.texts.get(name)
@@ -219,6 +224,8 @@ def verify(
             fault = f"its {name} is {actual!r}, not {expected!r}" if actual else f"it has no {name}"
     if fault is None and network is not None:
         date, fault = _check_date(proof, network, max_age_s)
+    if fault is None and not challenge:
+        fault = _copy_fault(claim, is_dated=network is not None, has_reader=reader is not None)
     options = {"reader": reader, "holder": holder, "challenge": challenge, "max-age": max_age}
     value = {
         "valid": fault is None,
@@ -247,6 +254,15 @@ def verify(
             text = f"warning: without {', '.join(skipped)}, an old or copied statement may pass"
             console(err=True).print(text, style="yellow")
         print_out(DISCLAIMER)
+
+
+def _copy_fault(claim: SolvencyStatement, *, is_dated: bool, has_reader: bool) -> str | None:
+    """Return why a statement may be a copy, for a reader who has named no challenge."""
+    if is_dated and not has_reader:
+        return "it may be a copy of another reader's statement; give --challenge or --reader"
+    if claim.challenge and not is_dated:
+        return "it may be an old statement; give the --challenge that you chose"
+    return None
 
 
 def _same_text(actual: str | None, expected: str) -> bool:

@@ -252,7 +252,8 @@ class ExitTerms(StepTerms, frozen=True, kw_only=True):
 class MonitorTerms(StepTerms, frozen=True, kw_only=True):
     """A protection. A `floor_ppm` of 1,000,000 asks for no health level.
 
-    With `closes_other_side`, it closes the side of a hedge that is left open alone.
+    With `closes_other_side`, it closes the side of a hedge that is left open alone. Plans of
+    0.7.0 and earlier have that only if their owner asked for it.
     """
 
     floor_ppm: int

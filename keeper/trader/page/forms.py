@@ -37,7 +37,6 @@ from keeper.trader.venue import perps
 from keeper.trader.venue.largest_order import largest_opening, pool_room
 
 Planned = tuple[TraderIntent, OrderPreview | None]
-OPENING_SLIPPAGE_PPM = 20_000
 _HEDGE_REMEDY = "deposit, or close both sides with `keeper trade intent hold MARKET 0`"
 
 
@@ -151,7 +150,7 @@ class _OrderForm(_Form, tag="trade"):
     def _slippage_ppm(self, *, close: bool) -> int | None:
         """Return the limit. A close has none by default, because it must succeed in a crash."""
         if not self.slippage.strip():
-            return None if close else OPENING_SLIPPAGE_PPM
+            return None if close else perps.OPENING_SLIPPAGE_PPM
         return min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
 
     def _open(self, client: Client, market: Market, held: VenuePosition) -> Planned:
@@ -321,7 +320,6 @@ class _ProtectionForm(_Form, tag="protect"):
     health: str = ""
     budget: str = ""
     reduce: str = ""
-    close_other_side: str = ""
     duration: str = "1d"
 
     def plan(self, client: Client) -> Planned:
@@ -341,7 +339,6 @@ class _ProtectionForm(_Form, tag="protect"):
             stop=stop,
             take=take,
             market=self.market if stop or take else "",
-            close_other_side=bool(self.close_other_side),
         )
         return intent, None
 

@@ -41,6 +41,7 @@ class ProtectionPlanner(PlanBuilder):
     ) -> TraderIntent:
         """Plan to keep the health above a floor with deposits, and then by reducing positions.
 
+        Every protection also closes the side of a hedge that is left open alone.
         With `exits` or `close_other_side`, and no action on the health, the floor may be 1.
         """
         has_action = bool(budget_uusd or reduce)
@@ -73,11 +74,11 @@ class ProtectionPlanner(PlanBuilder):
             reduce=reduce,
             duration_s=duration_s,
             exits=exits,
-            closes_other_side=close_other_side or None,
+            closes_other_side=True,
         )
-        if close_other_side:
-            goals.append("close the other side of a hedge once a trigger or keepers close one side")
-            text = f"{text}; {goals[-1]}"
+        hedges = "close the other side of a hedge once a trigger or keepers close one side"
+        text = f"{text}; {hedges}"
+        goals += [hedges] * close_other_side
         if exits:
             text = f"{text}; {exits}"
             goals.append(str(exits))

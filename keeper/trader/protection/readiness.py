@@ -89,9 +89,18 @@ def obstacles(connection: Connection, step: MonitorStep, inputs: Statement) -> l
 
 
 def _closable(step: MonitorStep, state: MarginAccountState) -> list[PerpPosition]:
-    if step.terms.reduce or step.terms.closes_other_side:
+    terms = step.terms
+    if terms.reduce or not (terms.budget_uusd or terms.exits):
         return list(state.positions)
-    return step.open_exits.positions(state) if step.open_exits else []
+    exits = step.open_exits.positions(state) if step.open_exits else []
+    hedged = hedged_positions(state) if terms.closes_other_side else []
+    return [held for held in state.positions if held in exits or held in hedged]
+
+
+def hedged_positions(state: MarginAccountState) -> list[PerpPosition]:
+    """Return the positions in the markets in which the account is both long and short."""
+    sides = {(held.market, held.size > 0) for held in state.positions}
+    return [held for held in state.positions if (held.market, held.size < 0) in sides]
 
 
 def _for_health(

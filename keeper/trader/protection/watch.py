@@ -36,7 +36,12 @@ from keeper.trader.protection.fired_stops import FiredStops
 from keeper.trader.protection.hedge_watch import HedgeCheck, HedgeWatch
 from keeper.trader.protection.liquidation_watch import AccountLiquidations
 from keeper.trader.protection.position_watch import PositionWatch
-from keeper.trader.protection.readiness import ActionObstacle, deposit_sources, obstacles
+from keeper.trader.protection.readiness import (
+    ActionObstacle,
+    deposit_sources,
+    hedged_positions,
+    obstacles,
+)
 from keeper.trader.protection.reductions import (
     is_below,
     obstacle_to_sale,
@@ -130,7 +135,8 @@ def monitor(
                 if not (had_exit or progress.is_filled):  # the endpoint may only lag
                     progress.exit = None
             # With only price limits, nothing is left to do once the position is closed.
-            has_more = terms.floor_ppm > PPM or terms.closes_other_side
+            has_hedge = hedge.text or hedge.problem or hedged_positions(inputs.state)
+            has_more = terms.floor_ppm > PPM or (terms.closes_other_side and has_hedge)
             is_last |= bool(progress.exit) and not (has_more or doubt)
         except FlowkeeperError as failure:
             problems = _problem(type(failure).__name__, str(failure))

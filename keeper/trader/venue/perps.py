@@ -43,6 +43,8 @@ from keeper.trader.venue.feed_checks import close_warning
 from keeper.trader.venue.open_withdrawals import conflict_warning
 from keeper.trader.venue.opening_turn import opening_turn
 
+OPENING_SLIPPAGE_PPM = 20_000
+"""How far beyond the present price an opening may be filled, unless its owner names a limit."""
 SLACK_PPM, SPARE_PPM = 2_500, 20_000
 """The moves of the price between a request for credit and the fill that the credit must cover, and
 that it also covers if the collateral allows."""

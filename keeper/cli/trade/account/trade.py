@@ -101,8 +101,13 @@ def order(
     short: Annotated[bool, typer.Option("--short", help="Open a short, not a long.")] = False,
     close: Annotated[bool, typer.Option("--close", help="Close this much of a position.")] = False,
     worst: Annotated[
-        str, typer.Option(metavar=AMOUNT, help="Worst price to accept, in dollars; 0: any.")
-    ] = "0",
+        str | None,
+        typer.Option(
+            metavar=AMOUNT,
+            help="Worst price to accept, in dollars; 0: any. Default: 2 % beyond the present price"
+            " for an opening, and any for a close.",
+        ),
+    ] = None,
     stop: Annotated[
         str | None,
         typer.Option(metavar=AMOUNT, help="Stop loss: keepers close the position at this price."),

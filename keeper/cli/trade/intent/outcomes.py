@@ -236,7 +236,9 @@ def protect(
     close_other_side: Annotated[
         bool,
         typer.Option(
-            "--close-other-side", help="Close the side of a hedge that is left open alone."
+            "--close-other-side",
+            help="Run without a level or a price. Every protection closes the side of a hedge that"
+            " is left open alone.",
         ),
     ] = False,
     receivers: Receivers = None,

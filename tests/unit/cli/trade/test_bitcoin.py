@@ -1,5 +1,6 @@
 """`keeper trade bitcoin`: amounts and addresses as people type them, and mistakes."""
 
+import json
 import re
 from pathlib import Path
 from types import SimpleNamespace
@@ -105,6 +106,28 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     state.tables = {CHAIN_OF_ENV: env.table}
     later = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert later.address != deposit.address  # the old one is never shown again
+
+
+def test_an_address_is_shown_only_from_a_recent_state_and_its_descriptor_is_kept(
+    tmp_path, monkeypatch
+) -> None:
+    env = CoinEnv()
+    state = SimpleNamespace(spec=env.net, age_s=900, staleness_warning="")
+    monkeypatch.setattr(coins, "load_state", lambda _: state)
+    monkeypatch.setattr(coins, "_utxo_chain", lambda *_: env.spec)
+
+    def show():
+        state.tables = {CHAIN_OF_ENV: env.table}
+        arguments = ["address", "0x" + ACCOUNTS[0].hex(), "--home", str(tmp_path), "--json"]
+        return CliRunner().invoke(coins.app, arguments)
+
+    first = json.loads(show().stdout)["line"]
+    env.key(KEYS[1])
+    second, again = (json.loads(show().stdout)["line"] for _ in range(2))
+    assert first != second == again
+    assert (tmp_path / coins.DESCRIPTORS_FILE).read_text().split() == [first, second]
+    state.staleness_warning = "old"
+    assert (show().stdout, "900 s old" in str(show().exception)) == ("", True)
 
 
 def test_an_exit_key_is_encrypted_and_can_be_shown_again(tmp_path, monkeypatch) -> None:

@@ -17,6 +17,8 @@ from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trade
 
 KEY = f"0x{GROUP_KEY:064x}"
 
+READER = ("--reader", "A Lender")
+
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,6 +109,12 @@ def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> No
     assert "older than" in verify("--max-age", "119m")["fault"]
     assert "its challenge is '7f3a'" in verify("--challenge", "other")["fault"]
     assert "its reader is" in verify("--reader", "Another Lender")["fault"]
+    assert "may be a copy" in verify("--holder", "A Fund")["fault"]
+    assert "give the --challenge" in run("verify", file, "--group-key", KEY, *READER).stderr
+    assert verify(*READER)["valid"]
+    monkeypatch.setattr("time.time", lambda: 1_800_000_000 + VIEW + 86_401)
+    assert "older than" in verify(*READER)["fault"]
+    assert verify("--challenge", "7f3a")["valid"]
     clock.id = bytes(32)
     assert "another network" in verify()["fault"]
 
@@ -177,7 +185,7 @@ def test_without_a_group_key_the_hub_provides_it(
     monkeypatch.setattr("keeper.trader.connection.session.Connection.call", respond)
     monkeypatch.setattr(standing, "_check_date", lambda *_: ("today", None))
     file = proven(tmp_path)
-    result = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)
+    result = json.loads(run("verify", file, "--network", tmp_path, *READER, "--json").stdout)
     assert result["valid"] if fault is None else fault in result["fault"]
     assert "no key to trust" in str(run("verify", file).exception)
 
@@ -199,6 +207,6 @@ def test_the_reader_sees_what_was_not_checked(tmp_path) -> None:
 @pytest.mark.usefixtures("node")
 def test_an_accent_matches_in_either_unicode_form(tmp_path) -> None:
     file = proven(tmp_path, "--holder", "Soci\u00e9t\u00e9", "--challenge", "one")
-    arguments = ("verify", file, "--group-key", KEY, "--holder")
+    arguments = ("verify", file, "--group-key", KEY, "--challenge", "one", "--holder")
     assert run(*arguments, "Socie\u0301te\u0301").exit_code == 0
     assert "its holder is" in run(*arguments, "Societe").stderr
