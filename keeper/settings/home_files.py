@@ -30,7 +30,7 @@ HOME_FILES = {
     "orders-*.json": Backup.COPY,  # orders of an unfinished set-up
     "unwind-order-*.json": Backup.COPY,
     "bridge-test-*.json": Backup.COPY,  # a test transfer in flight
-    "trader": Backup.COPY,  # unconfirmed intents of `keeper trade`
+    "trader": Backup.COPY,  # unconfirmed intents of `keeper trade`, and Bitcoin descriptors
     "policy-versions/*.request": Backup.SKIP,  # a swap in progress, which must not be repeated
     "policy-versions/*.answer": Backup.SKIP,
     "policy-versions/.*": Backup.SKIP,  # a copy in progress
@@ -44,6 +44,7 @@ HOME_FILES = {
     "keys/group-*.bin": Backup.COPY,
     "keys/addresses-*.txt": Backup.COPY,  # where the members of an epoch listen
     "keys/addresses.json": Backup.COPY,  # this keeper's accounts
+    "keys/encryption.pub": Backup.COPY,  # to which backups are encrypted
     "keys/epoch-*.voted": Backup.COPY,
     "keys/coins.signed": Backup.COPY,
     "keys/backed-up": Backup.SKIP,  # what the last backup holds; each restore writes its own

@@ -1,5 +1,6 @@
 """`keeper trade bitcoin`: amounts and addresses as people type them, and mistakes."""
 
+import json
 import re
 from pathlib import Path
 from types import SimpleNamespace
@@ -107,12 +108,47 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     assert later.address != deposit.address  # the old one is never shown again
 
 
-def test_a_public_key_is_printed_in_hex_and_can_be_shown_again(tmp_path) -> None:
-    command = ["key", str(tmp_path / "key")]
-    shown = [CliRunner().invoke(coins.app, command + flags) for flags in ([], ["--show"])]
+def test_an_address_is_shown_only_from_a_recent_state_and_its_descriptor_is_kept(
+    tmp_path, monkeypatch
+) -> None:
+    env = CoinEnv()
+    state = SimpleNamespace(spec=env.net, age_s=900, staleness_warning="")
+    monkeypatch.setattr(coins, "load_state", lambda _: state)
+    monkeypatch.setattr(coins, "_utxo_chain", lambda *_: env.spec)
+
+    def show():
+        state.tables = {CHAIN_OF_ENV: env.table}
+        arguments = ["address", "0x" + ACCOUNTS[0].hex(), "--home", str(tmp_path), "--json"]
+        return CliRunner().invoke(coins.app, arguments)
+
+    first = json.loads(show().stdout)["line"]
+    env.key(KEYS[1])
+    second, again = (json.loads(show().stdout)["line"] for _ in range(2))
+    assert first != second == again
+    assert (tmp_path / coins.DESCRIPTORS_FILE).read_text().split() == [first, second]
+    state.staleness_warning = "old"
+    assert (show().stdout, "900 s old" in str(show().exception)) == ("", True)
+
+
+def test_an_exit_key_is_encrypted_and_can_be_shown_again(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("keeper.cli.common.passwords._has_terminal", lambda: False)
+
+    def key(password, *flags):
+        arguments = ["key", str(tmp_path / "key"), *flags]
+        return CliRunner().invoke(coins.app, arguments, input=password + "\n")
+
+    assert "password is empty" in str(key("").exception)
+    shown = key("word"), key("word", "--show")
     first, again = (re.findall("0x[0-9a-f]{64}", output.stdout) for output in shown)
     assert first == again != []
-    assert CliRunner().invoke(coins.app, command).exit_code != 0
+    assert "wrong password" in str(key("another", "--show").exception)
+    assert "the file exists" in str(key("word").exception)
+
+
+def test_a_plain_exit_key_still_opens(tmp_path) -> None:
+    (tmp_path / "key").write_text("11" * 32 + "\n")
+    shown = CliRunner().invoke(coins.app, ["key", str(tmp_path / "key"), "--show"])
+    assert PrivateKey(b"\x11" * 32).public_key.format()[1:].hex() in shown.stdout
 
 
 def test_a_second_exit_key_is_refused(sent, monkeypatch) -> None:
