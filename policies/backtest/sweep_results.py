@@ -89,7 +89,7 @@ class Sweep:
             "forward": self.forward(),
             "held_out": self.held_out,
             "remarks": self.remarks,
-            "toml": self.toml(),
+            "toml": "" if self.has_lost else self.toml(),
             "verdict": self.verdict and self.verdict.as_json(),
             "conclusion": self.conclusion,
         }

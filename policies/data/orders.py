@@ -164,15 +164,26 @@ def _positions(header: Sequence[str], choices: ColumnChoices) -> dict[str, int]:
         elif found and role not in choices.names:
             positions[role] = min(found, key=lambda at: not _names_dollars(header[at]))
     if "token" in positions and "token" not in chosen:  # a swap has a second token
-        is_symbol = "symbol" in names[positions["token"]]
-        alike = (at for name in of_amount if ("symbol" in name) == is_symbol for at in free[name])
-        if (other := next((at for at in alike if at != positions["token"]), None)) is not None:
+        first = names[positions["token"]]
+        seconds = (
+            at
+            for name in of_amount
+            if ("symbol" in name) == ("symbol" in first) or ("out" in name) != ("out" in first)
+            for at in free[name]
+        )
+        if (other := next((at for at in seconds if at != positions["token"]), None)) is not None:
             positions["other_token"] = other
     return positions
 
 
 def _names_dollars(name: str) -> bool:
     return "$" in name or normalized(name).endswith(("usd", "usdc", "usdt", "dollars"))
+
+
+def _may_be_a_swap(header: Sequence[str], positions: Mapping[str, int]) -> bool:
+    """Return whether the amount is an output in no named unit. The payment then checks it."""
+    name = header[positions["amount"]] if "amount" in positions else ""
+    return normalized(name) in ("outputamount", "amountout")
 
 
 def _used_columns(header: Sequence[str], choices: ColumnChoices, has_fee: bool) -> dict[str, int]:
@@ -187,7 +198,7 @@ def _used_columns(header: Sequence[str], choices: ColumnChoices, has_fee: bool) 
         positions.pop("fee", None)
     if "amount" not in positions and "payment" in positions:
         positions["amount"] = positions.pop("payment")
-    if has_fee or "fee" in positions:
+    if (has_fee or "fee" in positions) and not _may_be_a_swap(header, positions):
         positions.pop("payment", None)
     unread = [cell for at, cell in enumerate(header) if cell and at not in positions.values()]
     if role := next((one for one in ("time", "origin", "amount") if one not in positions), None):
@@ -307,20 +318,23 @@ class _OrderTable:
         if destination == origin:
             raise ValueError("the origin is also the destination")
         for role, what in self._units:
-            if (token := row.get(role)) and normalized(token).upper() not in USD_ASSETS:
+            token = row.get(role, "")
+            is_unknown = not token or (role == "other_token" and token.startswith("0x"))
+            if not is_unknown and normalized(token).upper() not in USD_ASSETS:
                 raise ValueError(
                     f"the {what} is in {token[:20]}; name a column of dollars {what}_usd"
                 )
         if not (amount := cell("amount", self._dollars)):
             raise ValueError("the amount is 0")
+        payment = cell("payment", self._dollars) if "payment" in row else amount
+        if payment < amount:
+            raise ValueError("the payment is below the amount")
+        if payment > 2 * amount:
+            raise ValueError("the payment is over twice the amount; both must be in dollars")
         if self._fee_ppm is not None:
             fee = amount * self._fee_ppm // PPM
-        elif "fee" in row:
-            fee = cell("fee", self._dollars)
-        elif (fee := cell("payment", self._dollars) - amount) < 0:
-            raise ValueError("the payment is below the amount")
-        if fee > amount and "payment" in row:
-            raise ValueError("the payment is over twice the amount; both must be in dollars")
+        else:
+            fee = cell("fee", self._dollars) if "fee" in row else payment - amount
         deadline_ms = cell("deadline", self._time) if row.get("deadline") else at_ms + LIFE_MS
         if not at_ms < deadline_ms <= at_ms + MAX_LIFE_MS:
             raise ValueError("the deadline is not within 30 days after the time")

@@ -52,6 +52,11 @@ def _cells(path: Path) -> tuple[list[tuple[int, str, str, str]], str]:
         raise ValueError(
             f"{table.header[time]!r} is before the values were known; give that moment as `time`"
         )
+    if {"open", "close"} <= set(roles):
+        raise ValueError(
+            "a candle's time is before the values were known; keep only the columns that you"
+            " need, and date each by the candle's end"
+        )
     if other_times or _PARTS_OF_TIME.intersection(roles):
         raise ValueError("it has several columns of times; keep one with the date and the time")
     name_at = next((roles.index(name) for name in ("name", "signal") if name in roles), None)

@@ -85,10 +85,13 @@ class ConsensusConditions:
         # Only a member has the journal of consensus that `audit view` reads.
         audit = [Remedy("See the cause:", "keeper audit view")] if member else []
         unlinked = [seat for seat, is_linked in others.items() if member and not is_linked]
-        causes = {seat: f"member {seat} cannot be reached" for seat in unlinked} | missing
+        causes = {seat: f"member {seat} cannot be reached" for seat in unlinked}
         if (rule_sets := work.state.application.rule_sets).lacks_quorum:
+            # The members of this release do not vote either, but only because they wait.
             causes |= {seat: f"member {seat} runs another release" for seat in rule_sets.others}
             audit = [Remedy("Upgrade all members to the same release.")]
+        else:
+            causes |= missing
         is_halted = committee.size - len(causes) < committee.quorum
         if is_halted and member and member.session.lost_logs:
             audit.insert(0, RESUME)

@@ -157,6 +157,8 @@ def test_a_user_can_say_that_no_column_has_a_role(tmp_path):
         ("input_amount,output_amount,input_token,output_token", "9,8,WETH,USDC", "is in WETH"),
         ("amount,fee,ticker", "1,0.004,WETH", "is in WETH"),
         ("input_amount,output_amount", "1016,0.34", "over twice the amount"),
+        ("input_amount,output_amount,fee", "1016,0.34,2", "over twice the amount"),
+        ("input_amount,output_amount,input_symbol,output_token", "10,9,USDC,ARB", "is in ARB"),
     ],
 )
 def test_an_amount_in_another_token_is_never_taken_for_dollars(tmp_path, columns, cells, cause):
