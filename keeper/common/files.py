@@ -178,15 +178,13 @@ def parse_toml(text: str) -> dict[str, Any]:
 
 def _explain(error: json.JSONDecodeError) -> str:
     """Describe a JSON syntax error without quoting the content, which may be secret."""
-    after, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
+    after = error.doc[error.pos :].lstrip()
     if after.startswith(("//", "/*", "#")):
         return f"line {error.lineno} has a comment, which JSON does not allow"
     if after.startswith("```"):
         return f"line {error.lineno} is a Markdown code fence; remove it"
-    # Python 3.13 reports the position of the comma, and older versions that of the bracket.
-    closes_container = after.removeprefix(",").lstrip()[:1] in ("]", "}")
-    if closes_container and (after.startswith(",") or before.endswith(",")):
-        return f"line {before.count(chr(10)) + 1} has a trailing comma after the last value"
+    if after.startswith(",") and after[1:].lstrip()[:1] in ("]", "}"):
+        return f"line {error.lineno} has a trailing comma after the last value"
     return str(error)
 
 

@@ -290,7 +290,7 @@ class Store:
             return data_version, self._connection.total_changes
 
     def __del__(self) -> None:
-        """Close the connection, which from Python 3.13 on must be closed explicitly."""
+        """Close the connection, which must be closed explicitly."""
         if connection := getattr(self, "_connection", None):  # missing if opening failed
             connection.close()
 

@@ -114,9 +114,7 @@ def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
                 remedy="do not use it; check the package source npm is configured with",
             )
         with tarfile.open(archive) as files:
-            if hasattr(tarfile, "data_filter"):  # from Python 3.11.4 on
-                files.extraction_filter = tarfile.data_filter
-            files.extractall(scratch)  # noqa: S202 its digest is the pinned one
+            files.extractall(scratch, filter="data")
         (Path(scratch) / "package").rename(target)
     return target
 

@@ -17,7 +17,7 @@ build-backend = "setuptools.build_meta"
 name = "{dist}"
 version = "0.1.0"
 description = "A venue for Flowkeeper."
-requires-python = ">=3.11"
+requires-python = ">=3.14"
 dependencies = ["flowkeeper"]
 
 [project.entry-points."keeper.venues"]

@@ -24,7 +24,7 @@ build-backend = "setuptools.build_meta"
 name = "{dist}"
 version = "0.1.0"
 description = "A {kind} policy for Flowkeeper."
-requires-python = ">=3.11"
+requires-python = ">=3.14"
 # List the libraries that the policy imports. Flowkeeper is already in the keeper's environment.
 dependencies = []
 

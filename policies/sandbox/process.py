@@ -147,7 +147,7 @@ def search_path(target: str, root: str = "") -> str:
     return os.pathsep.join(dict.fromkeys(paths))
 
 
-# msgspec asks for typing_extensions, which takes 40 ms to import and is not needed from 3.11 on.
+# msgspec asks for typing_extensions, which takes 40 ms to import and is not needed.
 _BOOT = (
     f"import sys;sys.path[:]=sys.argv[1].split({os.pathsep!r});"
     "sys.modules['typing_extensions']=None;import msgspec;del sys.modules['typing_extensions'];"

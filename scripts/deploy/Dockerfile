@@ -1,5 +1,5 @@
 # One keeper. Build from the root of the source: docker build -f scripts/deploy/Dockerfile -t flowkeeper .
-FROM python:3.12-slim AS build
+FROM python:3.14-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc g++ libc6-dev libgmp-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
@@ -8,9 +8,10 @@ COPY . .
 ARG EXTRAS=notify
 # the versions that the tests ran with; hashes would need every package of the lock, the tests' too
 RUN grep -oE '^[A-Za-z0-9._-]+==[^ ;\\]+' requirements.lock > /versions.txt \
-    && /opt/keeper/bin/pip install --no-cache-dir --constraint /versions.txt ".[$EXTRAS]"
+    && python scripts/tools/coincurve_wheel.py /wheels \
+    && /opt/keeper/bin/pip install --no-cache-dir --constraint /versions.txt --find-links /wheels ".[$EXTRAS]"
 
-FROM python:3.12-slim
+FROM python:3.14-slim
 RUN apt-get update && apt-get install -y --no-install-recommends libgmp10 libseccomp2 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --no-create-home --home-dir /keeper --shell /usr/sbin/nologin keeper \

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.support.shared_data import ROOT
 
-CCXT, HYPERLIQUID_SDK = "ccxt==4.5.98", "hyperliquid-python-sdk==0.24.0"
+CCXT, HYPERLIQUID_SDK = "ccxt==4.6.1", "hyperliquid-python-sdk==0.24.0"
 
 
 def installed(name: str, *arguments: str) -> Path:
@@ -17,11 +17,12 @@ def installed(name: str, *arguments: str) -> Path:
     target.parent.mkdir(exist_ok=True)
     with (target.parent / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # several test processes may need it at once
-        if not (target / "complete").exists():
+        complete, wanted = target / "complete", f"{sys.implementation.cache_tag} {arguments}"
+        if not complete.exists() or complete.read_text() != wanted:
             shutil.rmtree(target, ignore_errors=True)
             pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
             subprocess.run(
                 [*pip, str(target), *arguments], check=True, capture_output=True, timeout=400
             )
-            (target / "complete").touch()
+            complete.write_text(wanted)
     return target

@@ -7,11 +7,7 @@ from typing import Any
 
 
 class LoopbackServer(ThreadingHTTPServer):
-    """Serves on a free port until it is closed. None of its threads runs after that.
-
-    A thread that outlives its test can fail a later one: a traceback parses source code, and
-    Python before 3.11.5 cannot do that in two threads at once.
-    """
+    """Serves on a free port until it is closed. None of its threads runs after that."""
 
     daemon_threads = False
 

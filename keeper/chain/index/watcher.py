@@ -73,10 +73,7 @@ class SampledChain(Protocol):
 
 @runtime_checkable
 class PolledChain(Protocol):
-    """A chain that is polled through RPC providers.
-
-    It has no properties, because `isinstance` evaluates them in Python 3.11.
-    """
+    """A chain that is polled through RPC providers."""
 
     def bottleneck(self) -> str:
         """Describe the cause of slow reading, or return an empty string."""

@@ -63,7 +63,7 @@ GUARDED, TWIN = 6, 7
 """The two traders' indices among the chain's test accounts."""
 SIZE, DEBT, MARGIN, RESERVE = 10, 14_000, 3_000, 1_000
 """Ether in each leg; and dollars of the loan, of the short's margin, and of the reserve."""
-OKX_MARGIN, CCXT = 1_500, "ccxt==4.5.98"
+OKX_MARGIN, CCXT = 1_500, "ccxt==4.6.1"
 PRICES = (2_085, 2_150, 1_800, 1_570, 1_450, 1_350)
 BAND = 200
 """The open delta that the pair tolerates: |long − short| · price, in dollars."""

@@ -90,7 +90,8 @@ def obstacles(connection: Connection, step: MonitorStep, inputs: Statement) -> l
 
 def _closable(step: MonitorStep, state: MarginAccountState) -> list[PerpPosition]:
     terms = step.terms
-    if terms.reduce or not (terms.budget_uusd or terms.exits):
+    has_no_other_job = terms.floor_ppm == PPM and not terms.exits
+    if terms.reduce or has_no_other_job:
         return list(state.positions)
     exits = step.open_exits.positions(state) if step.open_exits else []
     hedged = hedged_positions(state) if terms.closes_other_side else []

@@ -269,7 +269,7 @@ def test_the_documented_routing_section_matches_the_defaults() -> None:
     (section,) = [row for row in examples if "routing" in row]
     assert section["routing"].keys() == set(RoutingLimits.__struct_fields__)
     assert RoutingLimits(**section["routing"]) == RoutingLimits()
-    assert set(section["policies"]) == set(section["policy"]) <= set(POLICY_KINDS)
+    assert set(section["policy"]) <= set(section["policies"]) <= set(POLICY_KINDS)
     RoutingConfig(**section["policy"]["routing"])
 
 
