@@ -26,7 +26,6 @@ from policies.lib.memory import WithMemory, store_memory_of
 from policies.liquidation import TaskQuote, bid_on_tasks
 from policies.routing import Routing, RoutingConfig, refill
 
-_Value = TypeVar("_Value", bool, int, float, str)
 _Config = TypeVar("_Config", bound=msgspec.Struct)
 
 
@@ -37,9 +36,9 @@ class _Declared(msgspec.Struct, frozen=True):
     default: Any
 
 
-def setting(
-    default: _Value, description: str, *, ge: float | None = None, le: float | None = None
-) -> _Value:
+def setting[Value: (bool, int, float, str)](
+    default: Value, description: str, *, ge: float | None = None, le: float | None = None
+) -> Value:
     """Declare a setting in the body of a policy's class. The policy reads it as `self.NAME`.
 
     It has the type of its default, and changes without a restart of the node.
@@ -53,7 +52,7 @@ def setting(
     meta = msgspec.Meta(
         ge=ge, le=le, description=description, extra_json_schema={"updatable": True}
     )
-    return cast("_Value", _Declared(Annotated[type(default), meta], default))
+    return cast("Value", _Declared(Annotated[type(default), meta], default))
 
 
 def _settings_of(config: type[msgspec.Struct], names: Iterable[str]) -> dict[str, _Declared]:

@@ -415,7 +415,7 @@ def _decode_state(state: bytes) -> RoutingMemory | None:
         return None
     try:
         memory: RoutingMemory = decoder(RoutingMemory)(state)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return None
     return memory
 

@@ -4,7 +4,7 @@ An end is the bridge's contracts on one chain.
 """
 
 from collections.abc import Iterable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from keeper.bridges.port import Crossing, LaneTiming, crossings_between
 from keeper.common.bridge_class import BridgeClass
@@ -23,10 +23,7 @@ class Deployment(Protocol):
         """The asset's token there."""
 
 
-End = TypeVar("End", bound=Deployment)
-
-
-class DeployedBridge(Generic[End]):
+class DeployedBridge[End: Deployment]:
     """One asset over two or more chains.
 
     Args:

@@ -72,7 +72,7 @@ class RouteQuote:
     allowance: int = 0
     decimals: int = 0
     warning: str = ""
-    plain: "RouteQuote | None" = None
+    plain: RouteQuote | None = None
     is_plain: bool = False
 
     @property
@@ -131,7 +131,7 @@ class RouteQuote:
         reset = calldata(_APPROVE, bridge.address(crossing), 0)
         return BridgeCall(crossing.origin, self.token_in, reset), *sends
 
-    def unusable(self, reason: str) -> "RouteQuote":
+    def unusable(self, reason: str) -> RouteQuote:
         """Return this quote with a reason; an earlier reason is kept."""
         terms = replace(self.terms, fault=self.reason or reason)
         return replace(self, terms=terms, plain=self.plain and self.plain.unusable(reason))

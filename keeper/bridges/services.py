@@ -57,7 +57,7 @@ class ServiceQuote:
     seconds: int
     min_amount: int = 1
     warning: str = ""
-    plain: "ServiceQuote | None" = None
+    plain: ServiceQuote | None = None
 
 
 @runtime_checkable
@@ -122,7 +122,7 @@ async def _wait_for_turn(url: EndpointUrl) -> None:
 def _parsed(host: str, status: int, raw: bytes) -> ServiceAnswer:
     try:
         body = json.loads(raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         body = None
     if status == 200:
         return ServiceAnswer(body, "" if body is not None else f"{host} did not answer with JSON")

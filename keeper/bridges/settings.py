@@ -11,7 +11,7 @@ chain its domain, and CCIP its selector.
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from keeper.bridges.known import (
@@ -40,8 +40,6 @@ from keeper.settings.config import Config
 
 if TYPE_CHECKING:
     from keeper.bridges.hyperlane.lane import Hyperlane
-
-T = TypeVar("T")
 
 
 def bridges_of(
@@ -211,7 +209,7 @@ def _cctp(section: CctpSection) -> Bridge:
     )  # fmt: skip
 
 
-def _required(value: T | None, key: str) -> T:
+def _required[T](value: T | None, key: str) -> T:
     if value is None:
         raise ValueError(f"{key} is missing")
     return value
@@ -284,7 +282,7 @@ def _check_conflicts(earlier: Sequence[Bridge], bridge: Bridge) -> None:
             raise ValueError("an earlier section has the same lane")
 
 
-def _share_relayer(route: "Hyperlane", other: "Hyperlane") -> bool:
+def _share_relayer(route: Hyperlane, other: Hyperlane) -> bool:
     """Return whether one relayer can serve both routes; a public route needs none."""
     if not route.validators or not other.validators:
         return True

@@ -54,7 +54,7 @@ def transfers_in(
         return ()
     try:
         return bridge.sent(crossing, receipt.logs)
-    except (ValueError, IndexError):  # logs that the bridge's contract does not emit
+    except ValueError, IndexError:  # logs that the bridge's contract does not emit
         return ()
 
 

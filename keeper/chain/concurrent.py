@@ -1,16 +1,13 @@
 """Run independent requests concurrently, so that they take one round trip."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 import trio
 
 from keeper.common.errors import RemoteFault
 
-T = TypeVar("T")
 
-
-async def gather(jobs: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+async def gather[T](jobs: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     """Return the results of all jobs in order.
 
     Raises:

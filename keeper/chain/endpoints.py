@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from statistics import median_low
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 import trio
@@ -40,7 +40,6 @@ from keeper.common.units import ChainId
 
 log = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 _LATENCY_EWMA_WEIGHT = 0.2
 _QUORUM_LATENCY_SAMPLES = 3
@@ -272,7 +271,7 @@ class Endpoints:
             ),
         )
 
-    async def _attempt(
+    async def _attempt[T](
         self,
         endpoint: EndpointHealth,
         action: Callable[[Rpc], Awaitable[T]],
@@ -287,7 +286,7 @@ class Endpoints:
                     raise
         return await self._attempt_once(endpoint, action, attempt_s)
 
-    async def _attempt_once(
+    async def _attempt_once[T](
         self,
         endpoint: EndpointHealth,
         action: Callable[[Rpc], Awaitable[T]],
@@ -402,7 +401,7 @@ class Endpoints:
         endpoint.last_error = reason
         endpoint.open_until = trio.current_time() + _CIRCUIT_OPEN_S
 
-    async def first_answer(
+    async def first_answer[T](
         self, action: Callable[[Rpc], Awaitable[T]], attempt_s: float | None = None
     ) -> T:
         """Return the first good answer; the next endpoint is also asked if one fails or is late.
@@ -449,7 +448,7 @@ class Endpoints:
             return answers[0]
         raise next((f for f in faults if f.reason is Reason.REVERTED), faults[-1])
 
-    async def agree(
+    async def agree[T](
         self,
         action: Callable[[Rpc], Awaitable[T]],
         merge: Callable[[T, T], T] = lambda first, _: first,
@@ -539,7 +538,7 @@ class Endpoints:
             raise errors[winners[0]]
         return values[winners[0]]
 
-    async def poll(
+    async def poll[T](
         self,
         action: Callable[[Rpc], Awaitable[T]],
         enough: int | None = None,
@@ -605,7 +604,7 @@ class Endpoints:
                 self.record_failure(endpoint, "answers later than the others")
         return answers
 
-    async def all_answers(
+    async def all_answers[T](
         self, action: Callable[[Rpc], Awaitable[T]], enough: int | None = None
     ) -> list[tuple[EndpointHealth, T]]:
         """Return the result of `poll`, which must not be empty.

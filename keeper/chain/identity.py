@@ -28,7 +28,7 @@ async def served_chain(rpc: Rpc) -> ChainId:
     answer = await rpc.call(_METHOD)
     try:
         return ChainId(int(answer, 16))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise malformed(rpc.name, f"{str(answer)[:80]!r} is not a chain id") from None
 
 

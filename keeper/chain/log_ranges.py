@@ -8,13 +8,11 @@ Anyone can put more logs into one block than a query returns. They are then read
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, QUERY_TIMEOUT, EndpointRefusal
 from keeper.chain.rpc import Rpc, RpcError, malformed
-
-T = TypeVar("T")
 
 _ROUND_SPANS = tuple(digit * 10**power for power in range(9) for digit in (1, 2, 3, 5))
 """Providers use round limits, so these are tried after a refusal."""
@@ -80,7 +78,7 @@ def _matches(query: Mapping[str, Any], log: Mapping[str, Any]) -> bool:
     )
 
 
-async def read_logs(
+async def read_logs[T](
     endpoints: Endpoints,
     query: Mapping[str, Any],
     first: int,
@@ -104,7 +102,7 @@ async def read_logs(
     return logs
 
 
-async def query_logs(
+async def query_logs[T](
     endpoints: Endpoints,
     query: Mapping[str, Any],
     first: int,

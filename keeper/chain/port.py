@@ -179,7 +179,7 @@ class Fees:
     operator: OperatorFee = OperatorFee()
     size: int = QUOTED_BYTES
 
-    def for_call(self, data: bytes) -> "Fees":
+    def for_call(self, data: bytes) -> Fees:
         """Return the fees of a transaction with this call data."""
         return replace(self, size=len(data) + _ENVELOPE_BYTES) if self.data else self
 

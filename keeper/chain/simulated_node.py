@@ -47,7 +47,7 @@ class ChainState:
     nonces: dict[bytes, int] = field(default_factory=dict)
     storage: dict[tuple[bytes, int], int] = field(default_factory=dict)
 
-    def copy(self) -> "ChainState":
+    def copy(self) -> ChainState:
         """Return an independent copy."""
         return ChainState(dict(self.balances), dict(self.nonces), dict(self.storage))
 

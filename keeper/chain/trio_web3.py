@@ -123,7 +123,7 @@ class TrioEth(AsyncEth):
                     receipt: TxReceipt | None = await self._transaction_receipt(transaction_hash)  # type: ignore[arg-type]  # web3 narrows the union
                     if receipt is not None:
                         return receipt
-                except (TransactionNotFound, TransactionIndexingInProgress):
+                except TransactionNotFound, TransactionIndexingInProgress:
                     receipt = None
                 await trio.sleep(poll_latency)
         raise TimeExhausted(f"{transaction_hash!r} is not mined after {timeout} s")
@@ -166,7 +166,7 @@ async def call_getter(
     try:
         function = w3.eth.contract(to_checksum_address(address), abi=abi).functions[name]
         return await function(*(value for _, value in arguments)).call()
-    except (BadFunctionCallOutput, ContractLogicError, Web3RPCError):
+    except BadFunctionCallOutput, ContractLogicError, Web3RPCError:
         # Some nodes report a revert as a generic RPC error. With `plain_web3`, no other failure
         # becomes a `Web3RPCError`.
         return None

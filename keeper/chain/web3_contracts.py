@@ -48,7 +48,7 @@ def abi_entries_named(abi: Sequence[Mapping[str, Any]], name: str) -> list[Mappi
 
 
 def bound_function(
-    w3: "Web3 | AsyncWeb3[Any]",
+    w3: Web3 | AsyncWeb3[Any],
     address: bytes | str,
     abi: Sequence[Mapping[str, Any]],
     function: str,
@@ -64,7 +64,7 @@ def bound_function(
 
 
 @cache
-def _contract(name: str, function: str) -> "type[Contract]":
+def _contract(name: str, function: str) -> type[Contract]:
     from web3 import Web3
     from web3.providers import BaseProvider
 
@@ -97,7 +97,7 @@ def call_data(name: str, function: str, *args: object) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class _Signature:
-    codec: "ABICodec"
+    codec: ABICodec
     selector: bytes
     inputs: Sequence[str]
     outputs: Sequence[str]

@@ -15,7 +15,7 @@ class Command(NamedTuple):
 
     module: str
     summary: str
-    members: Mapping[str, "Command"] = {}
+    members: Mapping[str, Command] = {}
 
 
 _TRADE = {

@@ -52,7 +52,7 @@ def parse_time(text: str, now: datetime) -> datetime:
     return today if today <= now + timedelta(minutes=1) else today - timedelta(days=1)
 
 
-def server_of(settings: Config) -> "MCPServer[Any]":
+def server_of(settings: Config) -> MCPServer[Any]:
     """Return the MCP server for the keeper with these settings.
 
     Raises:

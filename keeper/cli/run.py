@@ -165,7 +165,7 @@ def run(
         async def run_node(current: config.Config) -> None:
             policies = PolicyControl()
 
-            def make() -> "Node | StandaloneNode":
+            def make() -> Node | StandaloneNode:
                 nonlocal current, policies
                 # A node that is built again after a full disk must not undo a swap.
                 current = policies.as_running(current)

@@ -29,7 +29,6 @@ from types import GenericAlias, NoneType, UnionType
 from typing import (
     Annotated,
     Any,
-    Generic,
     NamedTuple,
     TypeVar,
     Union,
@@ -75,7 +74,7 @@ def list_header(length: int) -> bytes:
     return b"\xdd" + length.to_bytes(4, "big")
 
 
-class Codec(Generic[T]):
+class Codec[T]:
     """Encodes and decodes the canonical bytes of one type."""
 
     def __init__(self, kind: Any, *, blank: T | None = None) -> None:

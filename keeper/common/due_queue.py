@@ -4,12 +4,9 @@ import heapq
 import math
 from collections.abc import Hashable
 from itertools import count
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item", bound=Hashable)
 
 
-class DueQueue(Generic[Item]):
+class DueQueue[Item: Hashable]:
     """A set of items, each with a time. No operation passes over the items that are not due.
 
     Items with equal times leave in the order in which they were put.

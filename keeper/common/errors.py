@@ -13,11 +13,8 @@ Expected outcomes, such as verdicts and reason codes, are return values and not 
 """
 
 from enum import Enum, auto
-from typing import TypeVar
 
 from keeper.common.reasons import Reason
-
-_E = TypeVar("_E", bound=BaseException)
 
 
 class FlowkeeperError(Exception):
@@ -83,7 +80,7 @@ class Failure(Enum):
     """The service never serves such a request."""
 
     @staticmethod
-    def of_status(status: int) -> "Failure":
+    def of_status(status: int) -> Failure:
         """Return the meaning of an HTTP status other than that of a success."""
         if status in (418, 429):  # 418 is Binance's ban after an ignored 429
             return Failure.PAUSED
@@ -133,7 +130,7 @@ class RemoteFault(FlowkeeperError):
         return self.failure in (Failure.UNANSWERED, Failure.FAILED, Failure.MALFORMED)
 
 
-def first_error(group: BaseExceptionGroup[_E]) -> _E:
+def first_error[E: BaseException](group: BaseExceptionGroup[E]) -> E:
     """Return the first exception of a group, which may be nested."""
     inner = group.exceptions[0]
     return first_error(inner) if isinstance(inner, BaseExceptionGroup) else inner

@@ -4,14 +4,12 @@ docs/reference/http-api.md is generated from the subclasses of `ApiObject`: from
 their fields and the comment after each field. `rename` maps a field to its released key.
 """
 
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
-_Object = TypeVar("_Object")
 
-
-class Json(dict[str, Any], Generic[_Object]):
+class Json[Object](dict[str, Any]):
     """An `ApiObject` by its released keys. The type argument names its class."""
 
 

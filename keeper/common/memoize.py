@@ -6,13 +6,11 @@ compared. Arguments must therefore be immutable.
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TypeVar
-
-T = TypeVar("T")
-Result = TypeVar("Result")
 
 
-def memoize_by_identity(make: Callable[[T], Result], maxsize: int) -> Callable[[T], Result]:
+def memoize_by_identity[T, Result](
+    make: Callable[[T], Result], maxsize: int
+) -> Callable[[T], Result]:
     """Wrap `make` in an LRU cache, keyed by identity, that holds up to `maxsize` results."""
 
     @lru_cache(maxsize=maxsize)

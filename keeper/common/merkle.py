@@ -51,7 +51,7 @@ class MerkleTree:
             index = self._count + index // 2
         return tuple(proof)
 
-    def with_leaves(self, leaves: Mapping[int, bytes]) -> "MerkleTree":
+    def with_leaves(self, leaves: Mapping[int, bytes]) -> MerkleTree:
         """Return a copy with the leaves at some indices replaced. Only their paths are hashed."""
         tree, count = MerkleTree(()), self._count
         tree._count, tree._nodes = count, list(self._nodes)

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 import trio
 
@@ -11,11 +10,10 @@ from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.schedule import ROUTINE, Backoff, Schedule
 
-T = TypeVar("T")
 _FAILURES = (RemoteFault, UnreachableError, trio.TooSlowError)
 
 
-class Observed(Generic[T]):
+class Observed[T]:
     """A value that is read again when due, and outlasts failed reads until it expires.
 
     Args:

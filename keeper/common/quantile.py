@@ -2,15 +2,13 @@
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import TypeVar
 
 from keeper.common.units import PPM, ceil_div
 
-Number = TypeVar("Number", int, float)
 P50, P95, P99 = 500_000, 950_000, 990_000
 
 
-def quantile(values: Iterable[Number] | Counter[Number], ppm: int) -> Number:
+def quantile[Number: (int, float)](values: Iterable[Number] | Counter[Number], ppm: int) -> Number:
     """Return the smallest value that at least `ppm` of the values do not exceed, or 0 if empty.
 
     A `Counter` stands for each of its values as often as it was counted.

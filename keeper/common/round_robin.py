@@ -13,9 +13,6 @@ than one turn, and make that backlog longer.
 """
 
 from collections.abc import Hashable, Iterable
-from typing import Generic, TypeVar
-
-Name = TypeVar("Name", bound=Hashable)
 
 TURN_S = 4.0
 """Time for one member to have a transaction mined and final before the next one tries."""
@@ -26,7 +23,7 @@ def turn_of(me: int, size: int, first: int) -> int:
     return (me - first) % size
 
 
-class RoundRobin(Generic[Name]):
+class RoundRobin[Name: Hashable]:
     """Schedules one keeper's attempts for each ready item. Times are in the unit of `turn_s`.
 
     Invariant: only items that are currently ready are stored.

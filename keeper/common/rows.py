@@ -22,7 +22,7 @@ _last_row = itemgetter(-1)
 
 def _shared(one: tuple[object, ...], other: tuple[object, ...]) -> int:
     """Return how many items at the start of both are the same objects."""
-    return next(compress(count(), map(is_not, one, other)), min(len(one), len(other)))
+    return next(compress(count(), map(is_not, one, other, strict=False)), min(len(one), len(other)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Rows:
                     return
                 yield row
 
-    def changed(self, before: "Rows") -> set[Topics]:
+    def changed(self, before: Rows) -> set[Topics]:
         """Return the topics whose rows differ from `before`, skipping shared pieces."""
         if self.pieces is before.pieces:
             return set()
@@ -65,7 +65,7 @@ class Rows:
         added = chain.from_iterable(new[key] for key in new.keys() - old.keys())
         return {topics for topics, _ in set(removed).symmetric_difference(added)}
 
-    def updated(self, changes: Mapping[Topics, bytes | None]) -> "Rows":
+    def updated(self, changes: Mapping[Topics, bytes | None]) -> Rows:
         """Return a copy with these rows added or replaced, or removed if their data is None."""
         if not changes:
             return self

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Mapping
 from difflib import get_close_matches
-from typing import Annotated, Any, TypeVar, get_args, get_origin
+from typing import Annotated, Any, get_args, get_origin
 
 import msgspec
 
@@ -20,10 +20,7 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A section of the file."""
 
 
-S = TypeVar("S", bound=Section)
-
-
-def section_of(row: Mapping[str, Any], kind: type[S]) -> S:
+def section_of[S: Section](row: Mapping[str, Any], kind: type[S]) -> S:
     """Validate one section, such as that of a bridge or a venue.
 
     Raises:
@@ -36,7 +33,7 @@ def section_of(row: Mapping[str, Any], kind: type[S]) -> S:
         raise ValueError(text) from error
 
 
-def convert(row: Mapping[str, Any], kind: type[S], hook: Hook | None = None) -> S:
+def convert[S: Section](row: Mapping[str, Any], kind: type[S], hook: Hook | None = None) -> S:
     """Validate each subsection separately, so that an error can name it, and then the whole.
 
     Raises:
@@ -76,7 +73,7 @@ def _hint(message: str, value: Any, kind: Any) -> str:
     return f", did you mean {similar[0]!r}?" if similar else ""
 
 
-def _convert(row: Mapping[str, Any], kind: type[S], hook: Hook | None) -> S:
+def _convert[S: Section](row: Mapping[str, Any], kind: type[S], hook: Hook | None) -> S:
     for field in msgspec.structs.fields(kind):
         subsection, rows = _subsection_of(field.type), row.get(field.name)
         for name, entry in rows.items() if subsection and isinstance(rows, dict) else ():

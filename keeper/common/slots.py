@@ -2,14 +2,11 @@
 
 from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 import trio
 
-Source = TypeVar("Source", bound=Hashable)
 
-
-class FairSlots(Generic[Source]):
+class FairSlots[Source: Hashable]:
     """Admits every client at once. Beyond `limit`, it cancels the oldest of the busiest source.
 
     A refusal or a queue would let whoever holds all slots exclude everybody else. The clients of a

@@ -126,7 +126,7 @@ class StandbyTerms:
         return _words(*fields[:5], *fields[5], *fields[6:])
 
     @classmethod
-    def decode(cls, data: bytes) -> "StandbyTerms":
+    def decode(cls, data: bytes) -> StandbyTerms:
         """Return the terms with which the data begins.
 
         Raises:
@@ -235,7 +235,7 @@ class Lock:
         return self.terms.encode() + _words(self.amount, self.value, self.limit, self.at)
 
     @classmethod
-    def decode(cls, data: bytes) -> "Lock":
+    def decode(cls, data: bytes) -> Lock:
         """Return the lock in an event's data.
 
         Raises:
@@ -277,7 +277,7 @@ class LockBalance:
         return self.closed and self.remaining > kept
 
     @classmethod
-    def decode(cls, data: bytes) -> "LockBalance":
+    def decode(cls, data: bytes) -> LockBalance:
         """Return the balance in a call's result.
 
         Raises:
@@ -318,7 +318,7 @@ class StandbyProgress:
         return _words(*astuple(self), until)
 
     @classmethod
-    def decode(cls, data: bytes) -> "StandbyProgress":
+    def decode(cls, data: bytes) -> StandbyProgress:
         """Return the progress in an event's data or a call's result.
 
         Raises:

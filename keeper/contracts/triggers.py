@@ -36,12 +36,12 @@ class Side(IntEnum):
     ABOVE = 1
 
     @classmethod
-    def of_stop_loss(cls, size: int) -> "Side":
+    def of_stop_loss(cls, size: int) -> Side:
         """Return the side of the stop loss of a position with this signed size."""
         return cls.BELOW if size > 0 else cls.ABOVE
 
     @classmethod
-    def of_take_profit(cls, size: int) -> "Side":
+    def of_take_profit(cls, size: int) -> Side:
         """Return the side of the take profit of a position with this signed size."""
         return cls.of_stop_loss(-size)
 

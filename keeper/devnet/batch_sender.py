@@ -58,7 +58,7 @@ class BatchSender:
         self.address = address_of(secret)
 
     @cached_property
-    def _eth(self) -> "AsyncEth":
+    def _eth(self) -> AsyncEth:
         from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
 
         return plain_web3(self.rpc).eth

@@ -131,7 +131,7 @@ class BeaconBlock:
     execution: ExecutionHeader
     current: SyncCommittee
     next: SyncCommittee
-    finalized: "BeaconBlock | None" = field(repr=False)
+    finalized: BeaconBlock | None = field(repr=False)
     spec: BeaconSpec = field(repr=False)
 
     @cached_property

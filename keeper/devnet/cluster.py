@@ -160,7 +160,7 @@ class Cluster:
     bridge: DevBridge | None = None
     strategies: Sequence[Strategy] = ()
     """The keepers take these in turn. Without any, all run the default policy."""
-    lending: "Lending | None" = None
+    lending: Lending | None = None
     """Aave v3, if the devnet has it."""
     litecoin_daemons: list[Litecoind] = field(default_factory=list)
     """Daemons of the UTXO chain, if the network has one."""

@@ -65,7 +65,7 @@ class HarnessReceipt(TypedDict):
 class Contract:
     """One deployed contract. `name` is a function's name or, if it is overloaded, its signature."""
 
-    chain: "ContractHarness"
+    chain: ContractHarness
     address: str
     abi: Sequence[Mapping[str, Any]]
 
@@ -116,7 +116,7 @@ class ContractHarness:
         self.deployer = self.accounts[0]
 
     @cached_property
-    def w3(self) -> "TrioWeb3":
+    def w3(self) -> TrioWeb3:
         """The chain's web3. It is imported on first use, which takes about a second."""
         from keeper.chain.trio_web3 import plain_web3
 

@@ -251,6 +251,6 @@ def take_price_requests(folder: Path) -> dict[str, int]:
     try:
         value = json.loads(path.read_text())
         path.unlink()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return {str(market): int(price) for market, price in value.items()}

@@ -60,9 +60,7 @@ async def large_blocks(anvils: Sequence[Rpc]) -> AsyncIterator[None]:
         await rpc.call("evm_setBlockGasLimit", [head["gasLimit"]])
 
 
-async def granted_credits(
-    rpc: Rpc, venue: bytes, first: int
-) -> AsyncGenerator[dict[bytes, int], None]:
+async def granted_credits(rpc: Rpc, venue: bytes, first: int) -> AsyncGenerator[dict[bytes, int]]:
     """Yield account → limit for the credits that a venue applies from a block on, as they come."""
     while True:
         head = int(await rpc.call("eth_blockNumber"), 16)

@@ -177,7 +177,7 @@ def take_advance(folder: Path) -> int:
     try:
         seconds = int(path.read_text())
         path.unlink()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return seconds
 
@@ -202,7 +202,7 @@ def unexpected_errors(log: Path) -> Counter[str]:
                 entry = json.loads(line)
                 served, _, method = entry["msg"].partition(" ")
                 text = entry["err"]
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 continue
             if served == "Served" and not _is_expected(method, text):
                 errors[f"{method}: {_VALUE.sub('…', text)}"] += 1

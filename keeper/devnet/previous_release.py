@@ -18,7 +18,7 @@ def program_from_history(folder: Path) -> Path | None:
     command = ["git", "-C", str(_CHECKOUT), "archive", COMMIT, "keeper", "p2p", "policies"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout  # noqa: S603 - fixed
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     with tarfile.open(fileobj=BytesIO(archive)) as sources:
         sources.extractall(folder)  # noqa: S202 - the project's own history

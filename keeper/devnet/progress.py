@@ -52,7 +52,7 @@ class Progress:
         if not as_json and self._console.is_terminal:
             self._status = self._console.status("starting")
 
-    def __enter__(self) -> "Progress":
+    def __enter__(self) -> Progress:
         if self._status is not None:
             self._status.start()
         return self

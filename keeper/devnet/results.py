@@ -229,7 +229,7 @@ def logged_failures(folder: Path) -> list[str]:
                 try:
                     entry = json.loads(line)
                     event = entry["event"]
-                except (ValueError, TypeError, KeyError):
+                except ValueError, TypeError, KeyError:
                     continue  # a command's output, or the last line of a killed keeper
                 if event == "component_failed":
                     name = entry["component"]

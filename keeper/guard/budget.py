@@ -24,11 +24,11 @@ class DailyBudget:
         """The amount that may still be spent."""
         return max(self.limit - self.spent, 0)
 
-    def after(self, amount: int) -> "DailyBudget":
+    def after(self, amount: int) -> DailyBudget:
         """Return the budget after a further amount is spent."""
         return DailyBudget(self.limit, self.spent + amount, self.retries) if amount else self
 
-    def retrying(self, *source_ids: str) -> "DailyBudget":
+    def retrying(self, *source_ids: str) -> DailyBudget:
         """Return the budget of a rescue that may retry the reverted ones of some sources."""
         if not self.retries:
             return self

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from itertools import count
-from typing import TypeVar
 
 import trio
 
@@ -29,7 +28,6 @@ from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
 from keeper.transactions.session import Session
 
-T = TypeVar("T")
 RECEIPT_TIMEOUT_S = 5.0
 """Bounds the wait for a transfer's origin, so that the position is still read if it is down."""
 
@@ -65,7 +63,7 @@ class ReadOnlyExecutor(Executor):
         return task
 
 
-async def inspect(
+async def inspect[T](
     session: Session,
     config: Config,
     funds: bytes,

@@ -47,12 +47,12 @@ class KnownLoan(msgspec.Struct, frozen=True):
     repaid_block: int = 0
 
     @classmethod
-    def of(cls, position: Position, token: bytes) -> "KnownLoan":
+    def of(cls, position: Position, token: bytes) -> KnownLoan:
         """Return a reading's debt in a token."""
         shares = debt.shares if (debt := find_token(position.debts, token)) else 0
         return cls(shares=shares, highest_shares=shares)
 
-    def with_shares(self, shares: int) -> "KnownLoan":
+    def with_shares(self, shares: int) -> KnownLoan:
         """Return the record after a reading that raised no doubt."""
         highest = max(shares, self.highest_shares)
         return KnownLoan(shares=shares, highest_shares=highest, repaid_block=self.repaid_block)

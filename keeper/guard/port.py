@@ -197,7 +197,7 @@ class AccountState(Protocol):
         """Return the health factor after an amount from a source has taken effect."""
         ...
 
-    def shocked(self, fall_ppm: int) -> "AccountState":
+    def shocked(self, fall_ppm: int) -> AccountState:
         """Return the account after prices have moved against it by a fraction."""
         ...
 

@@ -251,11 +251,11 @@ class Position:
         price = left if self.shock.falls(symbol) else PPM
         return price * self.debt // max(self.shock.exposure.debt_at(left), 1)
 
-    def at_health(self, level_ppm: int) -> "Position":
+    def at_health(self, level_ppm: int) -> Position:
         """Return the position at the prices that lower its health factor to a level."""
         return self.shocked(PPM - self._left_at(level_ppm))
 
-    def shocked(self, fall_ppm: int) -> "Position":
+    def shocked(self, fall_ppm: int) -> Position:
         """Return the position at the prices after a fall; `loans/shock.py` says which move."""
         if self.health_ppm >= NO_DEBT or not (fall_ppm and self.debt):
             return self

@@ -82,14 +82,14 @@ class AccountProtection:
     read_only: bool = False
     is_starting: bool = False
     concerns: tuple[Concern, ...] = ()
-    without_concerns: "AccountProtection | None" = None
+    without_concerns: AccountProtection | None = None
 
     @property
-    def basic(self) -> "AccountProtection":
+    def basic(self) -> AccountProtection:
         """The protection from a liquidation, apart from the concerns."""
         return self.without_concerns or self
 
-    def with_concern(self, concern: Concern) -> "AccountProtection":
+    def with_concern(self, concern: Concern) -> AccountProtection:
         """Add a concern. The account is then at best DEGRADED."""
         is_whole = self.state is ProtectionState.PROTECTED
         return replace(

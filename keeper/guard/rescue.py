@@ -212,11 +212,11 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         """Return the idempotency key that keeps one of its transactions from being sent twice."""
         return keccak(b"guard" + self.id + index.to_bytes(2, "big"))
 
-    def changed(self, **fields: object) -> "Rescue":
+    def changed(self, **fields: object) -> Rescue:
         """Return a copy with some fields replaced."""
         return msgspec.structs.replace(self, **fields)
 
-    def ended(self, state: RescueState, now_s: int, result: str) -> "Rescue":
+    def ended(self, state: RescueState, now_s: int, result: str) -> Rescue:
         """Return a closed copy."""
         return self.changed(state=state, ended_s=now_s, result=result)
 

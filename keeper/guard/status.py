@@ -67,7 +67,7 @@ class AccountStatus:
     orders: tuple[SignedOrderStatus, ...] = ()
     advice: OrderAdvice | None = None
 
-    def advised(self, advice: OrderAdvice | None) -> "AccountStatus":
+    def advised(self, advice: OrderAdvice | None) -> AccountStatus:
         """Return the status with the advice on its orders."""
         if advice is None:
             return self

@@ -4,7 +4,7 @@ In table and column names, `ward` means a guarded account.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -54,7 +54,6 @@ UNCANCELLED = 0
 _SAVE_SIGNED = "INSERT OR REPLACE INTO guard_signed (account, digest, body) VALUES (?, ?, ?)"
 MAX_SIGNED = 16
 """The protection orders and bridge orders of one account. Each adds calls to every reading."""
-T = TypeVar("T")
 MAX_INTEGER = 1 << 63
 """Larger integers are stored as text, because MessagePack cannot hold 20 ether in wei."""
 
@@ -143,7 +142,7 @@ class GuardStore:
             )
         self._edits += 1
 
-    def signed_orders(self) -> dict[bytes, list["model.SignedProtectOrder[model.Order]"]]:
+    def signed_orders(self) -> dict[bytes, list[model.SignedProtectOrder[model.Order]]]:
         """Return all protection orders and bridge orders by account key, oldest first."""
         orders: dict[bytes, list[model.SignedProtectOrder[model.Order]]] = {}
         for key, body in self._store.read("SELECT account, body FROM guard_signed ORDER BY number"):
@@ -153,7 +152,7 @@ class GuardStore:
         return orders
 
     def save_signed(
-        self, account: GuardedAccount, *orders: "model.SignedProtectOrder[model.Order]"
+        self, account: GuardedAccount, *orders: model.SignedProtectOrder[model.Order]
     ) -> None:
         """Add protection orders and bridge orders to an account, or replace their signatures.
 
@@ -217,7 +216,7 @@ class GuardStore:
                 connection.execute("INSERT INTO guard_stop_loan VALUES (?, ?, ?)", row)
 
     def replace_accounts(
-        self, orders: Sequence[tuple[GuardedAccount, "model.SignedProtectOrder[model.Order]"]]
+        self, orders: Sequence[tuple[GuardedAccount, model.SignedProtectOrder[model.Order]]]
     ) -> None:
         """Replace all accounts and signed orders. An account gets the first settings listed."""
         from keeper.guard.orders.typed_data import digest, dumps
@@ -240,7 +239,7 @@ class GuardStore:
             )
         self._edits += 1
 
-    def end_signed(self, orders: Iterable["model.Order"], block: int) -> None:
+    def end_signed(self, orders: Iterable[model.Order], block: int) -> None:
         """Move orders from all accounts to `ended_orders`, because a block shows them ended."""
         from keeper.guard.orders.model import SignedProtectOrder
         from keeper.guard.orders.typed_data import digest, dumps
@@ -260,7 +259,7 @@ class GuardStore:
                 )
         self._edits += 1
 
-    def ended_orders(self, owner: bytes) -> dict["model.Order", int]:
+    def ended_orders(self, owner: bytes) -> dict[model.Order, int]:
         """Return an owner's last ended orders, each with the block that showed it ended.
 
         Their allowances may remain, and a reorg can make them valid again.
@@ -270,7 +269,7 @@ class GuardStore:
         query = "SELECT body, block FROM guard_ended WHERE owner = ? ORDER BY number"
         return {loads(body).order: block for body, block in self._store.read(query, (owner,))}
 
-    def all_ended(self, *, with_uncancelled: bool = False) -> list["EndedOrder"]:
+    def all_ended(self, *, with_uncancelled: bool = False) -> list[EndedOrder]:
         """Return the ended orders of all kinds and owners, except those that are stored again."""
         signed = self._store.read(
             "SELECT body, block FROM guard_ended"
@@ -310,7 +309,7 @@ class GuardStore:
         """Return all stored rescues, oldest first."""
         return self._read(Rescue, "SELECT body FROM guard_rescue ORDER BY number")
 
-    def _read(self, kind: type[T], query: str, *arguments: object) -> list[T]:
+    def _read[T](self, kind: type[T], query: str, *arguments: object) -> list[T]:
         decode = msgspec.msgpack.Decoder(kind, strict=False).decode
         return [decode(body) for (body,) in self._store.read(query, arguments)]
 

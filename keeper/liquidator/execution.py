@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgpack
 import trio
@@ -50,8 +50,6 @@ from keeper.venues.port import Venue, Whole, urgent_price
 from keeper.venues.reverts import HEALTHY, explain_revert
 from policies import api
 from policies.api import Act
-
-T = TypeVar("T")
 
 SINGLE_CALL_STEP = "whole"
 """The step name under which an act's single call is stored."""
@@ -522,7 +520,7 @@ def _task_label(plan: Plan) -> str:
     return f"task {plan.task.hex()[:8]}"
 
 
-def call_venue(work: Callable[[], T]) -> T:
+def call_venue[T](work: Callable[[], T]) -> T:
     """Call a venue with a policy's steps, which may be malformed.
 
     Raises:

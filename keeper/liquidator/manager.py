@@ -171,7 +171,7 @@ class VenueManager:
         finally:
             self.runners.remove(runner)
 
-    def _oracle_bidder(self, spec: VenueSpec, venue: Venue) -> "OracleAuctionBidder | None":
+    def _oracle_bidder(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
         """Return the bidder for the venue's oracle auction, if one is configured."""
         from keeper.liquidator.oracle_auction import OracleAuctionBidder
         from keeper.venues.aave_v3.venue import AaveVenue

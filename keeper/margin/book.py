@@ -15,7 +15,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -28,8 +28,6 @@ from keeper.margin.columns import Exact, Margins, sum_by
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, RateKey
 from keeper.margin.positions import Bools, Ints, LegKey, Legs, Positions, build
-
-T = TypeVar("T")
 
 FEW_ACCOUNTS = 16
 """For fewer accounts, the reference engine is faster than the vectorised one."""
@@ -119,7 +117,7 @@ class Book:
         self,
         marks: Marks,
         legs: Legs,
-        parent: "Book | None" = None,
+        parent: Book | None = None,
         changed: Collection[bytes] | None = None,
         audit: EngineAudit | None = None,
     ) -> None:
@@ -155,7 +153,7 @@ class Book:
         by_reference = self.by_reference or len(positions) < FEW_ACCOUNTS
         return evaluate_book(positions, self.marks, PYTHON if by_reference else NUMPY)
 
-    def _values_legs_as(self, parent: "Book", audit: EngineAudit) -> bool:
+    def _values_legs_as(self, parent: Book, audit: EngineAudit) -> bool:
         return (
             audit is parent._margins.audit
             and self.marks.parameters is parent.marks.parameters
@@ -185,7 +183,7 @@ class Book:
         for at in range(first, len(self.accounts), step):
             self._margins.check(at)
 
-    def cached(self, name: str, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
+    def cached[T](self, name: str, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
         """Return a value that depends on the columns and on `inputs`, compared by identity."""
         entry = self._cache.get(name)
         if entry is None or any(a is not b for a, b in zip(entry[0], inputs, strict=True)):

@@ -31,7 +31,7 @@ class RateCurve:
     max_rate_ppm: int
 
     @classmethod
-    def of(cls, clearing: ClearingParameters) -> "RateCurve":
+    def of(cls, clearing: ClearingParameters) -> RateCurve:
         """Return the curve that governance has set."""
         rates = clearing.borrowing_kink_rate_ppm, clearing.borrowing_max_rate_ppm
         return cls(clearing.borrowing_kink_ppm, *rates)

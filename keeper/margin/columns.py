@@ -42,7 +42,7 @@ class Margins:
     exact: dict[int, AccountMargin] = field(default_factory=dict)
 
     @classmethod
-    def empty(cls, accounts: int, legs: int = 0) -> "Margins":
+    def empty(cls, accounts: int, legs: int = 0) -> Margins:
         """Return the columns of accounts that hold nothing."""
         values = np.zeros((ACCOUNT_FIELDS, accounts), np.int64)
         values[HEALTH] = HEALTH_LIMIT
@@ -92,13 +92,13 @@ class Margins:
         """Return whether each account has a requirement, and a health factor below a limit."""
         return (self.requirement > 0) & (self.health < health_ppm)
 
-    def of(self, chosen: Bools) -> "Margins":
+    def of(self, chosen: Bools) -> Margins:
         """Return the clamped values of some accounts, without their legs."""
         values, legs = self.values.compress(chosen, axis=1), self.legs[:, :0]
         local, priced = self.local[chosen], self.priced[chosen]
         return replace(self, values=values, local=local, priced=priced, legs=legs, exact={})
 
-    def updated(self, new: "Margins", splice: Splice) -> "Margins":
+    def updated(self, new: Margins, splice: Splice) -> Margins:
         """Return the columns after a splice, given those of its new accounts."""
         order = splice.accounts
         exact = self.exact | {at + len(self.local): margin for at, margin in new.exact.items()}

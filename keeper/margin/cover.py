@@ -186,7 +186,7 @@ def gain_ratios_bps(book: Book, legs: Ints) -> Ints:
     """Return each position's gain per dollar of its value, in the nearest basis points."""
     gains, notionals = book.columns.legs[LEG_EQUITY][legs], book.columns.legs[LEG_NOTIONAL][legs]
     if gains.dtype == object:  # an amount exceeds 64 bits
-        ratios = np.array(list(map(health_ppm, gains, notionals)), np.int64)
+        ratios = np.array(list(map(health_ppm, gains, notionals, strict=False)), np.int64)
     else:
         ratios = numpy_engine.health(gains, notionals)
     return (ratios + 50) // 100

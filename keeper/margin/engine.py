@@ -143,7 +143,7 @@ class Engine:
         self._surcharge: dict[int, int] = {}
 
     @cached_property
-    def live(self) -> "Engine":
+    def live(self) -> Engine:
         """The engine for new credit and withdrawals, whose λ includes each chain's state age."""
         return self if self.marks.counts_ages else Engine(self.marks.live())
 

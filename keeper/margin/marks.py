@@ -86,7 +86,7 @@ class Marks:
         self.rates: dict[RateKey, Rate] = {}
         self._underlyings = {u.symbol: i for i, u in enumerate(parameters.underlyings)}
 
-    def live(self) -> "Marks":
+    def live(self) -> Marks:
         """Return the marks whose λ includes the age of each chain's state."""
         inputs = self.prices, self.funding, self.parameters, self.ages, self.payable
         return Marks(*inputs, counts_ages=True)
@@ -96,7 +96,7 @@ class Marks:
         *,
         prices: Mapping[bytes, int] | None = None,
         payable: Mapping[ChainId, int] | None = None,
-    ) -> "Marks":
+    ) -> Marks:
         """Return these marks with other prices or payable shares."""
         prices = self.prices if prices is None else prices
         payable = self.payable if payable is None else payable

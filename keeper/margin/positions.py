@@ -138,7 +138,7 @@ class Positions:
             out[at] = b"".join(leg.pack() for leg in self.legs(int(indices[at])))
         return out
 
-    def updated(self, legs: Legs, changed: Collection[bytes]) -> "tuple[Positions, Splice]":
+    def updated(self, legs: Legs, changed: Collection[bytes]) -> tuple[Positions, Splice]:
         """Return the columns of `legs`, in which only the accounts `changed` may differ.
 
         The accounts are sorted here, and stay so. Only the legs of the changed accounts are read.

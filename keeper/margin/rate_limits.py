@@ -22,14 +22,14 @@ class NetOutflow:
     before: int
     left: int
 
-    def flow(self, amount: int, now: int, limits: BreakerParameters) -> "NetOutflow":
+    def flow(self, amount: int, now: int, limits: BreakerParameters) -> NetOutflow:
         """Return the state after an inflow (positive) or outflow (negative)."""
         state = self
         if now >= self.began + limits.outflow_window_s:
             state = replace(self, began=now, before=self.left)
         return replace(state, left=state.left + amount)
 
-    def excusing(self, amount: int) -> "NetOutflow":
+    def excusing(self, amount: int) -> NetOutflow:
         """Return the state in which the last outflow of this amount lowers no share that is left.
 
         It first takes back the window's net inflow, so moving funds in and out makes no room. The

@@ -103,7 +103,7 @@ class Tree:
         """Return the leaf hash at an index."""
         return self._levels[0][index]
 
-    def copy(self) -> "Tree":
+    def copy(self) -> Tree:
         """Return an independent copy, without rehashing."""
         clone = Tree()
         clone.depth, clone._zeros = self.depth, self._zeros

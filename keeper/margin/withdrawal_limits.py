@@ -43,7 +43,7 @@ class TokenBucket:
         """Return the time from which it holds an amount that is within its capacity."""
         return self.paid_at + ceil_div(max(0, amount - self.tokens), self.rate)
 
-    def after(self, amount: int, at: int) -> "TokenBucket":
+    def after(self, amount: int, at: int) -> TokenBucket:
         """Return the bucket after a payment."""
         tokens = min(self.capacity, self.tokens + (at - self.paid_at) * self.rate)
         return replace(self, tokens=tokens - amount, paid_at=at)
@@ -88,7 +88,7 @@ class OutflowWindow:
             return self.room(self.left)
         return 0 if self.tripped_until else self.room(self.before)
 
-    def after(self, amount: int, at: int) -> "OutflowWindow":
+    def after(self, amount: int, at: int) -> OutflowWindow:
         """Return the window after a payment."""
         if at >= self.ends:
             return replace(

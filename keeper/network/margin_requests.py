@@ -33,7 +33,7 @@ def read_requests(home: Path) -> dict[tuple[int, bytes, bytes], MarginRequest]:
     """Return the latest request for each (chain, vault, token)."""
     try:
         requests = msgspec.json.decode((home / FILE).read_bytes(), type=list[MarginRequest])
-    except (FileNotFoundError, msgspec.DecodeError):  # a request is then made again
+    except FileNotFoundError, msgspec.DecodeError:  # a request is then made again
         return {}
     return {(request.chain, request.vault, request.token): request for request in requests}
 

@@ -146,7 +146,7 @@ class BaseNode(ABC):
             nursery.start_soon(self.heartbeat.run)
             await announce_stop(self.config.notify, self.guard, self.dashboard.name)
 
-    def _light_client(self, chain: ChainId) -> "LightClientService":
+    def _light_client(self, chain: ChainId) -> LightClientService:
         from keeper.chain.light_client.service import light_client_of  # only if one is configured
 
         return light_client_of(chain, self.config.light_client[chain], self.store)

@@ -27,7 +27,7 @@ class LogWriter:
         self._thread = threading.Thread(target=self._write_all, name="log", daemon=True)
         self.lost = 0
 
-    def __enter__(self) -> "LogWriter":
+    def __enter__(self) -> LogWriter:
         self._thread.start()
         return self
 

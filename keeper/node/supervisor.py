@@ -139,6 +139,6 @@ def _writable(file: Path, outage: StorageOutage, stopped: SupervisedNode | None)
         with closing(Store(file)) as store:
             store.hold_write_lock()
             outage.save_alerts(store)
-    except (OSError, StoreBlockedError):
+    except OSError, StoreBlockedError:
         return False
     return True

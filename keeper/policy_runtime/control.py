@@ -172,7 +172,7 @@ class KindControl:
         try:
             name = loaded.policies.get(self.kind, self.kind)
             return spec_of(name, home=self._home).target != self.version.source
-        except (LookupError, OSError, ValueError):  # the running copy's source may be gone
+        except LookupError, OSError, ValueError:  # the running copy's source may be gone
             return False
 
     async def _switch(

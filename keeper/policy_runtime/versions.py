@@ -15,7 +15,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -30,7 +29,6 @@ from policies.sandbox.discovery import installed
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import PolicySpec
 
-T = TypeVar("T")
 HASH_DIGITS = 16
 KEPT_COPIES = 10
 """Copies that are kept although no file names them, because a running keeper may use one."""
@@ -60,7 +58,7 @@ class DeployedCode(msgspec.Struct, frozen=True):
     checked: dict[str, CodeVersion] = {}
     """By source, the checked version that an edit has replaced in a mode that sends nothing."""
 
-    def with_sources(self, change: Callable[[str], str]) -> "DeployedCode":
+    def with_sources(self, change: Callable[[str], str]) -> DeployedCode:
         """Return the same versions with changed sources."""
 
         def changed(version: CodeVersion) -> CodeVersion:
@@ -204,7 +202,7 @@ class VersionStore:
         self.deploy(kind, version, checked=checked)
         return version
 
-    def read(self, name: str, kind: type[T]) -> T | None:
+    def read[T](self, name: str, kind: type[T]) -> T | None:
         """Return the content of a JSON file in the folder, or None if there is none."""
         try:
             return msgspec.json.decode((self.folder / name).read_bytes(), type=kind)

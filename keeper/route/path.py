@@ -24,7 +24,7 @@ class _Label:
     path: tuple[Edge, ...]
     verifier_limits: tuple[tuple[bytes, int], ...]
 
-    def along(self, edge: Edge) -> "_Label":
+    def along(self, edge: Edge) -> _Label:
         """Return the label at the end of one more edge."""
         limits = dict(self.verifier_limits)
         part = min(self.amount, max_input(edge, limits))

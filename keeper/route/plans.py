@@ -14,7 +14,7 @@ bridge.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
@@ -27,7 +27,6 @@ from keeper.route.quote import Quote, RouteRequest, limits_of, priced_places, us
 MAX_ROWS = 4_096
 """The limit on each of a plan's hops, prices and loads: far more than any route has."""
 _UINT256_LIMIT = 1 << 256
-Name = TypeVar("Name", bytes, Place)
 EdgeId = tuple[bytes, Place, Place]
 """Identifies a directed edge: venue or bridge, origin, destination."""
 
@@ -234,7 +233,7 @@ def _rows(value: object) -> list[Any]:
     return value
 
 
-def _parse_mapping(
+def _parse_mapping[Name: (bytes, Place)](
     value: object, parse_key: Callable[[str], Name], parse_value: Callable[[Any], int]
 ) -> tuple[tuple[Name, int], ...]:
     if not isinstance(value, dict) or len(value) > MAX_ROWS:

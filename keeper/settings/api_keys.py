@@ -43,7 +43,7 @@ def read_api_key(path: Path, operator_key: Callable[[], bytes] | None = None) ->
             operator = operator_key() if operator_key else _operator_key_around(path)
             box = bytes.fromhex(values["encrypted"])
             values = _parse(SealedBox(private_key(operator)).decrypt(box))
-        except (CryptoError, ValueError):
+        except CryptoError, ValueError:
             cause = "this API key is damaged, or encrypted for another home"
             raise KeyFileError(cause, where=str(path), remedy=_REMEDY) from None
     if not _is_api_key(values):

@@ -75,6 +75,6 @@ def backup_of(name: str) -> Backup | None:
     parts = name.split("/")
     for pattern, backup in HOME_FILES.items():
         wanted = pattern.split("/")
-        if len(parts) >= len(wanted) and all(map(fnmatchcase, parts, wanted)):
+        if len(parts) >= len(wanted) and all(map(fnmatchcase, parts, wanted, strict=False)):
             return backup
     return None

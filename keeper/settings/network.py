@@ -141,7 +141,7 @@ class ChainSpec:
         """The vault's address; empty if this chain has none."""
         return self.contract("Vault") or b""
 
-    def with_vault(self, vault: bytes) -> "ChainSpec":
+    def with_vault(self, vault: bytes) -> ChainSpec:
         """Return a copy of the chain with its vault address replaced."""
         contracts = {**dict(self.contracts), "Vault": vault}
         return replace(self, contracts=tuple(sorted(contracts.items())))
@@ -197,7 +197,7 @@ class NetworkSpec:
         """Whether any chain is Bitcoin-like."""
         return any(spec.ledger for spec in self.chains)
 
-    def with_rule_set(self, rule_set: int) -> "NetworkSpec":
+    def with_rule_set(self, rule_set: int) -> NetworkSpec:
         """Return the descriptor that a committee with this label signs."""
         return replace(self, rule_set=rule_set)
 
@@ -269,7 +269,7 @@ def _feed_terms(chain: ChainSpec) -> dict[str, dict[str, int]]:
     return {key: values for key, values in terms.items() if values}
 
 
-def _added_fields(part: "ChainSpec | NetworkSpec") -> dict[str, Any]:
+def _added_fields(part: ChainSpec | NetworkSpec) -> dict[str, Any]:
     """Return the fields added after the first release that differ from their JSON default."""
     values = {field.name: (getattr(part, field.name), field.default) for field in fields(part)}
     return {

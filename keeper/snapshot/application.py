@@ -201,7 +201,7 @@ class SnapshotApplication:
         self.retry_needed |= result is None or isinstance(result, MissingInputs)
         return result
 
-    def restore_missing(self, block: "MissingState", raw: bytes) -> Snapshot | None:
+    def restore_missing(self, block: MissingState, raw: bytes) -> Snapshot | None:
         """Return the snapshot of a missing block, or None if the bytes are not its state.
 
         Raises:
@@ -330,7 +330,7 @@ def decode_payload(payload: bytes) -> Payload | None:
     try:
         parts = PAYLOAD_CODEC.decode(payload)
         parts[0].hash()  # checks that the fields have the sizes that contracts expect
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return None
     return parts
 

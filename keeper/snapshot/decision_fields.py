@@ -5,11 +5,9 @@
 `Decision.fields` stays a plain tuple, because its bytes are agreed.
 """
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from keeper.snapshot.decisions import Decision
-
-_Fields = TypeVar("_Fields", bound=tuple[object, ...])
 
 
 class CreditFields(NamedTuple):
@@ -108,7 +106,7 @@ _LAYOUTS: dict[str, type] = {
 }
 
 
-def fields_of(decision: Decision, layout: type[_Fields]) -> _Fields:
+def fields_of[Fields: tuple[object, ...]](decision: Decision, layout: type[Fields]) -> Fields:
     """Return the fields of a decision whose kind the caller has checked."""
     assert _LAYOUTS[decision.kind] is layout, f"a {decision.kind} has no {layout.__name__}"
     return tuple.__new__(layout, decision.fields)  # several times faster than calling the class

@@ -62,7 +62,7 @@ class FlowState:
         return _CODEC.encode(self)
 
     @staticmethod
-    def decode(raw: bytes) -> "FlowState":
+    def decode(raw: bytes) -> FlowState:
         """Return the state that `encode` wrote, or raise ValueError."""
         return _CODEC.decode(raw)
 

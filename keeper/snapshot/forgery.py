@@ -17,7 +17,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TypeVar
 
 from keeper.chain.index.table import Table
 from keeper.common.codec import BigInt, Codec
@@ -55,7 +54,6 @@ _UNSPENT_CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
 unspent_leaves = lru_cache(maxsize=8)(_UNSPENT_CODEC.decode)
 _CODEC = Codec[Mapping[bytes, int]](Mapping[bytes, int], blank={})
 _ADDRESS_BYTES = 20
-Payment = TypeVar("Payment")
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +165,7 @@ def advance(
     return Forgery(forged, dict(sorted(latest)), queued, frozenset(at.leaf for at in finished))
 
 
-def largest_first(
+def largest_first[Payment](
     payments: Iterable[Payment], size: Callable[[Payment], tuple[Hashable, int]]
 ) -> list[Payment]:
     """Return each token's largest payment, then each token's second largest, and so on.

@@ -64,7 +64,7 @@ class Refusal(StrEnum):
     UNKNOWN = "unknown"
 
     @classmethod
-    def _missing_(cls, value: object) -> "Refusal":
+    def _missing_(cls, value: object) -> Refusal:
         """Read a later release's code, so that the rest of its keeper's answer is used."""
         return cls.UNKNOWN
 

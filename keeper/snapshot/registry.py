@@ -48,12 +48,12 @@ class Registry(Mapping[bytes, RegisteredAccount]):
     rows: Rows = field(default_factory=Rows)
 
     @staticmethod
-    def of(entries: Mapping[bytes, RegisteredAccount]) -> "Registry":
+    def of(entries: Mapping[bytes, RegisteredAccount]) -> Registry:
         """Return a mapping as this type."""
         return entries if isinstance(entries, Registry) else Registry().updated(entries)
 
     @staticmethod
-    def decode(raw: bytes | memoryview) -> "Registry":
+    def decode(raw: bytes | memoryview) -> Registry:
         """Return the registry of a msgpack list of rows, or raise ValueError."""
         rows = [((row[0],), _encode(row)) for row in _decode_rows(raw)]
         if any(one[0] >= other[0] for one, other in pairwise(rows)):
@@ -69,7 +69,7 @@ class Registry(Mapping[bytes, RegisteredAccount]):
     def _pieces(self) -> list[bytes]:
         return _encoded_pieces(self.rows.pieces)
 
-    def updated(self, changes: Mapping[bytes, RegisteredAccount | None]) -> "Registry":
+    def updated(self, changes: Mapping[bytes, RegisteredAccount | None]) -> Registry:
         """Return a copy with these entries added or replaced, or removed if they are None."""
         rows: dict[Topics, bytes | None] = {
             (account,): _encode((account, at.index, at.sequence, at.legs_hash)) if at else None

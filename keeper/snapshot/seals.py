@@ -142,5 +142,5 @@ def is_sealed(fact: SealedFact) -> bool:
         return verify_signature(
             TAPROOT_SUITE, key, message, Signature.decode(TAPROOT_SUITE, signature)
         )
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return False

@@ -70,7 +70,7 @@ class PendingTransactions:
         try:
             rows = json.loads(read_text(self._path))
             return {name: bytes.fromhex(raw).hex() for name, raw in rows.items()}
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return {}
         except (OSError, ValueError, TypeError, AttributeError) as error:
             raise LocalError(

@@ -100,7 +100,7 @@ async def _read(
             else:
                 sent = codec.count(await client.endpoints.call("eth_getTransactionCount", params))
                 found[chain] = _Account(is_contract=False, has_key=sent > 0)
-        except (RemoteFault, TypeError, ValueError):
+        except RemoteFault, TypeError, ValueError:
             return
 
     async with trio.open_nursery() as nursery:

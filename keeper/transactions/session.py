@@ -8,7 +8,7 @@ command ─▶ Session ─┬ chain   one client for each chain, which remembers
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from eth_utils.address import to_checksum_address
@@ -29,7 +29,6 @@ from keeper.transactions.session_sender import SessionSender
 from keeper.transactions.signer import Sender, sender_of
 from keeper.transactions.steps import Steps, WatchedEndpoint
 
-T = TypeVar("T")
 _REQUEST_TIMEOUT_S = 10.0
 """A longer timeout than a running keeper's, because a command has no next round."""
 _IDENTIFY_S = 5.0
@@ -81,7 +80,7 @@ class Session:
         """Return the clients of some chains, by default of all."""
         return {one: self.chain(one) for one in (self._endpoints if chains is None else chains)}
 
-    async def read(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+    async def read[T](self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
         """Return the result of a step that reads one chain."""
         return await self.step(partial(work, self.chain(chain)), chain=chain)
 
@@ -239,7 +238,7 @@ async def open_session(
         yield Session(nursery, endpoints, report, notes)
 
 
-async def read_chain(
+async def read_chain[T](
     endpoints: Sequence[str | Rpc], chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]
 ) -> T:
     """Return the result of one step, in a session of its own."""

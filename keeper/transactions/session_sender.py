@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -40,7 +39,6 @@ from keeper.transactions.signer import Sender, UnsignedTransaction, nonce_of
 from keeper.transactions.steps import Steps
 from keeper.transactions.web3signer import NotSigned
 
-T = TypeVar("T")
 WAIT_S = 90.0
 """The time to wait for receipts: seven blocks of the slowest chain."""
 _REPORT_S = 30.0
@@ -188,7 +186,7 @@ class SessionSender:
         prefix = f"{self.chain.id}|{call.value}|".encode() + self.signer.address
         return keccak(prefix + (call.to or b"") + call.data).hex()
 
-    async def _step(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _step[T](self, work: Callable[[], Awaitable[T]]) -> T:
         return await self.steps.run(work, chain=self.chain.id)
 
     # The first broadcast of a run

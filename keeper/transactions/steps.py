@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -27,7 +27,6 @@ from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 
-T = TypeVar("T")
 PAUSES_S = (2, 8, 20, 32)
 """They outlast a limit per minute or the restart of a node, with few repeats."""
 BUDGET_S = float(sum(PAUSES_S))
@@ -93,7 +92,7 @@ class Steps:
         self._given_up: list[BaseException] = []
         """The errors of steps that have ended. An enclosing step does not repeat for them."""
 
-    async def run(
+    async def run[T](
         self,
         work: Callable[[], Awaitable[T]],
         has_gap: Callable[[T], object] = lambda _: False,

@@ -226,7 +226,7 @@ def _key_ids(answer: bytes) -> dict[bytes, str] | None:
     """Return key identifiers by address, or None if the response is not a list of keys."""
     try:
         raws = [bytes.fromhex(name.removeprefix("0x"))[-64:] for name in json.loads(answer)]
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return None
     return {keccak(raw)[12:]: "0x" + raw.hex() for raw in raws}
 

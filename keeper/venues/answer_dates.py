@@ -35,7 +35,7 @@ class AnswerDates:
         """
         try:
             date_s = parsedate_to_datetime(response.headers.get("date", "")).timestamp()
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return
         lead_s = date_s - trio.current_time() * CLOCK_RATE
         behind_s = self._date_lead_s + sent_at * CLOCK_RATE - date_s

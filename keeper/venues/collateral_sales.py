@@ -16,7 +16,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -48,7 +47,6 @@ from keeper.venues.uniswap_v3 import Asset, Dex
 from policies import api
 from policies.api import Wide
 
-T = TypeVar("T")
 Pair = tuple[bytes, bytes]
 """The symbols of the sold and the bought token."""
 
@@ -449,7 +447,7 @@ class Sales:
             return await checked()
         return await self.call_plugin(route.name, checked) or [0] * len(sizes)
 
-    async def call_plugin(
+    async def call_plugin[T](
         self, name: str, work: Callable[[], Awaitable[T]], timeout_s: float | None = None
     ) -> T | None:
         """Return the result of an optional source, or report its failure and return None."""

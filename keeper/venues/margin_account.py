@@ -141,7 +141,7 @@ class MarginAccount:
     waived_margin: Decimal = ZERO
     no_balances: bool = False
 
-    def with_caveats(self, *texts: str) -> "MarginAccount":
+    def with_caveats(self, *texts: str) -> MarginAccount:
         """Return the account with further statements of what its figures leave out."""
         return replace(self, caveat="; ".join(dict.fromkeys(filter(None, (self.caveat, *texts)))))
 
@@ -183,7 +183,7 @@ class MarginAccount:
             total += holding.counted * move - holding.margin(move)[0]
         return total
 
-    def moved(self, moves: Moves) -> "MarginAccount":
+    def moved(self, moves: Moves) -> MarginAccount:
         """Return the account after price moves."""
         holdings = tuple(
             replace(holding, price=holding.price * (1 + moves.get(holding.underlying, ZERO)))
@@ -243,7 +243,7 @@ class MarginAccount:
             (holding.size for holding in self.holdings if holding.underlying == underlying), ZERO
         )
 
-    def reconciled(self) -> "MarginAccount":
+    def reconciled(self) -> MarginAccount:
         """Compare with the venue's liquidation prices, and follow those on a mismatch.
 
         A price that makes the account safer is not followed if another position's confirms ours.

@@ -41,7 +41,7 @@ async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]
     try:
         items = response.json()["data"]["marketPositions"]["items"]
         market_ids = [bytes.fromhex(item["market"]["marketId"][2:]) for item in items]
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         market_ids = None
     if market_ids is None or len(market_ids) >= MAX_MARKETS:
         detail = f"no complete list of markets (HTTP {response.status}); name one as VENUE/0xMARKET"
@@ -64,6 +64,6 @@ async def find_morpho_vaults(url: str, chain: int, owner: bytes) -> list[bytes]:
         user = answer["data"]["userByAddress"]
         items = [*user["vaultPositions"], *user["vaultV2Positions"]]
         return [read_address(item["vault"]["address"]) for item in items]
-    except (AttributeError, LookupError, TypeError, ValueError):
+    except AttributeError, LookupError, TypeError, ValueError:
         detail = f"no list of vaults (HTTP {response.status})"
         raise RemoteFault(response.origin, Reason.MALFORMED, detail) from None

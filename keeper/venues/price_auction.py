@@ -104,7 +104,7 @@ def decode_price_update(event: bytes, feeds: Container[bytes]) -> PriceUpdate | 
     try:
         decoded = msgspec.json.decode(event, type=_Event)
         tx_hash = bytes.fromhex(decoded.hash.removeprefix("0x"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     prices = dict[bytes, int]()
     for transaction in (decoded.txs or [])[:MAX_CALLS]:

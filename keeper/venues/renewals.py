@@ -1,7 +1,7 @@
 """Renew a venue's facts that rarely change, without delaying the reading that finds them due."""
 
 import math
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 import trio
@@ -10,7 +10,6 @@ from keeper.common.observed import Observed
 
 log = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 WAIT_S = 0.5
 """How long a reading waits for renewals, so that it uses the new facts of a fast venue."""
 MAX_RUNNING = 8
@@ -32,7 +31,7 @@ class Renewals:
             finally:
                 self._nursery = None
 
-    async def refresh(
+    async def refresh[T](
         self,
         fact: Observed[T],
         every_s: float,

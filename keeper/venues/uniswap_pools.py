@@ -42,7 +42,7 @@ class PoolSide:
     balance: int
 
     @classmethod
-    def at(cls, hop: Hop, root_x96: int, liquidity: int, balance: int) -> "PoolSide":
+    def at(cls, hop: Hop, root_x96: int, liquidity: int, balance: int) -> PoolSide:
         """Return a side, given the square root of the price of the token with the lower address."""
         sold, bought, fee = hop
         root = root_x96 / 2**96 if sold < bought else 2**96 / root_x96

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -11,7 +11,6 @@ from keeper.common.errors import RemoteFault
 from keeper.web.remote import Remote, Service
 from keeper.web.transport import HttpResponse
 
-T = TypeVar("T")
 TIMEOUT_S = 10.0
 MAX_BODY = 4 << 20
 _NODE_TIMEOUT_S = 3.0
@@ -34,7 +33,7 @@ def request_sync(method: str, url: str, **options: Any) -> HttpResponse:
     return run_sync(partial(request, method, url, **options))
 
 
-def run_sync(work: Callable[[], Awaitable[T]]) -> T:
+def run_sync[T](work: Callable[[], Awaitable[T]]) -> T:
     """Run requests and block. They get their own thread, because the caller's may run trio."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(trio.run, work).result()

@@ -66,7 +66,7 @@ def request_head(
             name.lower(): (name.encode(), text.encode()) for name, text in (*defaults, *headers)
         }
         return h11.Request(method=method, target=target, headers=list(rows.values()))
-    except (h11.LocalProtocolError, UnicodeError):
+    except h11.LocalProtocolError, UnicodeError:
         raise unsendable(url) from None
 
 
@@ -82,7 +82,7 @@ class HttpConnection:
     @classmethod
     async def open(
         cls, message: HttpMessage, connect_s: float, silence_s: float = math.inf
-    ) -> "HttpConnection":
+    ) -> HttpConnection:
         """Connect to a message's host. `silence_s` limits each later wait for data."""
         with trio.move_on_after(connect_s):
             return cls(await dial(message.url, message.tls), message.url, silence_s)

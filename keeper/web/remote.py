@@ -10,7 +10,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Hashable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 from keeper.common.endpoint_url import EndpointUrl, parse
@@ -21,8 +21,6 @@ from keeper.common.text import printable
 from keeper.web import transport as http
 from keeper.web.pause import Pause, binding_s
 from keeper.web.transport import HttpRequest, HttpResponse, Transport
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +115,7 @@ class Remote:
         self._obey(response)
         return response
 
-    async def ask(
+    async def ask[T](
         self, decode: Callable[[Any], T], method: str, path: str = "", **options: Any
     ) -> T:
         """Send a request with the options of `request`, and return its decoded JSON answer.

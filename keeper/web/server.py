@@ -140,7 +140,7 @@ class Server:
             self._slots.leave(slot)
             if streaming is not None:
                 await self._serve_stream(stream, *streaming)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError:
             return  # the client disconnected or sent invalid HTTP
         finally:
             self._slots.leave(slot)
@@ -204,7 +204,7 @@ class Server:
                 await response.feed(send)
                 await _send(stream, connection, h11.EndOfMessage())
                 nursery.cancel_scope.cancel()
-        except* (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the client stalled or disconnected
         except* Exception:  # a broken page must not stop the keeper
             log.exception("http_stream_failed")

@@ -70,7 +70,7 @@ class HttpResponse:
         """
         try:
             return json.loads(self.body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             detail = f"the response with HTTP status {self.status} is not JSON"
             raise RemoteFault(self.origin, Reason.MALFORMED, detail) from None
 

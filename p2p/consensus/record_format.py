@@ -20,7 +20,7 @@ import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import msgpack
 from eth_abi.exceptions import EncodingError
@@ -58,7 +58,6 @@ from p2p.wire import MAX_FRAME, decode, encode
 
 _MAGIC, _VERSION = "flowkeeper-record", 1
 _OLD_MAX_STEPS, _MOST_STEPS = 8, 64
-_MessageT = TypeVar("_MessageT", bound=Message)
 _MAX_ENTRY = 64 * MAX_FRAME
 """Bytes of an entry: the largest is what the log restored at start."""
 
@@ -322,7 +321,7 @@ def _decoded(raw: Any) -> Message:
         raise StoreError("the record holds a message that does not decode") from error
 
 
-def _message(raw: Any, kind: type[_MessageT]) -> _MessageT:
+def _message[MessageT: Message](raw: Any, kind: type[MessageT]) -> MessageT:
     message = _decoded(raw)
     if not isinstance(message, kind):
         raise StoreError(f"the record is damaged: expected a {kind.__name__}")
@@ -333,7 +332,7 @@ def _pack_all(messages: Sequence[Message | None]) -> list[bytes]:
     return [encode(message) for message in messages if message is not None]
 
 
-def _messages(encoded: Any, kind: type[_MessageT]) -> tuple[_MessageT, ...]:
+def _messages[MessageT: Message](encoded: Any, kind: type[MessageT]) -> tuple[MessageT, ...]:
     if not isinstance(encoded, list):
         raise StoreError(f"the record is damaged: expected a list of {kind.__name__}")
     return tuple(_message(raw, kind) for raw in encoded)

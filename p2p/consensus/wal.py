@@ -15,7 +15,7 @@ table names means consensus.
 import contextlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.store import Store
@@ -257,9 +257,6 @@ def _insert(record: Record) -> tuple[str, tuple[object, ...]]:
             )
 
 
-_T = TypeVar("_T", bound=Message)
-
-
 def _raw(value: object) -> bytes:
     if type(value) is not bytes:
         raise StoreError("the consensus log holds a value of the wrong type")
@@ -272,7 +269,7 @@ def _int(value: object) -> int:
     return value
 
 
-def _read(raw: object, kind: type[_T]) -> _T:
+def _read[T: Message](raw: object, kind: type[T]) -> T:
     with contextlib.suppress(RemoteFault):
         message = decode(_raw(raw))
         if isinstance(message, kind):

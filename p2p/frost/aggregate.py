@@ -45,7 +45,7 @@ class Signature:
         return (*SECP256K1_GROUP.coordinates(self.nonce_point), self.z)
 
     @classmethod
-    def decode(cls, suite: Suite, raw: bytes) -> "Signature":
+    def decode(cls, suite: Suite, raw: bytes) -> Signature:
         """Parse a signature. Raises ValueError unless canonical."""
         head = raw[: -suite.group.scalar_size]
         point = suite.group.decode(b"\x02" + head if suite.even_y else head)

@@ -47,7 +47,7 @@ def decrypt(box: bytes, host: bytes, host_seed: Secret) -> Secret | None:
     secret = sodium.crypto_sign_ed25519_sk_to_curve25519(host_seed.reveal() + host)
     try:
         return Secret(sodium.crypto_box_seal_open(box, _x25519_key(host), secret))
-    except (CryptoError, TypeError, ValueError):
+    except CryptoError, TypeError, ValueError:
         return None
 
 
@@ -61,5 +61,5 @@ def decrypt_revealed(box: bytes, host: bytes, ephemeral: bytes) -> Secret | None
             return None
         nonce = _nonce(box[:32], receiver)
         return Secret(sodium.crypto_box_open(box[32:], nonce, receiver, ephemeral))
-    except (CryptoError, RuntimeError, TypeError, ValueError):
+    except CryptoError, RuntimeError, TypeError, ValueError:
         return None

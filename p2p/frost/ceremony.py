@@ -216,7 +216,7 @@ class Ceremony:
             if message.kind in _STEPS:
                 return self._store(member, message)
             return self._on_dispute(member, message)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return self._fail([(member, CeremonyFault.BAD_MESSAGE)])
 
     def _relayed_author(self, message: CeremonyMessage, session: bytes) -> int | None:

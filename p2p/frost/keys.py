@@ -72,7 +72,7 @@ class GroupKey:
         return bytes(msgpack.packb(fields))
 
     @classmethod
-    def decode(cls, raw: bytes) -> "GroupKey":
+    def decode(cls, raw: bytes) -> GroupKey:
         """Parse a group key from its canonical encoding.
 
         Raises:

@@ -55,7 +55,7 @@ class Nonces:
         return NonceBatch(self.boot, self.first, commitments)
 
     @classmethod
-    def of(cls, epoch: int, batch: NonceBatch) -> "Nonces":
+    def of(cls, epoch: int, batch: NonceBatch) -> Nonces:
         """Return the message of a batch."""
         points = tuple((entry.hiding, entry.binding) for entry in batch.commitments)
         return cls(epoch, batch.boot, batch.first, points)

@@ -112,7 +112,7 @@ class CeremonyTerms:
         return bytes(msgpack.packb([VERSION, *fields, *context]))
 
     @classmethod
-    def decode(cls, raw: bytes) -> "CeremonyTerms":
+    def decode(cls, raw: bytes) -> CeremonyTerms:
         """Parse the terms from their canonical encoding. Raises ValueError."""
         try:
             version, name, t, hosts, network, epoch, config, old, dealers = unpack(raw)
@@ -141,7 +141,7 @@ class CeremonyMessage:
     @classmethod
     def make(
         cls, session: bytes, kind: MessageKind, body: bytes, host_seed: Secret
-    ) -> "CeremonyMessage":
+    ) -> CeremonyMessage:
         """Sign a body for a session."""
         signature = identity.sign(host_seed.reveal(), _preimage(session, kind, body))
         return cls(kind, body, signature)
@@ -155,7 +155,7 @@ class CeremonyMessage:
         return bytes(msgpack.packb([VERSION, FIRST_TAG + self.kind, self.body, self.signature]))
 
     @classmethod
-    def decode(cls, raw: bytes, culprit: str = "peer") -> "CeremonyMessage":
+    def decode(cls, raw: bytes, culprit: str = "peer") -> CeremonyMessage:
         """Parse a message.
 
         Raises:
@@ -318,7 +318,7 @@ class Recovery:
         return pack([VERSION, self.terms.encode(), *map(pack_messages, signed)])
 
     @classmethod
-    def decode(cls, raw: bytes) -> "Recovery":
+    def decode(cls, raw: bytes) -> Recovery:
         """Parse a record from its canonical encoding. Raises ValueError."""
         try:
             version, terms, *signed = _fields(unpack(raw), 6)

@@ -56,7 +56,7 @@ async def answer(peer: bytes, host: str, request: bytes) -> bytes:
                 await stream.send_all(_GREETING)
                 while len(greeting) < len(_GREETING) and (chunk := await stream.receive_some(64)):
                     greeting += chunk
-        except (OSError, trio.BrokenResourceError):
+        except OSError, trio.BrokenResourceError:
             greeting = b""
     return bytes([greeting.startswith(_GREETING)]) + host.encode()
 

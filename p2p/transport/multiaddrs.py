@@ -100,7 +100,7 @@ async def resolve(address: str) -> tuple[str, ...]:
         address_infos = await trio.socket.getaddrinfo(
             host, port, family=_DNS_FAMILIES[kind], type=socket.SOCK_STREAM
         )
-    except (OSError, ValueError, LocalError):  # ValueError: the name cannot be encoded
+    except OSError, ValueError, LocalError:  # ValueError: the name cannot be encoded
         return ()
     names = {socket.AF_INET: "ip4", socket.AF_INET6: "ip6"}
     return tuple(

@@ -101,7 +101,7 @@ class FastLock:
 
 
 @types.coroutine
-def with_lazy_timeout(work: Coroutine[Any, Any, None], seconds: float) -> Generator[Any, Any, None]:
+def with_lazy_timeout(work: Coroutine[Any, Any, None], seconds: float) -> Generator[Any, Any]:
     """Await a coroutine that rarely blocks, and create the costly timeout only if it does.
 
     `work` must not open a cancel scope before it waits for the first time.
@@ -133,7 +133,7 @@ class Stream(IMuxedStream):
     Invariants: `buffer` holds at most `WINDOW_BYTES`; one writer at a time.
     """
 
-    def __init__(self, number: int, muxer: "Muxer") -> None:
+    def __init__(self, number: int, muxer: Muxer) -> None:
         self.number, self.muxer, self.muxed_conn = number, muxer, muxer
         self.buffer = bytearray()
         self.send_window = WINDOW_BYTES
@@ -233,7 +233,7 @@ class Stream(IMuxedStream):
         """Return the other end's address."""
         return self.muxer.get_remote_address()
 
-    async def __aenter__(self) -> "Stream":
+    async def __aenter__(self) -> Stream:
         """Enter a block that closes the stream at its end."""
         return self
 

@@ -135,7 +135,7 @@ def score_or_fault(backtest: Callable[[], Score]) -> Score | PolicyFault:
     """Return a backtest's score, or the exception of its policy as a fault."""
     try:
         return backtest()
-    except (RecordError, BdbQuit):
+    except RecordError, BdbQuit:
         raise
     except PolicyFault as fault:
         return fault

@@ -52,7 +52,7 @@ def parse_range(text: str) -> SettingRange:
         if not (low + high + step).is_finite() or low > high or step < 0 or len(steps) > 1:
             raise ValueError
         count = min(int((high - low) / step) + 1, MAX_RUNS + 1) if step else 0
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise ValueError(f"{text!r}: a range is FROM..TO or FROM..TO..STEP, in order") from None
     number = float if any(mark in end for end in ends for mark in ".eE") else int
     listed = tuple(number(low + at * step) for at in range(count))

@@ -10,7 +10,6 @@ import random
 import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -24,7 +23,6 @@ from policies.data.series import ReadOptions
 from policies.data.table import TextTable
 from policies.interface.units import USD
 
-T = TypeVar("T")
 MAX_ORDERS = 200_000
 """A backtest of this many takes about ten minutes for each policy."""
 MAX_CHAINS = 8
@@ -304,7 +302,7 @@ class _OrderTable:
         return chains
 
     def _order(self, row: Mapping[str, str]) -> PastOrder:
-        def cell(column: str, parse: Callable[[str], T]) -> T:
+        def cell[T](column: str, parse: Callable[[str], T]) -> T:
             try:
                 return parse(row[column])
             except ValueError as error:

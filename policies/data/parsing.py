@@ -135,7 +135,7 @@ def parse_time(text: str, days_first: bool) -> int:
             if _NUMBER.fullmatch(text)
             else _parse_text_time(text, days_first)
         )
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         moment = None
     if moment is None and (zone := _ZONE.fullmatch(text)):
         raise ValueError(f"has a zone by name, {zone[1]}; write it like +02:00: {text[:40]!r}")

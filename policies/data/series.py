@@ -373,7 +373,7 @@ def _price(names: Sequence[str], row: Sequence[str], at: int, layout: _Layout, m
 def _build_series(
     default_name: Callable[[], str],
     how: ReadOptions,
-    bars_by_market: Mapping[str, "array[int]"],
+    bars_by_market: Mapping[str, array[int]],
     notes: list[str],
     *,
     one_price_per_row: bool,

@@ -87,7 +87,7 @@ class Defer(msgspec.Struct, frozen=True, tag="defer"):
 Decision = Act | Skip | Defer
 
 
-def plan_of(view: int, act: Act) -> "Plan":
+def plan_of(view: int, act: Act) -> Plan:
     """Convert an `Act` into the plan that the keeper's transaction executor runs."""
     from keeper.common.plan import Plan, Step, StepKind
     from keeper.common.units import ChainId

@@ -33,7 +33,7 @@ class Demand:
     mean: int = 0
     deviation: int = 0
 
-    def updated(self, outflow: int, span_ms: int, weight_ppm: int) -> "Demand":
+    def updated(self, outflow: int, span_ms: int, weight_ppm: int) -> Demand:
         """Return the estimate after a period with a net outflow of `outflow`."""
         if span_ms <= 0:
             return self

@@ -56,7 +56,7 @@ def decoding_error(view: int, decision: msgspec.Raw, error: Exception) -> str:
     """Return the error of decoding a decision, which names the field, with its view and task."""
     try:
         task = msgspec.msgpack.decode(decision, type=_TaskOnly).task
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         task = None
     return f"{_location(view, task)}: {_STEP_FIELD.sub(_step_field, str(error))}"
 

@@ -69,7 +69,7 @@ class ProcessLimits:
 def _try_to_lower(limit: int, value: int) -> bool:
     try:
         _lower(limit, value)
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return False
     return True
 

@@ -69,7 +69,7 @@ def _imported_names(file: Path, root: Path, dynamic: bool) -> set[str]:
     source = file.read_bytes()
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):  # native code, or a mistake
+    except SyntaxError, ValueError, RecursionError:  # native code, or a mistake
         return set()
     names = set()
     for node in ast.walk(tree):

@@ -211,7 +211,7 @@ class ChildProcess:
         *,
         quiet: bool = False,
         on_output: Callable[[bytes], None] = lambda _: None,
-    ) -> "ChildProcess":
+    ) -> ChildProcess:
         """Start a child and wait until its policy is loaded.
 
         Args:
@@ -255,14 +255,14 @@ class ChildProcess:
         return child
 
     @classmethod
-    async def open_backtest_worker(cls, spec: PolicySpec, *, quiet: bool) -> "ChildProcess":
+    async def open_backtest_worker(cls, spec: PolicySpec, *, quiet: bool) -> ChildProcess:
         """Start a child that runs backtests one after another (policies/backtest/worker.py)."""
         return await cls._start(spec, _BACKTEST_MAIN, quiet=quiet)
 
     @classmethod
     async def _start(
         cls, spec: PolicySpec, code: str, *arguments: str, quiet: bool
-    ) -> "ChildProcess":
+    ) -> ChildProcess:
         process = await trio.lowlevel.open_process(
             child_command(spec.target, code, *arguments, root=spec.root),
             stdin=subprocess.PIPE,
@@ -304,7 +304,7 @@ class ChildProcess:
             while data := await self.process.stderr.receive_some(65536):
                 self.prints = (self.prints + data)[-MAX_PRINT_TAIL:]
                 on_output(data)
-        except (trio.ClosedResourceError, trio.BrokenResourceError):
+        except trio.ClosedResourceError, trio.BrokenResourceError:
             return
 
     def read_pending_output(self) -> bytes:

@@ -4,7 +4,6 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -12,7 +11,6 @@ from policies import api
 from policies.sandbox.process import EXIT_OUTPUT_S, ChildProcess, PolicyFault, PolicySpec
 from policies.views import ViewFeed
 
-T = TypeVar("T")
 TIMEOUT_S = 5.0
 """A view that takes longer ends the session. A policy's own budget is shorter."""
 
@@ -65,7 +63,7 @@ def _own_cpu_wait_s() -> float:
     """Return how long this thread has waited for a CPU, or 0 if that is unknown."""
     try:
         return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0
 
 
@@ -95,7 +93,7 @@ async def open_session(spec: PolicySpec) -> AsyncIterator[PolicySession]:
         raise failure
 
 
-def run_blocking(work: Callable[[], Awaitable[T]]) -> T:
+def run_blocking[T](work: Callable[[], Awaitable[T]]) -> T:
     """Run async work and return its result, even inside another event loop, as in a notebook."""
     if threading.current_thread() is threading.main_thread() and not _has_loop():
         return trio.run(work)

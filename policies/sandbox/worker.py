@@ -225,7 +225,7 @@ def decide(policy: Any, view: api.MarketView, state: bytes) -> tuple[tuple[Any, 
     try:
         decisions, state = result
         state, iterator = bytes(state), iter(decisions)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(
             f"decide must return (a list of decisions, state as bytes), not {result!r:.80}"
         ) from None

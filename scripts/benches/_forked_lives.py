@@ -5,21 +5,19 @@ import select
 from collections.abc import Callable, Iterator
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 KILLED = "Recovery: the life's process was killed"
 
 
-def _send(live: Callable[[int], T], seed: int, parent: Connection) -> None:
+def _send[T](live: Callable[[int], T], seed: int, parent: Connection) -> None:
     # A life makes many short-lived objects, and the collector would visit every module's each time.
     gc.freeze()
     gc.set_threshold(100_000)
     parent.send(live(seed))
 
 
-def run_lives(
+def run_lives[T](
     seeds: list[int], workers: int, live: Callable[[int], T], failed: Callable[[int, list[str]], T]
 ) -> Iterator[T]:
     """Yield the outcomes as they come. `failed` makes one from a seed and its violations."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from scripts.benches._forked_lives import KILLED, run_lives
 
@@ -21,9 +21,6 @@ class Outcome(Protocol):
     violations: list[str]
     events: list[str]
     cpu_s: float
-
-
-_Outcome = TypeVar("_Outcome", bound=Outcome)
 
 
 def parser_of(description: str) -> argparse.ArgumentParser:
@@ -38,16 +35,16 @@ def parser_of(description: str) -> argparse.ArgumentParser:
     return parser
 
 
-def outcomes_of(
+def outcomes_of[Life: Outcome](
     bench: str,
     options: argparse.Namespace,
-    kind: Callable[..., _Outcome],
-    live: Callable[[_Outcome], None],
-) -> list[_Outcome]:
+    kind: Callable[..., Life],
+    live: Callable[[Life], None],
+) -> list[Life]:
     """Return the outcome of each seed. `live` plays a life, and fills in its empty outcome."""
     first, colon, end = options.seeds.partition(":")
     seeds = range(int(first), int(end)) if colon else list(map(int, first.split(",")))
-    done = dict[int, _Outcome]()
+    done = dict[int, Life]()
     if options.results and options.results.exists():
         rows = map(json.loads, options.results.read_text().splitlines())
         done = {row["seed"]: kind(**row) for row in rows}
@@ -64,7 +61,9 @@ def outcomes_of(
     return [done[seed] for seed in seeds]
 
 
-def _play(kind: Callable[..., _Outcome], live: Callable[[_Outcome], None], seed: int) -> _Outcome:
+def _play[Life: Outcome](
+    kind: Callable[..., Life], live: Callable[[Life], None], seed: int
+) -> Life:
     """Return the outcome of one life. An unexpected error counts as a violation."""
     outcome = kind(seed)
     try:

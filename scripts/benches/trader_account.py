@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from multiprocessing import get_context
-from typing import TypeVar
 
 import trio
 
@@ -42,8 +41,6 @@ from tests.support.trader_lives.world import (
     World,
     run_in_world,
 )
-
-T = TypeVar("T")
 
 START = Start(0, 6, ("USDC",), 10_000)
 UNTIDY = Setting(6, 2_000_000, feeds=differing_feeds(0), has_second_market=True)
@@ -166,7 +163,7 @@ async def frozen(world: World) -> bool:
     return all(goals)
 
 
-def _run(setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
+def _run[T](setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
     """Return a story's result from a process of its own."""
     with ProcessPoolExecutor(1, get_context("fork")) as process:
         return process.submit(run_in_world, setting, story).result()

@@ -40,7 +40,7 @@ def _mutate(data: bytes, max_size: int, seed: int) -> bytes:
     if data[:1] in b"[{" and rng.random() < 0.7:
         try:
             return json.dumps(_with_odd_value(json.loads(data), rng)).encode()[:max_size]
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             pass
     return bytes(atheris.Mutate(data, max_size))
 

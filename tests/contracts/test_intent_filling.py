@@ -201,11 +201,11 @@ class FakeWatcher:
     place: int
 
     @property
-    def index(self) -> "FakeWatcher":
+    def index(self) -> FakeWatcher:
         return self
 
     @property
-    def chain(self) -> "FakeWatcher":
+    def chain(self) -> FakeWatcher:
         return self
 
     @property
@@ -218,7 +218,7 @@ class FakeWatcher:
         ]
         return matches[0].table if matches else None
 
-    async def head(self) -> "FakeWatcher":
+    async def head(self) -> FakeWatcher:
         return self
 
     @property

@@ -274,7 +274,7 @@ def stop(home: Path) -> None:
     for entry in Path("/proc").iterdir():
         try:
             line = (entry / "cmdline").read_bytes().decode(errors="replace")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if f"run\0--home\0{home}\0" in line:
             os.kill(int(entry.name), signal.SIGKILL)

@@ -72,7 +72,7 @@ def left_behind(folder: Path) -> list[str]:
         try:
             line = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
             is_marked = f"{MARK}={folder}\0".encode() in (entry / "environ").read_bytes()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if is_marked or str(folder) in line:
             processes.append(line)

@@ -84,7 +84,9 @@ async def found_by_record(hub, spec, outcome):
     net, path = Ceremonies(3, 4), Path(outcome[1]).with_name("recovery-1.bin")
     wallets = [BatchSender(hub.rpc, hub.chain, hub.key(6 + seat)) for seat in range(4)]
     operators = [BatchSender.account(hub.key(6 + seat)) for seat in range(4)]
-    committee = committee_of(spec, 1, tuple(map(Member, operators, net.terms.hosts)), spec.rule_set)
+    committee = committee_of(
+        spec, 1, tuple(map(Member, operators, net.terms.hosts, strict=False)), spec.rule_set
+    )
     path.write_bytes(Ceremonies(3, 4).run().recovery().encode())
     arguments = (*outcome, "--record", str(path), "--yes")
     assert "not of epoch 1 of" in await invoke(*arguments, code=1)

@@ -186,7 +186,9 @@ def test_a_bad_file_is_refused_with_its_cause(tmp_path, monkeypatch, text, error
         signal_files.read_signals(file)
 
 
-@pytest.mark.parametrize("header", ["open_time,x,close", "time,close_time,close", "date,hour,f", "time,open,close"])
+@pytest.mark.parametrize(
+    "header", ["open_time,x,close", "time,close_time,close", "date,hour,f", "time,open,close"]
+)
 def test_a_file_that_dates_values_by_the_start_of_their_period_is_refused(tmp_path, header):
     (file := tmp_path / "signals.csv").write_text(f"{header}\n2024-08-05,23,1\n")
     with pytest.raises(ValueError, match=r"before the values were known|several columns of times"):

@@ -121,7 +121,7 @@ def test_a_malformed_record_raises_a_clear_error(flown: Cluster) -> None:
         raw = b"".join(pack_entry(*entry) for entry in made_up if isinstance(entry, list))
         try:
             list(replay(io.BytesIO(raw), scheme=SCHEME))
-        except (StoreError, ReplayMismatch):
+        except StoreError, ReplayMismatch:
             refused += 1
     assert refused > 300
     junk = b"\xc1" * 9

@@ -136,7 +136,7 @@ class Node:
     nursery: trio.Nursery
     metrics: Metrics
 
-    async def round(self, clock: "Clock", seconds: float = 5.0, deliver: bool = False) -> None:
+    async def round(self, clock: Clock, seconds: float = 5.0, deliver: bool = False) -> None:
         """Mine a block, let the executor work, and run one round of the router."""
         self.env.mine()
         clock.now += seconds

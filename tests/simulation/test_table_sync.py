@@ -89,7 +89,9 @@ class Rig:
 
     def __init__(self, nursery, nodes):
         self.nursery, self.nodes, self.store = nursery, nodes, Store(":memory:")
-        members = tuple(map(Member, (it.address for it in SIGNERS), (it.me for it in nodes)))
+        members = tuple(
+            map(Member, (it.address for it in SIGNERS), (it.me for it in nodes), strict=False)
+        )
         self.committee = committee_of(NETWORK, 1, members, NETWORK.rule_set)
         self.right, self.endpoint = (
             Watcher(SPEC, Endpoint(self.committee)),

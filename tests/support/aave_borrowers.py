@@ -57,7 +57,7 @@ class Crowd:
     contract: Contract
 
     @classmethod
-    async def deploy(cls, harness: ContractHarness) -> "Crowd":
+    async def deploy(cls, harness: ContractHarness) -> Crowd:
         """Deploy the contract that creates and drives the accounts."""
         return cls(await harness.deploy(*compiled(SOURCE)))
 

@@ -26,7 +26,7 @@ ROUNDING = 10
 class Absence:
     """See the module. It happens once in a run."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run = run
 
     def move(self, at: int, actor: str) -> None:

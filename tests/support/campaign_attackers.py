@@ -15,7 +15,7 @@ MAX_BONDERS, MAX_GAMBLERS = 16, 24
 class Attackers:
     """Each public method is a move; `each_view` continues what a move has begun."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run, self.dusting_until = run, 0
         self.bonders: list[str] = []
         self.gamblers: list[str] = []

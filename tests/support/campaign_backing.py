@@ -25,7 +25,7 @@ TOLERANCE = USD
 """The rules ignore debts that are dust."""
 
 
-def check_backing(run: "Campaign") -> None:
+def check_backing(run: Campaign) -> None:
     """Check each account for which the last view has accepted a loan, a credit or a withdrawal."""
     served = set(run.new_loans)
     for decision in run.snapshot.decisions:
@@ -40,7 +40,7 @@ def check_backing(run: "Campaign") -> None:
             run.counts["backed"] += 1
 
 
-def _shortfall(run: "Campaign", account: bytes) -> int:
+def _shortfall(run: Campaign, account: bytes) -> int:
     """Return the µUSD by which an account's commitments exceed its equity at the cut."""
     state = run.snapshot.state
     tables: dict[ChainId, Table] = {

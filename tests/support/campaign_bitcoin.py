@@ -43,7 +43,7 @@ class Coins:
     """One final block per view. `delay_s` gives the time until a decided payment is mined."""
 
     def __init__(
-        self, run: "ModelledNetwork", holders: Sequence[str], delay_s: Callable[[], int]
+        self, run: ModelledNetwork, holders: Sequence[str], delay_s: Callable[[], int]
     ) -> None:
         self.holders = holders
         self._delay_s = delay_s

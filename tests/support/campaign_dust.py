@@ -18,7 +18,7 @@ DUST, CENTS, DEPOSIT = 7, USD // 20, 500 * USD
 MAX_LOOKS = 4
 
 
-def ask_too_little(run: "Campaign", at: int, actor: str) -> None:
+def ask_too_little(run: Campaign, at: int, actor: str) -> None:
     """Let two new accounts make the requests. A breaker or a halt may give another reason."""
     if any(chain.halted for chain in run.chains):
         return

@@ -20,7 +20,7 @@ from copy import deepcopy
 from dataclasses import replace
 from fractions import Fraction
 from functools import cache
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.observation import SeenPrice
@@ -396,10 +396,7 @@ class Economy(ModelledNetwork):
         return self.snapshot.margins[self.id(who)]
 
 
-AnyEconomy = TypeVar("AnyEconomy", bound=Economy)
-
-
-def played_once(play: Callable[..., AnyEconomy]) -> Callable[..., AnyEconomy]:
+def played_once[AnyEconomy: Economy](play: Callable[..., AnyEconomy]) -> Callable[..., AnyEconomy]:
     """Decorate a common beginning of tests, so that each gets a copy of one network.
 
     A test that patches the rules must not use it.

@@ -42,7 +42,7 @@ class _Order(NamedTuple):
 class Fills:
     """See the module."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run = run
         self._orders: dict[tuple[int, bytes, int], _Order] = {}
         """(chain, account, number) → an order that waits."""

@@ -41,7 +41,7 @@ class Flow:
 class Flows:
     """See the module."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run = run
 
     def swap(self, at: int) -> Flow:

@@ -73,7 +73,7 @@ class AccountLosses:
 class InsuredRisks:
     """See the module."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run = run
         self.accounts = defaultdict[bytes, AccountLosses](AccountLosses)
         self._accrued = Counter[int]()

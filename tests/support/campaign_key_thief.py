@@ -53,7 +53,7 @@ FAKE_VENUE = Path(__file__).parents[1] / "contracts/hostile/FakeVenue.vy"
 class Thief:
     """Steals the group key of an epoch and uses it until every chain has revoked it."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run, self.epoch, self._accepted = run, 0, set[bytes]()
         self.blocked_until = Counter[bytes]()
         """Account → until when keepers may refuse its withdrawals, because a forgery named it."""

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tests.support.campaign import Campaign
 
 
-def move_coins_late(run: "Campaign", at: int, actor: str) -> None:
+def move_coins_late(run: Campaign, at: int, actor: str) -> None:
     """Replace the key while no payment is mined for a day. It happens once in a run."""
     assert run.coins
     if run.counts["late coins"] or any(chain.halted for chain in run.chains):
@@ -40,12 +40,12 @@ def move_coins_late(run: "Campaign", at: int, actor: str) -> None:
         require("coins_unmoved" not in _alerts(run), "status", "moved coins keep their alert")
 
 
-def _pass_hours(run: "Campaign", hours: int) -> None:
+def _pass_hours(run: Campaign, hours: int) -> None:
     for _ in range(2 * hours):
         run.let_pass(HOUR // 2)
 
 
-def _alerts(run: "Campaign") -> set[str]:
+def _alerts(run: Campaign) -> set[str]:
     """Return the kinds of alert that members derive from the newest view."""
     rotation, cache = rotation_of(run.snapshot.state), run.snapshot.cache
     assert rotation

@@ -70,7 +70,7 @@ def fill_order(
 class Orders:
     """`move` plays one auction. The rebates and locks are counted apart from the rules."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run = run
         self.forfeited = Counter[str]()
         """Founder → the locks of the awards that it chose not to deliver."""

@@ -67,7 +67,7 @@ class Order:
 class StandbyOrders:
     """`move` makes one move of an owner, a keeper or an outsider. `check` follows every view."""
 
-    def __init__(self, run: "Campaign") -> None:
+    def __init__(self, run: Campaign) -> None:
         self.run = run
         self.open: list[Order] = []
         self.held: list[StandbyTerms] = []

@@ -22,7 +22,7 @@ class KeyedCommittee:
         net = Ceremonies(3, 4, seed)
         self.keys = Keys(b"\1" * 32, net.seeds[0].reveal())
         addresses = self.keys.address, *(bytes([number]) * 20 for number in range(2, 5))
-        members = tuple(map(Member, addresses, net.terms.hosts))
+        members = tuple(map(Member, addresses, net.terms.hosts, strict=False))
         self.committee = committee_of(NETWORK, epoch, members, NETWORK.rule_set)
         self.answers: dict[bytes, bytes] = {}
         """Each linked peer's answer to a request for a record."""

@@ -218,7 +218,7 @@ class Keeper:
     """One honest keeper: drives the core exactly as a service does."""
 
     kind: ClassVar[type[Consensus]] = Consensus
-    cluster: "Cluster"
+    cluster: Cluster
     index: int
     log: MemoryLog = field(default_factory=MemoryLog)
     up: bool = True
@@ -335,10 +335,10 @@ class Cluster:
         size: int,
         seed: int,
         *,
-        byzantine_members: Mapping[int, Callable[["Cluster", int], Keeper]] | None = None,
+        byzantine_members: Mapping[int, Callable[[Cluster, int], Keeper]] | None = None,
         faults: NetworkFaults | None = None,
         timing: Timing | None = None,
-        keeper: Callable[["Cluster", int], Keeper] = Keeper,
+        keeper: Callable[[Cluster, int], Keeper] = Keeper,
         committee: Committee | None = None,
         scheme: SignatureVerifier | None = None,
     ) -> None:
@@ -471,7 +471,7 @@ class Cluster:
         self.now, _, callback = heapq.heappop(self._events)
         callback()
 
-    def run(self, until: float, stop: Callable[[], bool] | None = None) -> "Cluster":
+    def run(self, until: float, stop: Callable[[], bool] | None = None) -> Cluster:
         """Run to a virtual time, or until `stop` holds after the faults have ended."""
         checks = 0
         while self._events and self._events[0][0] <= until:

@@ -200,7 +200,7 @@ class ContractEnv:
     view: int = 0
     deployment_gas: dict[str, int] = field(default_factory=dict)
     exact: bool = False
-    mirror: "Machine | None" = None
+    mirror: Machine | None = None
     """A second EVM that repeats every transaction. It must agree, and its gas is reported."""
 
     @contextmanager
@@ -310,9 +310,7 @@ class ContractEnv:
         self.abis[alias] = abi
         return self.at[alias]
 
-    def _mirrored(
-        self, sender: bytes, to: bytes | None, data: bytes, value: int
-    ) -> "Result | None":
+    def _mirrored(self, sender: bytes, to: bytes | None, data: bytes, value: int) -> Result | None:
         if self.mirror is None:
             return None
         nonce = self.nonce(sender)
@@ -592,7 +590,7 @@ def build_env(
     exact: bool = False,
     operators: int = MEMBERS,
     fill_fee: int = 0,
-    mirror: "Machine | None" = None,
+    mirror: Machine | None = None,
     *,
     chain: int = 1,
     py_evm: bool = False,

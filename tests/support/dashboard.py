@@ -87,7 +87,7 @@ class Watched:
 
 
 class _PageClock(Clock):
-    def __init__(self, page: "DashboardFixture") -> None:
+    def __init__(self, page: DashboardFixture) -> None:
         self._page = page
 
     def now(self) -> Instant:

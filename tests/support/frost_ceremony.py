@@ -29,7 +29,7 @@ TIMING = CeremonyTiming(join_s=20.0, step_s=6.0, linger_s=4.0)
 
 
 def honest(
-    net: "Ceremonies", sender: int, receiver: int, message: CeremonyMessage
+    net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
 ) -> Sequence[CeremonyMessage]:
     """Deliver the message unchanged."""
     return (message,)
@@ -113,7 +113,7 @@ class Ceremonies:
             frame = altered.encode()
             heapq.heappush(self.queue, (arrival, self.count, sender, receiver, frame))
 
-    def run(self, until: float = 200.0) -> "Ceremonies":
+    def run(self, until: float = 200.0) -> Ceremonies:
         """Start all live members at slightly different times, and run to the end."""
         starts = [(self.chance.uniform(0, 3), i) for i in range(self.max_signers)]
         waiting = sorted(start for start in starts if start[1] not in self.down)

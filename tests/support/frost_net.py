@@ -166,7 +166,7 @@ class Net:
                 ticked = self.signers[next_tick[1]]
                 self.perform(next_tick[1], ticked.tick(Instant(self.now)))
 
-    def stall(self, stall_s: float, after_s: float, view_s: float = 0.5) -> "Recovery":
+    def stall(self, stall_s: float, after_s: float, view_s: float = 0.5) -> Recovery:
         """Finalize views at a steady rate, stall all delivery once, and measure the recovery."""
         self.run(self.now + view_s)
         sent, ends = len(self.sent), self.now + stall_s

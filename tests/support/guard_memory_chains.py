@@ -102,7 +102,7 @@ class Block:
 class MemoryChain:
     """One chain. Setting its attributes injects faults."""
 
-    def __init__(self, env: "GuardEnv", chain: ChainId, state: State) -> None:
+    def __init__(self, env: GuardEnv, chain: ChainId, state: State) -> None:
         self.id, self._env, self._forks = chain, env, 0
         self.blocks: list[Block] = []
         self.mempool: list[TransactionRequest] = []
@@ -218,7 +218,7 @@ class MemoryMarket:
     contract, dex, native_price, liquidation_topic = POOL, None, 2_000 * 10**8, b""
     routes = None
 
-    def __init__(self, env: "GuardEnv") -> None:
+    def __init__(self, env: GuardEnv) -> None:
         self._env, self.chain = env, env.home
 
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
@@ -303,7 +303,7 @@ class MemoryBridge:
 class MemoryExecutor:
     """A durable ledger that learns about blocks and reorgs only when `follow` is called."""
 
-    def __init__(self, env: "GuardEnv", mode: Mode) -> None:
+    def __init__(self, env: GuardEnv, mode: Mode) -> None:
         self._env, self.mode, self.gas = env, mode, GasEstimates()
         self.reservations = Reservations()
         self.tasks: dict[bytes, LedgerTask] = {}
@@ -566,7 +566,7 @@ class GuardEnv:
                     self.executor.follow(chain)
 
     @asynccontextmanager
-    async def run(self) -> AsyncIterator["GuardEnv"]:
+    async def run(self) -> AsyncIterator[GuardEnv]:
         """Run the chains and the keeper. The trio clock must be a mock that started at 0."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._produce)

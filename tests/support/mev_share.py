@@ -98,7 +98,7 @@ async def mev_share() -> AsyncIterator[MevShare]:
     async def served(stream: trio.abc.Stream) -> None:
         try:
             await node.serve(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return
         finally:
             await trio.aclose_forcefully(stream)

@@ -108,7 +108,7 @@ def market_id(market: tuple[Any, ...]) -> bytes:
     return keccak(encode(PARAMS, market))
 
 
-def deploy_market(env: "ContractEnv", collateral: bytes) -> tuple[Any, ...]:
+def deploy_market(env: ContractEnv, collateral: bytes) -> tuple[Any, ...]:
     """Deploy Morpho Blue on an in-process chain, and return a market that lends its `DevToken`.
 
     The contracts are named as in `ROOTS`. A unit of collateral is worth a unit of the debt.

@@ -43,7 +43,7 @@ class Attacker:
         self._dialled: list[Any] = []
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator["Attacker"]:
+    async def running(self) -> AsyncIterator[Attacker]:
         """Run the toolbox without listening."""
         logging.getLogger("libp2p").setLevel(logging.CRITICAL)  # its failures are the point
         keys = create_new_key_pair(self.seed)

@@ -64,7 +64,7 @@ class SimulatedWire:
             return False
         return not self._sides or any(source in side and target in side for side in self._sides)
 
-    def node(self, peer: bytes) -> "SimulatedNetwork | None":
+    def node(self, peer: bytes) -> SimulatedNetwork | None:
         """Return a running node."""
         return self._nodes.get(peer)
 
@@ -72,7 +72,7 @@ class SimulatedWire:
         """Return the peers that run, sorted."""
         return tuple(sorted(self._nodes))
 
-    def register(self, node: "SimulatedNetwork") -> None:
+    def register(self, node: SimulatedNetwork) -> None:
         """Register a node that starts listening.
 
         Raises:
@@ -86,7 +86,7 @@ class SimulatedWire:
             )
         self._nodes[node.me] = node
 
-    def unregister(self, node: "SimulatedNetwork") -> None:
+    def unregister(self, node: SimulatedNetwork) -> None:
         """Remove a node that stops. Messages in flight to it are lost."""
         self._nodes.pop(node.me, None)
 

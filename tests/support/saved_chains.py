@@ -12,13 +12,12 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import ContractHarness
 from tests.support.anvil import chain_of
 
-T = TypeVar("T")
 FEE_BLOCKS = 5
 """A keeper asks for the fees of so many blocks, and anvil has none for loaded ones."""
 
@@ -60,7 +59,7 @@ _DEPLOYED: dict[tuple[int, object], _Deployed] = {}
 
 
 @asynccontextmanager
-async def deployed_chain(
+async def deployed_chain[T](
     binary: Path, chain: int, deploy: Callable[[ContractHarness], Awaitable[T]]
 ) -> AsyncIterator[T]:
     """Run a chain with the state that `deploy` leaves, and yield its result for that chain.

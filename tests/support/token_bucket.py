@@ -22,13 +22,13 @@ class TokenBucket:
     tokens: int
     at: int
 
-    def filled(self, now: int) -> "TokenBucket":
+    def filled(self, now: int) -> TokenBucket:
         """Return the bucket at a later time."""
         gained = max(0, now - self.at) * self.rate
         tokens = min(self.capacity, self.tokens + gained)
         return replace(self, tokens=tokens, at=max(now, self.at))
 
-    def take(self, amount: int, now: int) -> "TokenBucket | NotTaken":
+    def take(self, amount: int, now: int) -> TokenBucket | NotTaken:
         """Return the bucket after taking, or why not.
 
         Raises:

@@ -115,7 +115,7 @@ class Across(DeployedBridge[AcrossDeployment]):
         self.fill_window_s, self._api = fill_window_s, api or fees.AcrossApi()
         self._has_reserve = True
 
-    def without_reserve(self) -> "Across":
+    def without_reserve(self) -> Across:
         """Return this bridge with quotes of exactly the suggested fee, for use outside a crash."""
         bridge = copy(self)
         bridge._has_reserve = False

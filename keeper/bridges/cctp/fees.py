@@ -58,7 +58,7 @@ async def read_allowance(service: str, fetch: Fetch) -> FastAllowance:
     answer = await fetch("GET", f"{service}/v2/fastBurn/USDC/allowance")
     try:
         return FastAllowance(_scaled(answer.body["allowance"], 10**6))
-    except (TypeError, KeyError, ValueError, ArithmeticError):
+    except TypeError, KeyError, ValueError, ArithmeticError:
         return FastAllowance(error=answer.error or "no number")
 
 

@@ -98,7 +98,7 @@ class Cctp(DeployedBridge[CctpDeployment]):
         self._fee_ppm, self._service = fee_ppm, service.rstrip("/")
         self._threshold: int | None = None
 
-    def in_mode(self, *, fast: bool) -> "Cctp":
+    def in_mode(self, *, fast: bool) -> Cctp:
         """Return this bridge with only fast or only standard transfers, and no reserve in the fee.
 
         The recipient gets an unused reserve, so a reserve is a cost to a sender who pays others.

@@ -164,7 +164,7 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
                 decode_output(("address",), reply)[0]
                 for reply in replies[6 if destination.token else 5 :]
             ]
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return LaneTerms(fault="its contracts do not answer as a warp route does")
         fault = ""
         if origin_peer != word(destination.router) or destination_peer != word(origin.router):
@@ -244,7 +244,7 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
         del transfer
         try:
             done = decode_output(("bool",), replies[0])[0]
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return Stage.SENT
         return Stage.ARRIVED if done else Stage.SENT
 

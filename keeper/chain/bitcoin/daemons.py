@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 import trio
@@ -34,7 +34,6 @@ from keeper.common.reasons import Reason
 
 log = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 HEADERS_PER_ROUND = 500
 """The headers requested at once, in several batches: 40 KB, or 0.2 s of Litecoin's scrypt."""
@@ -249,7 +248,7 @@ class Daemons:
 
         return await self._first_answer(fetch)
 
-    async def _first_answer(self, fetch: Callable[[Rpc], Awaitable[T]]) -> T:
+    async def _first_answer[T](self, fetch: Callable[[Rpc], Awaitable[T]]) -> T:
         return await with_retries(partial(self.endpoints.first_answer, fetch))
 
     async def send(self, raw: bytes) -> None:
@@ -283,7 +282,7 @@ def _explained(fault: RemoteFault) -> RemoteFault:
     return fault
 
 
-async def _with_timeout(rpc: Rpc, request: Callable[[], Awaitable[T]]) -> T:
+async def _with_timeout[T](rpc: Rpc, request: Callable[[], Awaitable[T]]) -> T:
     with trio.move_on_after(ATTEMPT_S):
         return await request()
     raise endpoint_down(rpc.name, f"no answer within {ATTEMPT_S:.0f} s")
@@ -301,7 +300,7 @@ async def _batch_or_raise(rpc: Rpc, requests: Sequence[Request]) -> list[Any]:
     return results
 
 
-async def _read_until_failure(
+async def _read_until_failure[T](
     reads: Sequence[Callable[[], Awaitable[T]]],
 ) -> tuple[list[T], RemoteFault | None]:
     """Return the results up to the first read that keeps failing, and that read's fault.

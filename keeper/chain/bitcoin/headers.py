@@ -72,7 +72,7 @@ class BitcoinHeader:
     bits: int
 
     @classmethod
-    def of(cls, raw: bytes) -> "BitcoinHeader":
+    def of(cls, raw: bytes) -> BitcoinHeader:
         """Parse a header from its bytes.
 
         Raises:
@@ -192,7 +192,7 @@ class Branch:
         self.headers.append(header)
         return header
 
-    def fork(self, height: int) -> "Branch":
+    def fork(self, height: int) -> Branch:
         """Return a copy of the branch up to a height."""
         copy = Branch.__new__(Branch)
         copy.network, copy.first = self.network, self.first

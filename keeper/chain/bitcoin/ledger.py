@@ -146,7 +146,7 @@ class Remark:
         return self.leaf + self.to + self.nonce.to_bytes(8, "big")
 
     @classmethod
-    def of(cls, transaction: Transaction) -> "Remark | None":
+    def of(cls, transaction: Transaction) -> Remark | None:
         """Return the remark of a transaction, if it has one."""
         for output in transaction.outputs:
             data = op_return_data(output.locking) or b""

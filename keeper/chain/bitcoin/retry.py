@@ -4,20 +4,17 @@ A busy daemon answers HTTP 503 while its RPC queue is full, and a proxy may drop
 """
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
-T = TypeVar("T")
-
 RETRY_DELAYS_S = (0.05, 0.25)
 """The pause before each repetition. There are few, because other daemons wait for their turn."""
 
 
-async def with_retries(read: Callable[[], Awaitable[T]]) -> T:
+async def with_retries[T](read: Callable[[], Awaitable[T]]) -> T:
     """Return the result of a read, which is repeated if it gets no answer.
 
     Raises:

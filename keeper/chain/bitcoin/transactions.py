@@ -101,7 +101,7 @@ class Transaction:
         """The virtual size, on which the fee is based."""
         return -(-(3 * len(self.encode(witness=False)) + len(self.encode())) // 4)
 
-    def signed(self, witnesses: Sequence[tuple[bytes, ...]]) -> "Transaction":
+    def signed(self, witnesses: Sequence[tuple[bytes, ...]]) -> Transaction:
         """Return a copy with a witness stack for every input."""
         return replace(self, witnesses=tuple(witnesses))
 

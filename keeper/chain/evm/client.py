@@ -80,7 +80,7 @@ valid task would be dropped."""
 class _UncachedHeaders:
     """The follower's header source, which bypasses the follower's own cached head."""
 
-    def __init__(self, chain: "EvmChain") -> None:
+    def __init__(self, chain: EvmChain) -> None:
         self.block, self.by_number, self.ancestors = chain.block, chain.by_number, chain.ancestors
         self.head = chain._agreed_head
 

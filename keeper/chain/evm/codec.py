@@ -116,7 +116,7 @@ def claimed_hash(block: Any) -> bytes:
     """Return the unverified hash field of a JSON-RPC block, or empty bytes."""
     try:
         return data(block["hash"], 32)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return b""
 
 

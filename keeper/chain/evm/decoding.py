@@ -1,15 +1,13 @@
 """Decode an endpoint's answers, and attribute malformed ones to that endpoint."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from keeper.chain.evm import codec
 from keeper.chain.port import Simulation
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-
-T = TypeVar("T")
 
 
 def result_or_raise(result: Any) -> Any:
@@ -19,7 +17,7 @@ def result_or_raise(result: Any) -> Any:
     return result
 
 
-def decoded(rpc: Rpc, read: Callable[[], T]) -> T:
+def decoded[T](rpc: Rpc, read: Callable[[], T]) -> T:
     """Return the result of `read`, and report a decoding error as the endpoint's fault."""
     try:
         return read()

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -23,8 +23,6 @@ from keeper.common.chain_facts import FACTS
 from keeper.common.clock import CLOCK, NEVER
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
-
-T = TypeVar("T")
 
 LAG_S = 12
 """An endpoint lags if its block is older than another's by more than one block of Ethereum."""
@@ -87,7 +85,7 @@ class LatestBlock:
             self.reads.fail(str(fault))
             raise
 
-    async def newest(
+    async def newest[T](
         self,
         request: Callable[[], Awaitable[T]],
         timestamp_of: Callable[[T], int],

@@ -19,7 +19,7 @@ def _prefix(length: int, short: int) -> bytes:
     return bytes((short + 55 + size,)) + length.to_bytes(size, "big")
 
 
-def encode(item: "bytes | Sequence[Item]") -> bytes:
+def encode(item: bytes | Sequence[Item]) -> bytes:
     """Return the encoding of bytes or a nested list of bytes."""
     if isinstance(item, bytes):
         if len(item) == 1 and item[0] < 0x80:

@@ -55,7 +55,7 @@ class Bucket:
         leaves = b"".join([piece.leaves for piece in self._pieces])
         return keccak(leaves) if leaves else bytes(32)
 
-    def changed(self, changes: Mapping[bytes, bytes | None]) -> "Bucket":
+    def changed(self, changes: Mapping[bytes, bytes | None]) -> Bucket:
         """Return the bucket with these values, or without those that are None."""
         pieces = list(self._pieces) or [_BucketPiece((), (), b"")]
         touched: dict[int, list[bytes]] = {}

@@ -64,7 +64,7 @@ class IndexedLog:
     block: int = 0
 
     @staticmethod
-    def of_row(block: int, key: bytes, data: bytes) -> "IndexedLog":
+    def of_row(block: int, key: bytes, data: bytes) -> IndexedLog:
         """Return the log that has this table key."""
         topics = unpack_from("32s" * (len(key) // 32), key, _ADDRESS_BYTES)
         return IndexedLog(key[:_ADDRESS_BYTES], topics, data, block)
@@ -112,7 +112,7 @@ class Table:
         """The account root, a 32-byte commitment to the whole table."""
         return _root(self.hashes, self.folded)
 
-    def apply(self, logs: Iterable[IndexedLog]) -> "Table":
+    def apply(self, logs: Iterable[IndexedLog]) -> Table:
         """Return the table after these logs, in order."""
         table, batch = self, []
         for log in logs:
@@ -121,7 +121,7 @@ class Table:
                 table, batch = table._with_logs(batch)._compacted(unsigned(log.data, 0)), []
         return table._with_logs(batch)
 
-    def _compacted(self, now: int) -> "Table":
+    def _compacted(self, now: int) -> Table:
         """Return the table without its marked records, and with the finished ones marked."""
         marked = {(event, topics) for event, rows in self.marked.items() for topics, _ in rows}
         removed: _Changes = {}
@@ -137,7 +137,7 @@ class Table:
         }
         return replace(after, marked={e: _NO_ROWS.updated(rows) for e, rows in finished.items()})
 
-    def _with_logs(self, logs: Sequence[IndexedLog]) -> "Table":
+    def _with_logs(self, logs: Sequence[IndexedLog]) -> Table:
         if not logs:
             return self
         changes: _Changes = {}
@@ -185,12 +185,12 @@ class Table:
                 rows[row] = now[row]
         return [(topics, data) for topics, data in rows.items() if data is not None]
 
-    def prune(self, number: int) -> "Table":
+    def prune(self, number: int) -> Table:
         """Return the table with the records that finished up to a block pruned."""
         left = self.since(number)
         return self if left is self else replace(left, complete_after=number)
 
-    def since(self, number: int) -> "Table":
+    def since(self, number: int) -> Table:
         """Return the table with only those finished records that finished after a block."""
         if not self.finished or all(
             block > number for rows in self.finished.values() for block, _ in rows.values()
@@ -202,11 +202,11 @@ class Table:
         }
         return replace(self, finished={event: rows for event, rows in remaining.items() if rows})
 
-    def with_folded(self, folded: bytes, number: int) -> "Table":
+    def with_folded(self, folded: bytes, number: int) -> Table:
         """Return the table with this fold hash, treating records up to a block as pruned."""
         return replace(self, folded=folded, complete_after=number) if folded else self
 
-    def _changed(self, changes: _Changes) -> "Table":
+    def _changed(self, changes: _Changes) -> Table:
         if not changes:
             return self
         touched: dict[int, dict[bytes, bytes | None]] = {}

@@ -111,7 +111,7 @@ class BeaconRest:
             if epoch == _NEVER:
                 return None
             return ScheduledFork(epoch, bytes.fromhex(spec["GLOAS_FORK_VERSION"][2:]))
-        except (ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError):
+        except ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError:
             raise self._malformed(ValueError("config/spec has no valid Gloas fork")) from None
 
     async def identity(self) -> tuple[int, int, bytes]:
@@ -126,7 +126,7 @@ class BeaconRest:
             spec, genesis = (json.loads(body)["data"] for body in bodies)
             root = bytes.fromhex(genesis["genesis_validators_root"][2:])
             return int(spec.get("DEPOSIT_CHAIN_ID", 0)), int(genesis["genesis_time"]), root
-        except (ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError):
+        except ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError:
             raise self._malformed(ValueError("it reports no valid chain id or genesis")) from None
 
     def _malformed(self, error: ValueError) -> RemoteFault:

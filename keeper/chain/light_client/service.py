@@ -92,7 +92,7 @@ def light_client_of(
     settings: LightClientConfig,
     store: Store,
     clock: Callable[[], float] = CLOCK.unix,
-) -> "LightClientService":
+) -> LightClientService:
     """Return the service for one chain of the configuration.
 
     Args:

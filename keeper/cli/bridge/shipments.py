@@ -101,7 +101,7 @@ def _decimals(home: Path) -> dict[tuple[int, str], int]:
     """Return the decimals of each (chain, asset), or nothing if the network file is unreadable."""
     try:
         spec = network.load(config.load(home.resolve()).network_file)
-    except (ConfigError, OSError):
+    except ConfigError, OSError:
         return {}
     return {
         (chain.id, symbol_text(token.asset)): token.decimals

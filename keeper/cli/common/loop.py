@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial, wraps
-from typing import TYPE_CHECKING, ParamSpec, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, TypeVarTuple
 
 import trio
 
@@ -13,8 +13,6 @@ from keeper.common.background import background_tasks
 if TYPE_CHECKING:
     from keeper.transactions.session import Session
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 
@@ -23,13 +21,15 @@ class RunningCommand:
     """The nursery whose tasks end with a command, and the session on its home's chains."""
 
     nursery: trio.Nursery
-    home_session: "Session | None" = None
+    home_session: Session | None = None
 
 
 running_command = ContextVar[RunningCommand]("running_command")
 
 
-def run_async(work: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) -> T:
+def run_async[*Arguments, T](
+    work: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments
+) -> T:
     """Return the result of the asynchronous part of a command whose other parts block."""
 
     async def main() -> T:
@@ -43,7 +43,7 @@ def run_async(work: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments
     return trio.run(main)
 
 
-def asynchronous(command: Callable[P, Awaitable[T]]) -> Callable[P, T]:
+def asynchronous[**P, T](command: Callable[P, Awaitable[T]]) -> Callable[P, T]:
     """Make an `async` function a command that Typer can call."""
 
     @wraps(command)

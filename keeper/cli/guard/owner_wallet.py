@@ -66,7 +66,7 @@ class OwnerWallet:
     def __repr__(self) -> str:
         return "OwnerWallet(…)"
 
-    def without_signatures(self) -> "OwnerWallet":
+    def without_signatures(self) -> OwnerWallet:
         """Return the wallet for a further page, which the given signatures do not answer."""
         return replace(self, signatures=())
 
@@ -80,7 +80,7 @@ class OwnerWallet:
         signatures: Sequence[str] = (),
         *,
         decides: bool = False,
-    ) -> "OwnerWallet":
+    ) -> OwnerWallet:
         """Return the wallet that a command's options describe.
 
         `decides` means that the command's page has choices, so it is also of use with a key.

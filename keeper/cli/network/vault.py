@@ -80,7 +80,7 @@ class _ChainVaults:
         self.session, self.vaults = session_of(self.settings), list[VaultStatus]()
 
     @classmethod
-    async def load(cls, home: Path, chain: int) -> "_ChainVaults":
+    async def load(cls, home: Path, chain: int) -> _ChainVaults:
         """Return the vaults as the chain's head shows them."""
         found = cls(home, chain)
         found.vaults = await found.session.read(found.id, partial(read_vaults, chain=found.spec))

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
 from traceback import walk_tb
-from typing import Annotated, Any, Literal, Protocol, TypeVar
+from typing import Annotated, Any, Literal, Protocol
 
 import typer
 from rich.progress import Progress
@@ -19,8 +19,6 @@ from policies.records.format import RecordError
 from policies.sandbox.discovery import read_settings
 from policies.sandbox.host import PolicyFault
 from policies.sandbox.worker import decide
-
-T = TypeVar("T")
 
 
 class ProgressCallback(Protocol):
@@ -153,7 +151,7 @@ def read_config(path: Path | None) -> dict[str, Any]:
     return {} if path is None else read_settings(path)
 
 
-def with_progress(total: int | None, as_json: bool, work: Callable[[ProgressCallback], T]) -> T:
+def with_progress[T](total: int | None, as_json: bool, work: Callable[[ProgressCallback], T]) -> T:
     """Run `work`, showing its progress on stderr unless the output is JSON.
 
     `total` is used for steps that report no total of their own.

@@ -326,7 +326,7 @@ def _history_json(history: replay.TaskHistory, replayed: replay.Replay | None) -
             {"view": bid.view, "price": bid.price, "cause": bid.cause}
             for bid in history.uncertified
         ],
-        "awards": list(map(_auction_json, history.awards, history.bid_steps)),
+        "awards": list(map(_auction_json, history.awards, history.bid_steps, strict=False)),
         "outcomes": [
             {"view": ended.view, "outcome": ended.outcome, "cause": ended.cause}
             for ended in history.endings

@@ -6,7 +6,7 @@ A keeper finds borrowers by scanning the chain's logs. An imported list can repl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -32,14 +32,13 @@ from keeper.venues.indexed import IndexedVenue
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 
-T = TypeVar("T")
 VenueName = Annotated[
     str,
     typer.Argument(help="The venue's name in keeper.toml, or a deployment such as aave_v3@base."),
 ]
 
 
-async def on_chain(
+async def on_chain[T](
     settings: config.Config, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]
 ) -> T:
     """Run a step on one of the home's chains.

@@ -47,7 +47,7 @@ def income(
             _print(ledger.totals(), as_json=as_json)
 
 
-def _print(totals: "list[IncomeTotal]", *, as_json: bool) -> None:
+def _print(totals: list[IncomeTotal], *, as_json: bool) -> None:
     counts, uusd, unpriced = Counter[tuple[str, str]](), Counter[tuple[str, str]](), Counter[int]()
     for total in sorted(totals, key=lambda total: (not total.policy, total.policy, -total.uusd)):
         counts[total.policy, total.kind] += total.count

@@ -150,7 +150,7 @@ async def _plan_parts(
     recipient: bytes,
     is_exact: bool,
     wait: bool,
-) -> list["MarginWithdrawal"]:
+) -> list[MarginWithdrawal]:
     if not margins:
         return []
     from keeper.cli.wallet.margin_parts import MarginWithdrawal  # loads the network's rules

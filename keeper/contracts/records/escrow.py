@@ -160,7 +160,7 @@ class Flow:
     id: bytes
 
     @staticmethod
-    def of(network: bytes, terms: FlowTerms, legs: Sequence[FlowLeg]) -> "Flow":
+    def of(network: bytes, terms: FlowTerms, legs: Sequence[FlowLeg]) -> Flow:
         """Return the flow of these legs, numbered in their order."""
         numbered = tuple(replace(leg, index=at) for at, leg in enumerate(legs))
         return Flow(terms, numbered, terms.flow_id(network, [leg.hash for leg in numbered]))

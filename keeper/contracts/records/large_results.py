@@ -67,7 +67,7 @@ class _Index:
     settled: SettledAmounts
     by_amount: Rows
 
-    def updated(self, totals: Rows, settled: SettledAmounts) -> "_Index":
+    def updated(self, totals: Rows, settled: SettledAmounts) -> _Index:
         place = self.chain, self.venue
         accounts = {topics[0] for topics in totals.changed(self.totals) if topics}
         accounts |= {key[2] for key in settled.changed(self.settled) if key[:2] == place}

@@ -98,7 +98,7 @@ class LossLedger:
             _add(amounts, transfer.entries)
         return amounts
 
-    def advance(self, tables: Tables, clocks: Mapping[ChainId, int]) -> "LossLedger":
+    def advance(self, tables: Tables, clocks: Mapping[ChainId, int]) -> LossLedger:
         """Return the ledger at a cut: executed transfers settle, expired ones are dropped.
 
         Args:
@@ -122,7 +122,7 @@ class LossLedger:
                 expired.append(transfer)
         return replace(after, pending=tuple(unexpired), owed_in_kind=after._owed_after(expired))
 
-    def _with_executions(self, tables: Tables) -> "LossLedger":
+    def _with_executions(self, tables: Tables) -> LossLedger:
         entries: list[tuple[Key, int]] = []
         still_pending, queued, stopped = [], [], []
         # A crash can queue thousands of transfers, so each vault's queue is read only once.
@@ -163,7 +163,7 @@ class LossLedger:
                 _add(owed, tuple(entry for entry in transfer.entries if entry[1] > 0))
         return dict(sorted(owed.items()))
 
-    def book(self, entries: tuple[tuple[Key, int], ...]) -> "LossLedger":
+    def book(self, entries: tuple[tuple[Key, int], ...]) -> LossLedger:
         """Return the ledger after entries without a transfer: a shared loss, deposit or fee."""
         return replace(self, settled=self.amounts.plus(entries))
 
@@ -177,7 +177,7 @@ class LossLedger:
         raw = b"".join([rest[:1], *self.amounts.encoded_parts(), rest[2:]])
         return _remember(_recall(raw) or (raw, self._as_decoded()))[0]
 
-    def _as_decoded(self) -> "LossLedger":
+    def _as_decoded(self) -> LossLedger:
         """Return the ledger with its mappings in the same order as after a restart."""
         small = _CODEC.decode(_encode_rest(replace(self, pending=())))
         return replace(small, settled=self.settled, pending=self.pending)

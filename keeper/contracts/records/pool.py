@@ -152,7 +152,7 @@ class PoolShares:
         """Return an account's shares, queued or not."""
         return self.lenders.get(account, Lender(0)).shares
 
-    def with_deposit(self, account: bytes, amount: int, value: int) -> "PoolShares":
+    def with_deposit(self, account: bytes, amount: int, value: int) -> PoolShares:
         """Return the pool after an account has deposited an amount.
 
         Args:
@@ -167,7 +167,7 @@ class PoolShares:
         lender = replace(lender, shares=lender.shares + amount * total // value)
         return replace(self, own=own, lenders={**self.lenders, account: lender})
 
-    def with_withdrawal(self, account: bytes, part: int) -> "PoolShares":
+    def with_withdrawal(self, account: bytes, part: int) -> PoolShares:
         """Return the pool with `part` ppm of an account's unqueued shares queued for withdrawal."""
         lender = self.lenders.get(account)
         if lender is None:
@@ -200,7 +200,7 @@ class PoolShares:
             if lender.leaving
         }
 
-    def pay_queue(self, value: int, free: int) -> tuple["PoolShares", dict[bytes, int]]:
+    def pay_queue(self, value: int, free: int) -> tuple[PoolShares, dict[bytes, int]]:
         """Pay all queued withdrawals in the same proportion; return the pool and µUSD per lender.
 
         If too little is free for all, the claims of at most free / number of claims are paid in

@@ -23,7 +23,9 @@ _LOOKUP_COST = 10
 """A lookup takes about as long as a pass over this many requests."""
 
 
-def per_piece(decode: Callable[[Piece], Result]) -> Callable[[Iterable[Piece]], list[Result]]:
+def per_piece[Result](
+    decode: Callable[[Piece], Result],
+) -> Callable[[Iterable[Piece]], list[Result]]:
     """Return a function that decodes each piece once, and gives the results that are not empty."""
     # An entry keeps its piece, so the id stays unique.
     versions: tuple[dict[int, tuple[Piece, Result]], ...] = ({},)
@@ -49,9 +51,9 @@ def per_piece(decode: Callable[[Piece], Result]) -> Callable[[Iterable[Piece]], 
     return results
 
 
-def cached_index(
+def cached_index[Request](
     decode: Callable[[Piece], Mapping[bytes, Request]],
-) -> Callable[[Iterable[Piece]], "AccountRecords[Request]"]:
+) -> Callable[[Iterable[Piece]], AccountRecords[Request]]:
     """Return a cached function that turns the pieces of one event into account → request."""
     decoded = per_piece(lambda piece: Part(decode(piece)))
 
@@ -67,7 +69,7 @@ class Part(dict[bytes, Request]):
     `waiting` caches its unanswered requests, with the parts of the nonces that they follow from.
     """
 
-    waiting: "tuple[list[Part[int]], Part[Request]] | None" = None
+    waiting: tuple[list[Part[int]], Part[Request]] | None = None
 
 
 class AccountRecords(Mapping[bytes, Request]):
@@ -79,8 +81,8 @@ class AccountRecords(Mapping[bytes, Request]):
         self._unanswered: tuple[AccountRecords[int], AccountRecords[Request]] | None = None
 
     def unanswered(
-        self, nonces: "AccountRecords[int]", nonce_of: Callable[[Request], int]
-    ) -> "AccountRecords[Request]":
+        self, nonces: AccountRecords[int], nonce_of: Callable[[Request], int]
+    ) -> AccountRecords[Request]:
         """Return the requests whose nonce is above the account's entry in `nonces`.
 
         Answered requests stay in the records for good, so only changed pieces are compared again.
@@ -92,7 +94,7 @@ class AccountRecords(Mapping[bytes, Request]):
         return known[1]
 
     def _unanswered_in(
-        self: "AccountRecords[int]", part: Part[Result], nonce_of: Callable[[Result], int]
+        self: AccountRecords[int], part: Part[Result], nonce_of: Callable[[Result], int]
     ) -> Part[Result]:
         first = max(0, bisect_right(self._firsts, next(iter(part))) - 1)
         answers = self._parts[first : bisect_right(self._firsts, next(reversed(part)))]
@@ -125,7 +127,9 @@ class AccountRecords(Mapping[bytes, Request]):
         return self._length
 
 
-def indexed_accounts(index: Mapping[bytes, Request], accounts: Collection[bytes]) -> list[bytes]:
+def indexed_accounts[Request](
+    index: Mapping[bytes, Request], accounts: Collection[bytes]
+) -> list[bytes]:
     """Return the accounts that are in an index, in time proportional to the smaller of the two."""
     few, many = (index, accounts) if len(index) <= len(accounts) else (accounts, index)
     return [account for account in few if account in many]

@@ -26,7 +26,7 @@ class SettledAmounts(Mapping[Key, int]):
     rows: Rows = field(default_factory=Rows)
 
     @staticmethod
-    def of(amounts: Mapping[Key, int]) -> "SettledAmounts":
+    def of(amounts: Mapping[Key, int]) -> SettledAmounts:
         """Return a mapping as this type."""
         if isinstance(amounts, SettledAmounts):
             return amounts
@@ -49,7 +49,7 @@ class SettledAmounts(Mapping[Key, int]):
         """Return all entries, without a search for each."""
         return {_key(topics): int(digits) for topics, digits in self.rows}.items()
 
-    def plus(self, entries: Iterable[tuple[Key, int]]) -> "SettledAmounts":
+    def plus(self, entries: Iterable[tuple[Key, int]]) -> SettledAmounts:
         """Return the amounts with these added. An entry that becomes zero is removed."""
         totals: dict[Key, int] = {}
         for key, amount in entries:
@@ -57,7 +57,7 @@ class SettledAmounts(Mapping[Key, int]):
         changes = {_topics(key): b"%d" % total if total else None for key, total in totals.items()}
         return SettledAmounts(self.rows.updated(changes)) if changes else self
 
-    def changed(self, before: "SettledAmounts") -> set[Key]:
+    def changed(self, before: SettledAmounts) -> set[Key]:
         """Return the keys whose amounts differ from `before`."""
         return set(map(_key, self.rows.changed(before.rows)))
 

@@ -65,7 +65,7 @@ class Profile:
         """Return the cost of one call in the plan's units."""
         return self.units.get(method, self.units.get("default", 1))
 
-    def scaled(self, speedup: float) -> "Profile":
+    def scaled(self, speedup: float) -> Profile:
         """Return the profile with the chain's times divided. The provider's limits stay."""
         return replace(self, block_s=self.block_s / speedup, final_s=self.final_s / speedup)
 

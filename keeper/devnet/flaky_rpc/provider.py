@@ -163,7 +163,7 @@ class Provider:
         query = params[0] if method == "eth_getLogs" and params else {}
         try:
             width = int(query["toBlock"], 16) - int(query["fromBlock"], 16) + 1
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return ""
         max_range = self.profile.log_range
         return f"range {width} exceeds limit of {max_range}" if 0 < max_range < width else ""
@@ -190,7 +190,7 @@ async def serve(provider: RpcResponder) -> AsyncIterator[str]:
             try:
                 while await _exchange(provider, stream, connection):
                     connection.start_next_cycle()
-            except (trio.BrokenResourceError, h11.RemoteProtocolError):
+            except trio.BrokenResourceError, h11.RemoteProtocolError:
                 return
 
     async with background_tasks() as nursery:
@@ -218,7 +218,7 @@ async def _exchange(
             return False
     try:
         status, answer = await provider.answer(json.loads(body))
-    except (RemoteFault, ValueError, KeyError, TypeError):
+    except RemoteFault, ValueError, KeyError, TypeError:
         status, answer = 502, None
     raw = b"<html>Bad Gateway</html>" if answer is None else json.dumps(answer).encode()
     headers = [("Content-Length", str(len(raw))), ("Content-Type", "application/json")]

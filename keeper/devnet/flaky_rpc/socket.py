@@ -49,7 +49,7 @@ async def _serve_connection(provider: Provider, request: trio_websocket.WebSocke
                 while True:
                     body = json.loads(await connection.get_message())
                     nursery.start_soon(_answer, provider, connection, nursery, body)
-    except* (trio_websocket.ConnectionClosed, ValueError):
+    except* trio_websocket.ConnectionClosed, ValueError:
         pass
     await connection.aclose(1001)  # "going away"
 

@@ -64,7 +64,7 @@ class StandInExchange(ExchangeLedger, StandInBooks):
             return 200, self._info(body) if kind else {"status": "ok", "response": self._act(body)}
         except ActionRefusal as refusal:
             return 200, {"status": "err", "response": str(refusal)}
-        except (LookupError, TypeError, ValueError, ArithmeticError):
+        except LookupError, TypeError, ValueError, ArithmeticError:
             return 422, "Failed to deserialize the JSON body into the target type"
 
     def _coins(self, dex: str) -> list[str]:

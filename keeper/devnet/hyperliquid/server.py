@@ -18,7 +18,7 @@ class _Server(HTTPServer):
     """Clients open one connection for each of their concurrent requests."""
 
 
-def serve(handle: Handle, lock: "threading.Lock | None" = None) -> AbstractContextManager[str]:
+def serve(handle: Handle, lock: threading.Lock | None = None) -> AbstractContextManager[str]:
     """Like `serve_http`, for a service that needs no headers. A body in JSON is decoded."""
 
     def handle_http(
@@ -34,7 +34,7 @@ def serve(handle: Handle, lock: "threading.Lock | None" = None) -> AbstractConte
 
 
 @contextmanager
-def serve_http(handle: HandleHttp, lock: "threading.Lock | None" = None) -> Iterator[str]:
+def serve_http(handle: HandleHttp, lock: threading.Lock | None = None) -> Iterator[str]:
     """Yield the URL of a server that handles one request at a time, while it holds `lock`."""
     request_lock = lock or threading.Lock()
 

@@ -148,7 +148,7 @@ class PriceReplay:
         replace_file(folder / REPLAY, msgspec.json.encode(self))
 
     @classmethod
-    def load(cls, folder: Path) -> "PriceReplay":
+    def load(cls, folder: Path) -> PriceReplay:
         """Return the replay of a stopped arena.
 
         Raises:

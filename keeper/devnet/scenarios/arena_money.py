@@ -42,7 +42,7 @@ class MoneyReading:
     holdings: int
     ledger: int
 
-    def error_usd(self, start: "MoneyReading") -> float:
+    def error_usd(self, start: MoneyReading) -> float:
         """Return by how much the changes of the two since an earlier reading differ."""
         return abs((self.holdings - start.holdings) - (self.ledger - start.ledger)) / PPM
 

@@ -16,7 +16,7 @@ import shutil
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -47,11 +47,10 @@ MAX_VIEWS = 3
 """The most views that the median order may take from finality to its award."""
 ENDED = frozenset(outcome.value for outcome in AwardOutcome)
 
-T = TypeVar("T")
 Row = dict[str, Any]
 
 
-async def _blocking(call: Callable[[], T]) -> T:
+async def _blocking[T](call: Callable[[], T]) -> T:
     # The type stubs predate `abandon_on_cancel`.
     return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]
 

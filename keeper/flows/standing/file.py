@@ -256,7 +256,7 @@ def _candidate(row: list[Any], key: bytes) -> RingCandidate:
     return RingCandidate(place, parse_row(values), AccountOwner(key, index))
 
 
-def _to_base64(parts: "list[bytes] | tuple[bytes, ...]") -> str:
+def _to_base64(parts: list[bytes] | tuple[bytes, ...]) -> str:
     return base64.b64encode(b"".join(parts)).decode()
 
 

@@ -136,7 +136,7 @@ class ExchangeVenue(base.MarginVenue):
             return False
         try:
             holding = self.state_of(order.account).reduced_by(order.source)
-        except (LookupError, ValueError):  # the position is gone
+        except LookupError, ValueError:  # the position is gone
             return False
         if await self._exchange.filled(action["market"], action["client_id"], spot=action["spot"]):
             return False

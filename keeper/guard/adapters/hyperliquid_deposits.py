@@ -131,7 +131,7 @@ class HookDeposits:
             evm.balances.track(chain, token)
         self._ordered: OrderedDeposits | None = None
 
-    def orders(self) -> "OrderedDeposits | None":
+    def orders(self) -> OrderedDeposits | None:
         """Return the owners' bridge orders; None if the keeper has never had any order."""
         if (funding := self._evm.order_funding()) and self._ordered is None:
             from keeper.guard.orders.funding.deposits import OrderedDeposits
@@ -210,7 +210,7 @@ class HookDeposits:
             # Basis points to ppm, plus 20 %, so that it stays fast if the fee rises slightly.
             fee_ppm = math.ceil(Decimal(str(fast["minimumFee"])) * 120)
             quote = _Quote(fee_ppm, int(fast["forwardFee"]["high"]))
-        except (LookupError, TypeError, ValueError, ArithmeticError):
+        except LookupError, TypeError, ValueError, ArithmeticError:
             cause = answer.error or "it offers no fast transfer with forwarding"
             raise UnreachableError(cause) from None
         is_fair = 0 <= fee_ppm <= MAX_FEE_PPM and 0 <= quote.forward_fee <= MAX_FORWARD_FEE
@@ -243,7 +243,7 @@ class HookDeposits:
         if (ordered := self.orders()) is None:
             return sources
 
-        def is_deposit(order: "BridgeOrder") -> bool:
+        def is_deposit(order: BridgeOrder) -> bool:
             chain, origin = order.terms.chain, self._origins.get(order.terms.chain)
             return origin is not None and (
                 (order.bridge, order.terms.funds.asset, order.domain, order.forwarder, order.hook)

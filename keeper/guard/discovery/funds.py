@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import partial
-from typing import TypeVar
 
 from keeper.bridges import known
 from keeper.chain.evm import codec
@@ -42,7 +41,6 @@ from keeper.venues.settings import venues_of
 from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read
 from keeper.venues.underlyings import underlying_of
 
-T = TypeVar("T")
 MAX_DEPOSITS = 20
 """The newest deposits whose vaults are read. Anyone can emit such events, and each costs a call."""
 _DEPOSIT_TOPIC = type_hash("Deposit(address,address,uint256,uint256)")
@@ -142,7 +140,7 @@ async def find_funds(
     found = FoundFunds()
 
     async def search(chain: EvmChain) -> None:
-        def step(read: Callable[..., Awaitable[T]], *arguments: object) -> Awaitable[T]:
+        def step[T](read: Callable[..., Awaitable[T]], *arguments: object) -> Awaitable[T]:
             return session.read(chain.id, lambda _: read(chain, *arguments))
 
         found.is_contract[chain.id] = await step(is_contract_wallet, owner)

@@ -74,7 +74,7 @@ class ChainFunds:
         """Return why a token's balance may not be the present one, or an empty string."""
         return self.age.stale or ("the token's `balanceOf` fails" if token in self.unread else "")
 
-    def is_worse_than(self, earlier: "ChainFunds") -> bool:
+    def is_worse_than(self, earlier: ChainFunds) -> bool:
         """Return whether a balance has fallen, or a view has changed other than by accruing."""
         amounts = ((self.tokens.get(token, 0), old) for token, old in earlier.tokens.items())
         views = ((self.views.get(call, old), old) for call, old in earlier.views.items())

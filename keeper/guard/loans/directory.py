@@ -115,7 +115,7 @@ class LendingVenues:
             self._sources += ProtectionOrders(self._shared, book), BridgeOrders(self._shared, book)
         self._order_funding.replace_orders(signed, ended)
 
-    def order_funding(self) -> "OrderFunding | None":
+    def order_funding(self) -> OrderFunding | None:
         """Return the protection orders and bridge orders; None if the keeper has never had any."""
         self.sources()
         return self._order_funding

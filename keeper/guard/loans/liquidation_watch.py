@@ -54,7 +54,7 @@ class _SeenLoan(msgspec.Struct, frozen=True):
     debts: tuple[tuple[bytes, int], ...]
     collaterals: tuple[tuple[bytes, int], ...]
     contracts: tuple[bytes, ...]
-    after: "_SeenLoan | None" = None
+    after: _SeenLoan | None = None
 
 
 @dataclass(slots=True)

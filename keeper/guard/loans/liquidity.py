@@ -57,7 +57,7 @@ class Liquidity:
         value = self.measure([outputs[call] for call in self.calls])
         return value * self.price / price if self.price and price else value
 
-    def for_cash(self, usable: int, wanted: int) -> "Liquidity":
+    def for_cash(self, usable: int, wanted: int) -> Liquidity:
         """Return the range of some cash, of which a simulation could use a part of `wanted`."""
         if usable >= wanted:
             return replace(self, low=min(usable, self.simulated * 0.99))
@@ -66,7 +66,7 @@ class Liquidity:
         high = high if high > self.simulated else math.inf
         return replace(self, low=min(usable, self.simulated * 0.9), high=high)
 
-    def for_swap(self, cost_ppm: int, slippage_ppm: int, *, is_partial: bool) -> "Liquidity":
+    def for_swap(self, cost_ppm: int, slippage_ppm: int, *, is_partial: bool) -> Liquidity:
         """Return the range of a pool's price, at which a swap had a cost against the oracle."""
         bound = self.simulated * (PPM + cost_ppm) / (PPM + slippage_ppm)
         if cost_ppm >= slippage_ppm:

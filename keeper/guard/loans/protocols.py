@@ -49,7 +49,7 @@ def _isolated(kind: str) -> Iterator[None]:
     """Turn a plug-in's bug into the `ValueError` that callers report for one market."""
     try:
         yield
-    except (RemoteFault, ValueError):
+    except RemoteFault, ValueError:
         raise
     except Exception as error:
         raise ValueError(f"the plug-in {kind} failed: {error!r}") from error

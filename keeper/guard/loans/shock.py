@@ -48,7 +48,7 @@ class LoanExposure:
 
     def changed(
         self, added: int, added_falls: bool, repaid: int, repaid_falls: bool
-    ) -> "LoanExposure":
+    ) -> LoanExposure:
         """Return the exposure with more collateral and less debt."""
         return LoanExposure(
             self.falling_collateral + added * added_falls,

@@ -61,7 +61,7 @@ class StopReading:
     total_left: int
     repayments: Sequence[Repayment] = ()
 
-    def follows(self, earlier: "StopReading") -> bool:
+    def follows(self, earlier: StopReading) -> bool:
         """Return whether there is no gap between two readings."""
         blocks = abs(self.position.block - earlier.position.block)
         return abs(self.timestamp - earlier.timestamp) <= GAP_S or blocks <= GAP_BLOCKS

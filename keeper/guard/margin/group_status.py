@@ -61,7 +61,7 @@ class GroupStatus:
     legs_match: bool = False
     matched_delta: int | None = None
 
-    def until(self, now_s: int) -> "GroupStatus":
+    def until(self, now_s: int) -> GroupStatus:
         """Return the status without waits that begin in the future, as after a clock jump."""
         return replace(
             self,

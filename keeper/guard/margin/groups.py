@@ -72,7 +72,7 @@ class GroupLeg(msgspec.Struct, frozen=True):
     spot: bool = False
     baseline: LegBaseline = LegBaseline()
 
-    def with_baseline(self, **changes: Decimal | str | int) -> "GroupLeg":
+    def with_baseline(self, **changes: Decimal | str | int) -> GroupLeg:
         """Return the leg with other values in its baseline."""
         return structs.replace(self, baseline=structs.replace(self.baseline, **changes))
 
@@ -150,22 +150,22 @@ class HedgeGroup(msgspec.Struct, frozen=True):
         """The net size that the orders keep. It shrinks in proportion with the group."""
         return self.declared_net * self.matched_ppm / PPM
 
-    def recorded_scale(self, side: "GroupSide") -> Decimal:
+    def recorded_scale(self, side: GroupSide) -> Decimal:
         """Return the scale from which a side's shrinking is measured."""
         excess = self.excess_ppm if side.declared > 0 else -self.excess_ppm
         return Decimal(self.matched_ppm + max(excess, 0)) / PPM
 
-    def grown_scale(self, side: "GroupSide", band: int) -> Decimal:
+    def grown_scale(self, side: GroupSide, band: int) -> Decimal:
         """Return a side's recorded scale, or its present one if it has grown since."""
         recorded, scale = self.recorded_scale(side), side.scale - side.surplus
         has_grown = side.value(scale - recorded, side.price) > GROWTH_BANDS * band
         return scale if has_grown else recorded
 
-    def excess(self, follower: "GroupSide", leader: "GroupSide", band: int) -> Decimal:
+    def excess(self, follower: GroupSide, leader: GroupSide, band: int) -> Decimal:
         """Return the scale that the owner has added to a follower alone, and that it keeps."""
         return max(self.grown_scale(follower, band) - self.recorded_scale(leader), ZERO)
 
-    def band_at(self, legs: Sequence["LegState"], price: Decimal) -> int:
+    def band_at(self, legs: Sequence[LegState], price: Decimal) -> int:
         """Return the tolerated open delta in µUSD, which is at least the smallest order."""
         return max(self.band, MIN_ORDER, micro(max(state.lot for state in legs) * price))
 
@@ -219,14 +219,14 @@ class HedgeGroup(msgspec.Struct, frozen=True):
                 )
         return ""
 
-    def after_sales(self, sold: Decimal) -> "HedgeGroup":
+    def after_sales(self, sold: Decimal) -> HedgeGroup:
         """Return the group without withdrawn coins of a total size that its owner has sold."""
         if sold <= self.confirmed_sold:
             return self
         coins = None if self.coins is None else self.coins - (sold - self.confirmed_sold)
         return structs.replace(self, coins=coins, confirmed_sold=sold)
 
-    def without_surplus(self) -> "HedgeGroup":
+    def without_surplus(self) -> HedgeGroup:
         """Return the group after the size beyond its declared target delta is gone."""
         legs = tuple(leg.with_baseline(surplus=ZERO) for leg in self.legs)
         return structs.replace(self, legs=legs)

@@ -2,14 +2,12 @@
 
 from collections.abc import Mapping
 from decimal import Decimal
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
 from keeper.common.hex_input import read_address
 from keeper.settings.config import readable_error
-
-T = TypeVar("T")
 
 
 class StrictSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -47,7 +45,7 @@ class TradingSection(StrictSection, frozen=True):
         return mark * (10_000 + (self.max_slippage_bps if buy else -self.max_slippage_bps)) / 10_000
 
 
-def section_of(kind: type[T], name: str, row: Mapping[str, Any]) -> T:
+def section_of[T](kind: type[T], name: str, row: Mapping[str, Any]) -> T:
     """Parse a section.
 
     Raises:

@@ -182,7 +182,7 @@ class MarginState:
         equity = account.equity - dollars * source.cost_ppm / PPM
         return MarginState(replace(account, holdings=holdings, equity=equity)).health_ppm
 
-    def shocked(self, fall_ppm: int) -> "MarginState":
+    def shocked(self, fall_ppm: int) -> MarginState:
         """Return the account after every underlying has moved against it by a fraction."""
         moves = self.account.adverse_moves(Decimal(fall_ppm) / PPM)
         return replace(self, account=self.account.moved(moves))

@@ -102,7 +102,7 @@ class WalletWatch:
         try:
             with trio.fail_after(TIMEOUT_S):
                 reading = await read(self._chains[chain], calls, balances=[owner])
-        except (RemoteFault, trio.TooSlowError):
+        except RemoteFault, trio.TooSlowError:
             return
         if reading.age.stale or not all(one.ok and one.output for one in reading.results):
             return

@@ -8,7 +8,7 @@ class OrderProblem(StrEnum):
 
     sentence: str
 
-    def __new__(cls, value: str, sentence: str = "") -> "OrderProblem":
+    def __new__(cls, value: str, sentence: str = "") -> OrderProblem:
         """Attach the sentence for users."""
         member = str.__new__(cls, value)
         member._value_, member.sentence = value, sentence

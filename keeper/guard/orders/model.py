@@ -6,7 +6,6 @@ order that the contract would always refuse, or that would send funds where nobo
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Generic, TypeVar
 
 from keeper.common.units import PPM, ChainId, ceil_div
 
@@ -310,11 +309,10 @@ class BridgeOrder:
 
 
 Order = ProtectionOrder | BridgeOrder
-OrderT_co = TypeVar("OrderT_co", bound=Order, covariant=True)
 
 
 @dataclass(frozen=True)
-class SignedProtectOrder(Generic[OrderT_co]):
+class SignedProtectOrder[OrderT_co: Order]:
     """An order and its owner's signature, which is empty if the owner presigned it or sends it."""
 
     order: OrderT_co

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from eth_utils.address import to_checksum_address
@@ -41,7 +41,6 @@ from keeper.venues.deployments import (
     section_of,
 )
 
-T = TypeVar("T")
 IS_MARKET_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
@@ -302,7 +301,7 @@ class GuardContext:
             )
         return matching
 
-    async def inspect(
+    async def inspect[T](
         self,
         work: Callable[[Guard], Awaitable[T]],
         *changed: GuardedAccount,

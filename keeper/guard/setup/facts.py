@@ -46,7 +46,7 @@ class OrderFacts:
     doubt: str = ""
 
     @classmethod
-    def unused(cls, order: Order, now_s: int) -> "OrderFacts":
+    def unused(cls, order: Order, now_s: int) -> OrderFacts:
         """Return the facts of an order that is approved and was never used."""
         terms = order.terms
         return cls(order, terms.limits.daily, terms.limits.total, terms.until - now_s)

@@ -88,7 +88,7 @@ class LoanIntent(msgspec.Struct, frozen=True):
         """Its stop loss, if that is suspended."""
         return next((sale for sale in self.sales if sale.suspended), None)
 
-    def with_stop_suspended(self, why: str) -> "LoanIntent":
+    def with_stop_suspended(self, why: str) -> LoanIntent:
         """Return the choices after the end of their loan."""
         sales = (
             replace(sale, suspended=sale.suspended or why) if sale.stop_loss else sale
@@ -96,17 +96,17 @@ class LoanIntent(msgspec.Struct, frozen=True):
         )
         return replace(self, sales=tuple(sales))
 
-    def without_stop_loss(self) -> "LoanIntent":
+    def without_stop_loss(self) -> LoanIntent:
         """Return the choices that suit another loan."""
         sales = tuple(sale for sale in self.sales if not sale.stop_loss)
         return replace(self, sales=sales, epochs=self.epochs if self.funds or sales else ())
 
-    def signed_in(self, signer: bytes, epochs: Mapping[ChainId, int]) -> "LoanIntent":
+    def signed_in(self, signer: bytes, epochs: Mapping[ChainId, int]) -> LoanIntent:
         """Return it with a signer's epochs on some chains."""
         others = [row for row in self.epochs if row[0] != signer or row[1] not in epochs]
         return replace(self, epochs=(*others, *((signer, *row) for row in sorted(epochs.items()))))
 
-    def unless_revoked(self, signer: bytes, epochs: Mapping[ChainId, int]) -> "LoanIntent":
+    def unless_revoked(self, signer: bytes, epochs: Mapping[ChainId, int]) -> LoanIntent:
         """Forget the choices of revoked orders, which may name a keeper that was stolen."""
         if any(who == signer and epochs.get(at, 0) > epoch for who, at, epoch in self.epochs):
             return LoanIntent(daily_limit=self.daily_limit, excluded=self.excluded)
@@ -136,15 +136,15 @@ class Intent(msgspec.Struct, frozen=True):
         """Return the choices for one account."""
         return self.loans.get(venue, self.default)
 
-    def with_loans(self, loans: Mapping[str, LoanIntent]) -> "Intent":
+    def with_loans(self, loans: Mapping[str, LoanIntent]) -> Intent:
         """Return it with the choices of some accounts replaced."""
         return replace(self, loans={**self.loans, **loans})
 
-    def changed(self, venues: Iterable[str], **fields: Any) -> "Intent":
+    def changed(self, venues: Iterable[str], **fields: Any) -> Intent:
         """Return it with some fields of some accounts' `LoanIntent` replaced."""
         return self.with_loans({venue: replace(self.of(venue), **fields) for venue in venues})
 
-    def with_orders(self, venues: Iterable[str]) -> "Intent":
+    def with_orders(self, venues: Iterable[str]) -> Intent:
         """Let the plan choose funds for those accounts whose owner has made no choice yet."""
         undecided = [one for one in venues if not (self.of(one).has_orders or self.of(one).epochs)]
         return self.changed(undecided, funds=(AUTO_FUNDS,))

@@ -68,7 +68,7 @@ def outlooks(
         for source, funds in offers:
             reserves.setdefault(source.reserve, funds)
         accounts.append(PlannedAccount(settings, position, [source for source, _ in offers]))
-    return list(map(outlook_of, accounts, plan(accounts, reserves)))
+    return list(map(outlook_of, accounts, plan(accounts, reserves), strict=False))
 
 
 def outlook_of(account: PlannedAccount, decision: AccountPlan) -> Outlook:

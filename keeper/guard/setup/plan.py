@@ -138,7 +138,7 @@ class OrderPlanner:
     kept_debts: Mapping[bytes, bytes] = field(default_factory=dict)
     signed: Sequence[Order] = ()
 
-    def with_limit(self, daily_limit: int) -> "OrderPlanner":
+    def with_limit(self, daily_limit: int) -> OrderPlanner:
         """Return the planner for another daily limit."""
         settings = structs.replace(self.account.settings, daily_limit=daily_limit)
         return replace(self, account=structs.replace(self.account, settings=settings))

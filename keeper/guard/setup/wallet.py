@@ -111,7 +111,7 @@ class Wallet(Protocol):
     def is_present(self) -> bool:
         """Whether the owner can answer now. Otherwise the open requests are only printed."""
 
-    def without_signatures(self) -> "Wallet":
+    def without_signatures(self) -> Wallet:
         """Return the wallet for a further page, which the given signatures do not answer."""
 
     async def fulfil(self, page: WalletPage, session: Session) -> bool:

@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
@@ -27,7 +27,6 @@ log = structlog.get_logger(__name__)
 
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S = 3_600, 600, 60
 """The greatest age of an order's check: usually, if it is unusable, and if a rescue is near."""
-T = TypeVar("T")
 Debt = tuple[bytes, bytes]
 """A token that a loan owes, and the contract at which it is repaid."""
 Prepared = Rescue | str | None
@@ -76,7 +75,7 @@ class LendingReading:
     refusal: str = ""
     _shared: dict[Hashable, Any] = field(default_factory=dict, init=False, compare=False)
 
-    def shared(self, key: Hashable, compute: Callable[[], T]) -> T:
+    def shared[T](self, key: Hashable, compute: Callable[[], T]) -> T:
         """Compute a value once for all loans of this reading that ask with the same key."""
         if key not in self._shared:
             self._shared[key] = compute()

@@ -10,7 +10,6 @@ from abc import abstractmethod
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Generic, TypeVar
 
 import trio
 
@@ -54,10 +53,9 @@ _RACES = (
 )
 _UNREHEARSED = OrderView("")
 """As an order's `rehearsed_view`, it makes a rehearsal due soon."""
-Current = TypeVar("Current", LoanOrder, RouteOrder)
 
 
-class SignedOrders(LoanSource, Generic[Current]):
+class SignedOrders[Current: (LoanOrder, RouteOrder)](LoanSource):
     """A source of one kind of order. `latest` has each at the last reading of its account.
 
     Other people's orders (`for_fee`) are rehearsed on a schedule that their owners cannot shorten.

@@ -31,7 +31,7 @@ def read_draft(path: Path, until: int) -> dict[str, int]:
     try:
         row = json.loads(path.read_bytes())
         return {key: int(value) for key, value in dict(row).items() if row["until"] == until}
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return {}  # the values are computed again, and the signature check catches a difference
 
 

@@ -118,7 +118,7 @@ class Delays:
     hand_over_s: int = 10
 
     @classmethod
-    def production(cls) -> "Delays":
+    def production(cls) -> Delays:
         """Return the delays of a network that holds real money: hours and days."""
         return cls(
             2 * HOUR_S, 72 * HOUR_S, 7 * 24 * HOUR_S, 48 * HOUR_S, 7 * 24 * HOUR_S, 14 * 24 * HOUR_S
@@ -160,7 +160,7 @@ class Arguments:
         return "0x" + _CODEC.encode(self).hex()
 
     @staticmethod
-    def of(chain: ChainSpec) -> "Arguments":
+    def of(chain: ChainSpec) -> Arguments:
         """Return a chain's published arguments.
 
         Raises:

@@ -85,7 +85,7 @@ async def creation_fault(call: RpcCall, network: NetworkSpec, chain: ChainSpec) 
     try:
         parameters = Parameters.decode(network.parameters)
         made = chain_creations(network.id, parameters, chain, hub=chain.id == network.hub)
-    except (ValueError, KeyError, ArithmeticError, EncodingError):
+    except ValueError, KeyError, ArithmeticError, EncodingError:
         return "the published arguments cannot be read, or do not fit the chain's tokens and feeds"
     if wrong := sorted({name for name, _ in set(made.listed()) ^ set(chain.contracts)}):
         return (

@@ -64,7 +64,7 @@ class PendingDecision:
     """
 
     decision: Decision
-    lane: "RelayLane"
+    lane: RelayLane
     turn: int
     since: float
     since_block: int | None

@@ -89,6 +89,6 @@ class EpochCatchUp:
             with trio.fail_after(RESPONSE_TIMEOUT_S):
                 raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             answer = decode(raw, peer_id_text(peer)) if raw else None
-        except (trio.TooSlowError, RemoteFault):
+        except trio.TooSlowError, RemoteFault:
             return None
         return answer if isinstance(answer, History) else None

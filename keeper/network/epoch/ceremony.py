@@ -103,7 +103,7 @@ class KeyCeremony:
         try:
             message = CeremonyMessage.decode(frame)
             self._sender.send_nowait((self._peers.index(peer), message))
-        except (RemoteFault, ValueError):
+        except RemoteFault, ValueError:
             return Reject(Reason.MALFORMED)
         except trio.WouldBlock:
             return ACCEPT  # frames are retransmitted every second
@@ -331,7 +331,7 @@ async def fetch_committee(
         # `hosts` are the peer ids of the ceremony's participants.
         peer_ids = () if record is None else record.terms.hosts
         if len(peer_ids) == len(epoch.members):
-            members = tuple(map(Member, epoch.members, peer_ids))
+            members = tuple(map(Member, epoch.members, peer_ids, strict=False))
             committee = registered_committee(spec, epoch, members)
             if committee is not None:
                 return committee
@@ -344,5 +344,5 @@ async def ask_record(peer: bytes, epoch: int, network: Network) -> Recovery | No
         with trio.fail_after(RECORD_TIMEOUT_S):
             raw = await network.request(peer, StreamProtocol.RECOVERY, epoch.to_bytes(4, "big"))
         return Recovery.decode(raw)
-    except (trio.TooSlowError, RemoteFault, ValueError):
+    except trio.TooSlowError, RemoteFault, ValueError:
         return None  # another peer may have it

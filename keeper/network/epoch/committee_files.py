@@ -72,7 +72,7 @@ class Card:
     by_identity: bytes
 
     @classmethod
-    def make(cls, network: bytes, keys: Keys, listen: str) -> "Card":
+    def make(cls, network: bytes, keys: Keys, listen: str) -> Card:
         """Sign a card with both keys."""
         digest = _preimage(network, keys.address, keys.peer_id, listen)
         return cls(
@@ -118,12 +118,12 @@ class Card:
         }
 
     @classmethod
-    def load(cls, path: Path) -> "Card":
+    def load(cls, path: Path) -> Card:
         """Read and check a card file. Raises ConfigError."""
         return cls.of(read_json(path), str(path))
 
     @classmethod
-    def of(cls, fields: Any, source: str) -> "Card":
+    def of(cls, fields: Any, source: str) -> Card:
         """Return the card of its fields. Raises ConfigError."""
         try:
             card = cls(
@@ -229,7 +229,7 @@ class CeremonyPlan:
         return json.dumps(value, indent=1) + "\n"
 
     @classmethod
-    def load(cls, path: Path) -> "CeremonyPlan":
+    def load(cls, path: Path) -> CeremonyPlan:
         """Read and check a committee file. Raises ConfigError."""
         raw = read_json(path)
         try:
@@ -295,7 +295,7 @@ class KeyFiles:
         keyfile.write_new(_free_name(self.record, "copy"), recovery.encode())
 
     @classmethod
-    def all(cls, folder: Path) -> Iterator["KeyFiles"]:
+    def all(cls, folder: Path) -> Iterator[KeyFiles]:
         """Iterate over the epochs for which a folder has a share, in ascending order."""
         epochs = (path.stem.removeprefix("share-") for path in folder.glob("share-*.key"))
         for epoch in sorted(int(text) for text in epochs if text.isdigit()):

@@ -287,7 +287,7 @@ class FinalState:
                 if raw is None:
                     self._unreliable |= {peer}  # until all parts have arrived and are verified
                     raw = await request_parts(self._network, peer, digest, self._backoff)
-            except (trio.TooSlowError, RemoteFault):
+            except trio.TooSlowError, RemoteFault:
                 silent.append(peer_id_text(peer))
                 continue
             if view <= self.view or self.last or digest in self.application.states:

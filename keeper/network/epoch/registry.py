@@ -7,7 +7,7 @@ journal: committees seen before ────────────┘   (a mem
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
@@ -24,8 +24,6 @@ from keeper.contracts.records.committee import (
 from keeper.settings.network import NetworkSpec
 from p2p.consensus.journal import Journal
 from p2p.types import Committee, Member
-
-T = TypeVar("T")
 
 
 class CommitteeRegistry:
@@ -46,7 +44,7 @@ class CommitteeRegistry:
             if watcher.index.newest is not None
         }
 
-    def _cached(self, key: object, compute: Callable[[dict[ChainId, Table]], T]) -> T:
+    def _cached[T](self, key: object, compute: Callable[[dict[ChainId, Table]], T]) -> T:
         tables = self.tables()
         previous = self._read
         if tables.keys() != previous.keys() or not all(

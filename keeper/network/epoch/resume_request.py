@@ -8,7 +8,6 @@ The second request names the view that the operator saw, so it cannot apply to a
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -16,7 +15,6 @@ from keeper.common.files import replace_file
 
 REQUEST_FILE, ANSWER_FILE = "resume.request", "resume.answer"
 OPTION = "--accept-lost-decisions"
-_Message = TypeVar("_Message")
 
 
 class ResumeRequest(msgspec.Struct, frozen=True):
@@ -72,7 +70,7 @@ def take_answer(home: Path, request: ResumeRequest) -> ResumeAnswer | None:
     return answer if answer is not None and answer.id == request.id else None
 
 
-def _take(path: Path, kind: type[_Message]) -> _Message | None:
+def _take[Message](path: Path, kind: type[Message]) -> Message | None:
     with suppress(OSError, msgspec.DecodeError):
         content = path.read_bytes()
         path.unlink()

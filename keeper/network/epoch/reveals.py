@@ -72,7 +72,7 @@ class RevealExchange:
         try:
             answer = await self._network.request(peer, StreamProtocol.REVEALS, request)
             bodies = _ANSWER.decode(answer)
-        except (RemoteFault, ValueError):
+        except RemoteFault, ValueError:
             return  # another member may have them
         for body in bodies[:MAX_REVEALS_PER_VIEW]:
             if (digest := keccak(body)) in missing:

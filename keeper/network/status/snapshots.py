@@ -249,7 +249,7 @@ class SnapshotRoutes:
             return None
         columns = (book.exact(row)[covered].tolist() for row in (EQUITY, IMR, MMR))
         healths = book.columns.health[covered].clip(min=0).tolist()
-        rows = tuple(map(MarginRow, accounts, *columns, healths))
+        rows = tuple(map(MarginRow, accounts, *columns, healths, strict=False))
         known = {row.account: owners[row.account] for row in rows if row.account in owners}
         first_row_proof = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
         # The rows' Merkle leaves are left out, because the receiver can compute them.

@@ -53,5 +53,5 @@ async def read_seats(
             addresses = tuple(bytes.fromhex(member[2:]) for member in members)
             peers = await read(network.hub, "Bonds", [("peer", member) for member in addresses])
             epoch = Epoch(number, group_key, config, addresses)
-            seats[epoch] = tuple(map(Member, addresses, peers))
+            seats[epoch] = tuple(map(Member, addresses, peers, strict=False))
     return seats

@@ -146,7 +146,7 @@ class NewestState:
                 raw = await request_parts(
                     self._network, offer.peer, certificate.digest, backoff=2, protocol=protocol
                 )
-            except (trio.TooSlowError, RemoteFault):
+            except trio.TooSlowError, RemoteFault:
                 return None
         payload = decode_payload(block.payload)
         if payload is None or not has_hash(raw, payload[0].book_hash):

@@ -46,7 +46,7 @@ def key_text(spec: NetworkSpec, first: Sequence[Any], record: Path | None) -> st
         return f"0x{key:064x}, {UNCHECKED}: the founder could have made it alone. {ASK_FOR_RECORD}"
     terms, made = read_record(spec, record)
     # The config contains the peer ids, so only the registered members can have signed these terms.
-    members = tuple(map(Member, map(read_address, addresses), terms.hosts))
+    members = tuple(map(Member, map(read_address, addresses), terms.hosts, strict=False))
     committee = committee_of(spec, FIRST_EPOCH, members, spec.rule_set)
     if (made, committee.config, terms) != (key, config, terms_of(committee)):
         raise LocalError(

@@ -44,7 +44,7 @@ def check_status(status: Any) -> Iterator[Finding]:
         dropped = sum(sum(peer["drops"].values()) for peer in status["peers"])
         linked = sum(bool(peer["connected"]) for peer in status["peers"])
         faults = dict(status.get("policy_faults", {}))
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         yield failure(
             "running",
             "another program answers on the HTTP port",

@@ -129,7 +129,7 @@ class _Message:
     due_at: float = -math.inf
     give_up_at: float = math.inf
 
-    def outdates(self, older: "_Message") -> bool:
+    def outdates(self, older: _Message) -> bool:
         """Return whether an older message would mislead if it arrived after this one."""
         has_all_clear = "success" in (self.level, older.level)
         return bool(self.alert and older.alert) and (self.alert == older.alert or has_all_clear)
@@ -299,7 +299,7 @@ def _note_exception(_: logging.LogRecord) -> bool:
     return False
 
 
-def receivers_of(urls: Sequence[str]) -> "apprise.Apprise":
+def receivers_of(urls: Sequence[str]) -> apprise.Apprise:
     """Return the Apprise receivers for some URLs. This blocks while Apprise imports its plug-ins.
 
     Raises:

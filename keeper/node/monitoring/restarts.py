@@ -5,7 +5,6 @@ the operator must resolve it.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
 
 import structlog
 import trio
@@ -17,7 +16,6 @@ from keeper.node.monitoring.conditions import REPORT_BUG
 
 log = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 RESTART_S = 10.0
 """The delay before a failed component runs again. Its failure is reported for this long."""
@@ -54,7 +52,7 @@ class Restarter:
             await trio.sleep(RESTART_S)
             rebuild()
 
-    def call(self, name: str, handler: Callable[[T], object], event: T) -> None:
+    def call[T](self, name: str, handler: Callable[[T], object], event: T) -> None:
         """Pass an event to a component. An unexpected exception does not reach the caller."""
         try:
             handler(event)

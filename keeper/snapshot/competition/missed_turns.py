@@ -45,14 +45,14 @@ class MissedTurns:
     began: OmitDefault[int] = 0
     cost: OmitDefault[BigInt] = 0
 
-    def after_miss(self, cost: int, now: int) -> tuple["MissedTurns", int]:
+    def after_miss(self, cost: int, now: int) -> tuple[MissedTurns, int]:
         """Return the record after one more missed turn, and what is to be charged for it."""
         if now >= self.began + INCIDENT_S:
             return MissedTurns(self.keeper, self.count + 1, now, cost), cost
         after = replace(self, count=max(1, self.count), cost=max(cost, self.cost))
         return after, after.cost - self.cost
 
-    def after_success(self) -> "MissedTurns":
+    def after_success(self) -> MissedTurns:
         """Return the record after an award that was carried out in its own turn."""
         return replace(self, count=max(0, self.count - 1))
 

@@ -131,7 +131,7 @@ class RecentEvents:
             elif topic == DEPOSITED_TOPIC:
                 self._deposits.popleft()
 
-    def up_to(self, block: int) -> "RecentEvents":
+    def up_to(self, block: int) -> RecentEvents:
         """Return a copy without the blocks after one, which are then read again."""
         copy = RecentEvents(self._spec, self.since, self._stake, self._newcomer)
         copy.dropped = {account: min(last, block) for account, last in self.dropped.items()}

@@ -52,7 +52,7 @@ class Fact:
     positions: OmitDefault[tuple[tuple[bytes, BigInt, BigInt, BigInt], ...]] = ()
     realised: OmitDefault[tuple[BigInt, ...]] = ()
 
-    def follows(self, earlier: "Fact") -> bool:
+    def follows(self, earlier: Fact) -> bool:
         """Return whether new blocks or a later cut explain the difference, without a reorg."""
         if self.level != earlier.level:
             return self.level > earlier.level

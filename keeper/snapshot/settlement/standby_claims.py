@@ -17,7 +17,6 @@ has broken finality. See docs/explanation/standby.md.
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, islice, takewhile
-from typing import TypeVar
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
@@ -44,7 +43,6 @@ MAX_WAITING_PREMIUMS = 1_024
 
 _Claim = tuple[StandbyOrder, bytes]
 """An order, and a payee."""
-_Item = TypeVar("_Item")
 
 
 def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
@@ -109,7 +107,7 @@ def _lot(context: Context) -> int:
     return int.from_bytes(keccak(context.view.to_bytes(8, "big")))
 
 
-def _rotated(items: Sequence[_Item], first: int) -> Iterator[_Item]:
+def _rotated[Item](items: Sequence[Item], first: int) -> Iterator[Item]:
     return (items[(first + at) % len(items)] for at in range(len(items)))
 
 

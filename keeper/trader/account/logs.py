@@ -69,7 +69,7 @@ class AccountLogs:
         self._lock = threading.Lock()
 
     @cached_property
-    def flow_locks(self) -> "AccountLogs":
+    def flow_locks(self) -> AccountLogs:
         """Reads the `Prepared` events of all payers instead, which an escrow does not index."""
         return _FlowLocks(self.connection)
 

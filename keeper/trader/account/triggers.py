@@ -76,7 +76,7 @@ class TriggerPrices:
         return bool(self.stop_e8 or self.take_e8)
 
     @property
-    def mirrored(self) -> "TriggerPrices":
+    def mirrored(self) -> TriggerPrices:
         """The triggers that close the opposite position at the same prices."""
         return TriggerPrices(stop_e8=self.take_e8, take_e8=self.stop_e8)
 

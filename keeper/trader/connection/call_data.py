@@ -28,7 +28,7 @@ def call_data(name: str, function: str, *args: object) -> bytes:
 
 
 def _are_exact(inputs: Sequence[Mapping[str, Any]], values: Sequence[object]) -> bool:
-    return len(inputs) == len(values) and all(map(_is_exact, inputs, values))
+    return len(inputs) == len(values) and all(map(_is_exact, inputs, values, strict=False))
 
 
 def _is_exact(parameter: Mapping[str, Any], value: object) -> bool:

@@ -8,7 +8,7 @@ import threading
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -18,7 +18,6 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.transactions.session import Session, open_session
 
-T = TypeVar("T")
 _Loop = tuple[trio.lowlevel.TrioToken, trio.Nursery, Session]
 
 
@@ -57,7 +56,7 @@ class BlockingSession:
         self._loops: dict[int, _Loop] = {}
         """By process id, because a forked process does not inherit the thread."""
 
-    def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    def run[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Return the result of `work`. A `KeyboardInterrupt` cancels it."""
         token, nursery, session = self._loops.get(os.getpid()) or self._start()
         result, scope = Future[T](), trio.CancelScope()

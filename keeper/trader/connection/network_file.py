@@ -37,7 +37,7 @@ def _endpoints(configured: Any, source: str) -> dict[ChainId, tuple[str, ...]]:
             ChainId(int(chain)): (urls,) if isinstance(urls, str) else tuple(map(str.strip, urls))
             for chain, urls in configured.items()
         }
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         raise ConfigError('"rpc" must map chain ids to lists of URLs', where=source) from None
     if source != "rpc" and any("://" not in url for urls in endpoints.values() for url in urls):
         raise ConfigError('"rpc" may list only HTTP and websocket URLs', where=source)

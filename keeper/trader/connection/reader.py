@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from eth_abi import abi
 from eth_abi.exceptions import DecodingError
@@ -27,7 +27,6 @@ from keeper.trader.connection.errors import refusal
 if TYPE_CHECKING:
     from web3 import Web3
 
-T = TypeVar("T")
 
 LOG_SPAN = 2_000
 """Blocks in one log query, which public endpoints allow."""
@@ -76,7 +75,7 @@ class NetworkReader(ABC):
     skipped: frozenset[ChainId] = frozenset()
     api: Sequence[str] = ()
     _memories: dict[type, Any] = field(default_factory=dict)
-    _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
+    _web3: dict[ChainId, Web3] = field(default_factory=dict)
     _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
     @property
@@ -91,7 +90,7 @@ class NetworkReader(ABC):
         """The chains that have a perpetuals venue."""
         return [chain for chain in self.chains if chain.contract("Perps") is not None]
 
-    def memory(self, kind: type[T]) -> T:
+    def memory[T](self, kind: type[T]) -> T:
         """Return the one instance of a cache's class that this reader and its copies share."""
         instance: T = self._memories.setdefault(kind, kind())
         return instance
@@ -138,10 +137,10 @@ class NetworkReader(ABC):
         return address
 
     @abstractmethod
-    def run(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+    def run[T](self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
         """Run asynchronous work on a chain's endpoints."""
 
-    def web3(self, chain: ChainId) -> "Web3":
+    def web3(self, chain: ChainId) -> Web3:
         """Return web3 for a chain, without middleware that would make additional requests."""
         if chain not in self._web3:
             from web3 import Web3  # importing web3 takes a second
@@ -181,7 +180,7 @@ class NetworkReader(ABC):
 
         return self.run(chain, ask)
 
-    def request(
+    def request[T](
         self, chain: ChainId, method: str, *params: object, decode: Callable[[Any], T] = _unchanged
     ) -> T:
         """Return the decoded result of a JSON-RPC request.
@@ -204,7 +203,7 @@ class NetworkReader(ABC):
         call |= {"value": hex(value)} if value else {}
         return self.request(chain, "eth_call", call, block, decode=codec.data)
 
-    def read_struct(
+    def read_struct[T](
         self,
         chain: ChainId,
         to: bytes,
@@ -350,6 +349,6 @@ def revert_reason(error: Mapping[str, Any]) -> str:
     if isinstance(data, str) and data.startswith(_ERROR_SELECTOR):
         try:
             return str(abi.decode(("string",), bytes.fromhex(data[10:]))[0])
-        except (DecodingError, ValueError, OverflowError):
+        except DecodingError, ValueError, OverflowError:
             pass
     return str(error.get("message", ""))

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from eth_utils.address import to_checksum_address
 
@@ -33,7 +33,6 @@ from keeper.transactions.signer import Signer
 
 hex_of = codec.to_hex
 
-T = TypeVar("T")
 Wallet = Callable[[dict[str, Any], str], bytes | str]
 """Sends a transaction (`chainId`, `from`, `to`, `data`) with a description; returns its hash.
 The transaction also has `value`, in wei, if that is not 0."""
@@ -130,7 +129,7 @@ class Connection(NetworkReader):
         """The margin account's id."""
         return self.spec.account(self.owner, self.index)
 
-    def run(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+    def run[T](self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
         """Run asynchronous work on a chain's endpoints.
 
         Raises:
@@ -157,7 +156,7 @@ class Connection(NetworkReader):
         self._session = self._session or BlockingSession(self.endpoints)
         return self._session.run(attempt)
 
-    def run_on_all(self, work: Callable[[Mapping[ChainId, EvmChain]], Awaitable[T]]) -> T:
+    def run_on_all[T](self, work: Callable[[Mapping[ChainId, EvmChain]], Awaitable[T]]) -> T:
         """Run asynchronous work on all chains that have endpoints. It handles their failures."""
         chains = [chain.id for chain in self.chains if self.endpoints.get(chain.id)]
         self._session = self._session or BlockingSession(self.endpoints)
@@ -384,7 +383,7 @@ class Connection(NetworkReader):
                     remedy="repeat the command",
                 )
 
-    def wait(
+    def wait[T](
         self,
         description: str,
         poll: Callable[[], T | None],

@@ -6,7 +6,7 @@ A field that is None has no key in the dictionary.
 """
 
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -297,13 +297,8 @@ class MonitorProgress(StepProgress, kw_only=True):
     missed: str | None = None
 
 
-T_co = TypeVar("T_co", bound=StepTerms, covariant=True)
-P_co = TypeVar("P_co", bound=StepProgress, covariant=True)
-S = TypeVar("S", bound=msgspec.Struct)
-
-
 @dataclass(frozen=True)
-class TypedStep(Generic[T_co, P_co]):
+class TypedStep[T_co: StepTerms, P_co: StepProgress]:
     """A step's `record`, which holds its chain, text and state, and its converted dictionaries."""
 
     record: IntentStep
@@ -443,7 +438,7 @@ def _dictionary(struct: msgspec.Struct) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if value is not None}
 
 
-def _struct(fields: dict[str, Any], kind: type[S]) -> S:
+def _struct[S: msgspec.Struct](fields: dict[str, Any], kind: type[S]) -> S:
     try:
         return msgspec.convert(fields, kind, dec_hook=lambda _, text: Units(text))
     except msgspec.ValidationError as error:

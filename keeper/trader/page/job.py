@@ -4,7 +4,7 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, fields
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 import trio
@@ -20,7 +20,6 @@ from keeper.trader.page.wallet_chains import chain_offer
 from keeper.web.wallet_queue import WalletQueue
 
 log = structlog.get_logger(__name__)
-T = TypeVar("T")
 
 
 class _JobStopped(BaseException):
@@ -34,12 +33,12 @@ class _JobConnection(Connection):
     stopped: threading.Event
     nonce_locks: Mapping[ChainId, threading.Lock]
 
-    def run(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+    def run[T](self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
         if self.stopped.is_set():
             raise _JobStopped
         return super().run(chain, work)
 
-    def run_on_all(self, work: Callable[[Mapping[ChainId, EvmChain]], Awaitable[T]]) -> T:
+    def run_on_all[T](self, work: Callable[[Mapping[ChainId, EvmChain]], Awaitable[T]]) -> T:
         if self.stopped.is_set():
             raise _JobStopped
         return super().run_on_all(work)

@@ -64,7 +64,7 @@ def order_fee_note(
     origin: ChainSpec,
     destination: ChainSpec,
     order: OrderTerms,
-    planner: "TransferPlanner | None" = None,
+    planner: TransferPlanner | None = None,
 ) -> str:
     """Return a warning if an order that is not a swap offers a low fee, or an empty text.
 

@@ -257,7 +257,7 @@ def _shares_for(connection: Connection, terms: StandbyTerms, value: int) -> int:
     try:
         if connection.read_word(chain, vault, "asset()") == int.from_bytes(terms.asset):
             return connection.read_word(chain, vault, "convertToShares(uint256)", value) + 1
-    except (RefusedError, ConfigError):
+    except RefusedError, ConfigError:
         pass
     raise ConfigError(
         f"0x{vault.hex()} is not an ERC-4626 vault of 0x{terms.asset.hex()} on chain {chain}",

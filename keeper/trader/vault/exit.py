@@ -398,7 +398,7 @@ class Exits:
     def _noted_block(self, chain: ChainSpec, address: bytes) -> int | None:
         try:
             return int(self._note(chain, address).read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _forget(self, chain: ChainSpec, address: bytes) -> None:

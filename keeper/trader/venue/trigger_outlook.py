@@ -55,7 +55,7 @@ class TriggerOutlook:
     is_partial: bool = False
 
     @classmethod
-    def of(cls, statement: Statement) -> "TriggerOutlook":
+    def of(cls, statement: Statement) -> TriggerOutlook:
         """Return the outlook with the triggers that the venues store now."""
         triggers = tuple(one for held in statement.state.positions for one in held.triggers)
         return cls(statement, triggers, statement.newest.fees_ppm)
@@ -77,7 +77,7 @@ class TriggerOutlook:
         place = market.chain.id, market.name
         return [one for one in self.triggers if (one.chain, one.market) == place]
 
-    def after_trade(self, market: Market, change: int) -> "TriggerOutlook":
+    def after_trade(self, market: Market, change: int) -> TriggerOutlook:
         """Return the outlook after a fill at the present price. A full close ends its triggers."""
         statement = self.statement
         name = symbol(market.name)
@@ -96,7 +96,7 @@ class TriggerOutlook:
             fees_ppm={**self.fees_ppm, (market.chain.id, name): market.fee_ppm},
         )
 
-    def with_prices(self, market: Market, size: int, prices: TriggerPrices) -> "TriggerOutlook":
+    def with_prices(self, market: Market, size: int, prices: TriggerPrices) -> TriggerOutlook:
         """Return the outlook with new triggers for a position with a signed size."""
         replaced = [one for one in self.triggers_at(market) if one.kind in dict(prices)]
         kept = [one for one in self.triggers if one not in replaced]

@@ -106,7 +106,7 @@ class AaveDeployment:
                 return reserve
         raise KeyError(asset)
 
-    def with_reserves(self, reserve_ids: int) -> "AaveDeployment":
+    def with_reserves(self, reserve_ids: int) -> AaveDeployment:
         """Return the market with only the reserves in a bitmap of reserve ids."""
         return replace(
             self,

@@ -145,7 +145,7 @@ def _parse_sale(text: str, tokens: Mapping[bytes, bytes]) -> tuple[bytes, bytes,
     return *pair, int(parts[2])
 
 
-async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> "AaveVenue":
+async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
     """Return the venue, its reserves and rules read from its contracts.
 
     Raises:

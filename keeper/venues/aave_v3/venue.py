@@ -339,7 +339,7 @@ class AaveVenue(IndexedVenue):
 
     async def forecast(
         self, prices: Mapping[bytes, int], answers: Mapping[bytes, int] | None = None
-    ) -> "tuple[AaveVenue, MarketView] | None":
+    ) -> tuple[AaveVenue, MarketView] | None:
         """Return a copy of this venue and its view at new prices, or None if it is empty.
 
         `prices` by reserve and `answers` by emitter come from an oracle update that is not mined

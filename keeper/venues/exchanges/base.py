@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Si
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, ROUND_FLOOR, Decimal
 from functools import partial
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 import trio
 
@@ -35,7 +35,6 @@ from keeper.venues.renewals import WAIT_S, Renewals
 from keeper.venues.trading import TransferReader
 from keeper.venues.underlyings import balance_asset, traded_asset
 
-T = TypeVar("T")
 CROSS, SPOT = "cross", "spot"
 MODE_S, MARKETS_S, DOUBTED_S = 60, 900, 10
 """How long an account's mode and a market's rules are kept, and how long a fact is kept that an
@@ -132,7 +131,7 @@ class ExchangeMarket:
             return f"the exchange does not list the order rules of {self.id}{cause}"
         return self.halted and printable(f"the market {self.id} is in the state {self.halted}")
 
-    def within(self, band: Decimal) -> "ExchangeMarket":
+    def within(self, band: Decimal) -> ExchangeMarket:
         """Return the market with its price band narrowed to another one, unless that is 0."""
         if not band or (self.band and self.band * self.band_used <= band * BAND_USED):
             return self
@@ -446,7 +445,7 @@ class Exchange(ABC):
             raise faults[0]
         return results
 
-    async def kept(
+    async def kept[T](
         self, name: str, max_age_s: float, read: Callable[[], Awaitable[T]], *, wait: bool = False
     ) -> T:
         """Return a fact that rarely changes.
@@ -457,7 +456,7 @@ class Exchange(ABC):
             return await fact.read()
         return cast(T, await self._renewed(name, max_age_s, math.inf if wait else WAIT_S))
 
-    def _fact(self, name: str, read: Callable[[], Awaitable[T]]) -> Observed[T]:
+    def _fact[T](self, name: str, read: Callable[[], Awaitable[T]]) -> Observed[T]:
         async def parsed() -> T:
             self._doubted.discard(name)
             with parsing(self.venue):

@@ -87,7 +87,7 @@ def _market_id(text: Any) -> bytes:
     return bytes.fromhex(digits)
 
 
-async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> "MorphoVenue":
+async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVenue:
     """Return the venue.
 
     Raises:

@@ -75,7 +75,7 @@ class Plan:
         return self.seed // len(_MAIN) % 2 == 1
 
     @classmethod
-    def of(cls, seed: int) -> "Plan":
+    def of(cls, seed: int) -> Plan:
         """Return the plan of a seed."""
         chance = random.Random(f"plan {seed}")
         main, mishap = _MAIN[seed % len(_MAIN)]

@@ -53,7 +53,7 @@ class Fault:
         return f"{text}@{self.site}" if self.site else text
 
     @classmethod
-    def parse(cls, text: str) -> "Fault":
+    def parse(cls, text: str) -> Fault:
         """Return the fault that prints as a text."""
         name, service, kind, times, *site = text.split("@")
         after_s, lasts_s = map(float, times.split("+"))
@@ -144,7 +144,7 @@ Event = Callable[["World", Fault], Awaitable[None]]
 """Makes a fault happen, and returns when it has ended."""
 
 
-async def _lag(lags_s: tuple[float, ...], world: "World", fault: Fault) -> None:
+async def _lag(lags_s: tuple[float, ...], world: World, fault: Fault) -> None:
     endpoint = world.services[fault.service]
     assert isinstance(endpoint, Endpoint)
     endpoint.lags_s = lags_s
@@ -152,13 +152,13 @@ async def _lag(lags_s: tuple[float, ...], world: "World", fault: Fault) -> None:
     endpoint.lags_s = (0,)
 
 
-async def _crash_fees(world: "World", fault: Fault) -> None:
+async def _crash_fees(world: World, fault: Fault) -> None:
     """Raise the fees for good. The keeper must act at these fees, so the fault ends at once."""
     world.crash_fees = True
     world.update_fees()
 
 
-async def _fee_spike(times_crash_fee: int, world: "World", fault: Fault) -> None:
+async def _fee_spike(times_crash_fee: int, world: World, fault: Fault) -> None:
     world.spikes.append(times_crash_fee)
     world.update_fees()
     await trio.sleep(fault.lasts_s or BRIEF_S)
@@ -166,31 +166,31 @@ async def _fee_spike(times_crash_fee: int, world: "World", fault: Fault) -> None
     world.update_fees()
 
 
-async def _reorg(world: "World", fault: Fault) -> None:
+async def _reorg(world: World, fault: Fault) -> None:
     await trio.sleep(2)
     world.chain_behind(fault.service).reorganize(4)
 
 
-async def _outage(world: "World", fault: Fault) -> None:
+async def _outage(world: World, fault: Fault) -> None:
     chain = world.chain_behind(fault.service)
     chain.halt(True)
     await trio.sleep(fault.lasts_s or BRIEF_S)
     chain.halt(False)
 
 
-async def _kill(delay_s: float, world: "World", fault: Fault) -> None:
+async def _kill(delay_s: float, world: World, fault: Fault) -> None:
     await trio.sleep(delay_s)
     world.machine.kill(fault.lasts_s or RESTART_S)
     await trio.sleep(fault.lasts_s or RESTART_S)
 
 
-async def _clock_jump(seconds: float, world: "World", fault: Fault) -> None:
+async def _clock_jump(seconds: float, world: World, fault: Fault) -> None:
     clock.CLOCKS.error_s += seconds
     await trio.sleep(fault.lasts_s or BRIEF_S)
     clock.CLOCKS.error_s -= seconds
 
 
-async def _full_disk(world: "World", fault: Fault) -> None:
+async def _full_disk(world: World, fault: Fault) -> None:
     if world.machine.program is None:
         PROCESS.give_up_if_branch()  # the node deletes its reserve
     world.machine.disk_full = True
@@ -198,20 +198,20 @@ async def _full_disk(world: "World", fault: Fault) -> None:
     world.machine.disk_full = False
 
 
-def _websocket(world: "World", fault: Fault) -> WebSocketEndpoint:
+def _websocket(world: World, fault: Fault) -> WebSocketEndpoint:
     endpoint = world.services[fault.service]
     assert isinstance(endpoint, WebSocketEndpoint)
     return endpoint
 
 
 async def _each_connection(
-    change: Callable[[WebSocketStream], None], world: "World", fault: Fault
+    change: Callable[[WebSocketStream], None], world: World, fault: Fault
 ) -> None:
     for connection in list(_websocket(world, fault).connections):
         change(connection)
 
 
-async def _push_fault(name: str, world: "World", fault: Fault) -> None:
+async def _push_fault(name: str, world: World, fault: Fault) -> None:
     faults = _websocket(world, fault).push_faults
     faults.append(name)
     await trio.sleep(fault.lasts_s or BRIEF_S)

@@ -119,7 +119,7 @@ class SignedTransaction:
 
     @staticmethod
     @cache
-    def decode(raw: str) -> "SignedTransaction":
+    def decode(raw: str) -> SignedTransaction:
         """Return the fields and the sender of a transaction in hex."""
         encoded = bytes.fromhex(raw[2:])
         fields: Any = rlp.decode(encoded[1:])

@@ -25,7 +25,7 @@ from functools import partial
 from importlib import import_module
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import structlog
@@ -43,7 +43,6 @@ from tests.support.faults.lasting import events_of
 from tests.support.faults.story import Story
 from tests.support.faults.world import Sent, World
 
-T = TypeVar("T")
 BRIEF_CALM_S = 100
 _MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _Trace = tuple[list[Sent], frozenset[int]]
@@ -154,7 +153,7 @@ class Runner:
         for at, case in left.items():
             yield at, self._judged_fairly(case, self._from_the_start(case, 0)[0])
 
-    def run_beside_node(self, work: Callable[[], Awaitable[T]]) -> tuple[Outcome, T | None]:
+    def run_beside_node[T](self, work: Callable[[], Awaitable[T]]) -> tuple[Outcome, T | None]:
         """Run work in place of the incident and the checker. The outcome has any crash."""
 
         async def play() -> None:

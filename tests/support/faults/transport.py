@@ -187,7 +187,7 @@ class Network:
         self._listeners[port] = _Listener()
         return [self._listeners[port]]
 
-    def at_port(self, port: int) -> "Network":
+    def at_port(self, port: int) -> Network:
         """Let a command serve a page beside the node. The result's `get` reads that page."""
         self._listeners.setdefault(port, None)
         view = copy.copy(self)
@@ -259,5 +259,5 @@ class Network:
                 async for data in stream:
                     received += data
             return json.loads(received.partition(b"\r\n\r\n")[2])
-        except (OSError, trio.BrokenResourceError, ValueError):
+        except OSError, trio.BrokenResourceError, ValueError:
             return None

@@ -75,7 +75,7 @@ class Plan:
     faults: tuple[Fault, ...]
 
     @classmethod
-    def of(cls, seed: int) -> "Plan":
+    def of(cls, seed: int) -> Plan:
         """Return a seed's plan."""
         random = Random(seed)
         is_built_in, fills_early = random.random() < 0.5, random.random() < 0.4

@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, chdir
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -42,8 +42,6 @@ from tests.support.trader_lives.commands import commands_in_loop, keeper
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
-
-T = TypeVar("T")
 
 CHAINS = traders.HUB, traders.FIRST_VENUE
 USD = 10**6
@@ -277,7 +275,7 @@ async def _built(choices: SetUp) -> AsyncIterator[World]:
         nursery.cancel_scope.cancel()
 
 
-def run_in_world(choices: SetUp, story: Callable[[World], Awaitable[T]]) -> T:
+def run_in_world[T](choices: SetUp, story: Callable[[World], Awaitable[T]]) -> T:
     """Build a world in a temporary directory, and return the result of a story in it."""
 
     async def main() -> T:

@@ -4,7 +4,6 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 from unittest.mock import patch
 
 import trio
@@ -29,8 +28,6 @@ STATES = 32
 """The states that a chain keeps. Each is a whole copy, with the outsider's accounts."""
 ALLOWANCE_UUSD = 100_000 * 10**6
 
-Result = TypeVar("Result")
-
 
 @dataclass(frozen=True, slots=True)
 class Terms:
@@ -48,7 +45,9 @@ def _with_allowance(parameters: Parameters) -> Parameters:
     return replace(parameters, margin=replace(parameters.margin, chains=(hub, *others)))
 
 
-def run_in_world(terms: Terms, story: Callable[[Cluster, Feeds], Awaitable[Result]]) -> Result:
+def run_in_world[Result](
+    terms: Terms, story: Callable[[Cluster, Feeds], Awaitable[Result]]
+) -> Result:
     """Return the result of a story on a new network. `clock.install` must have been called."""
 
     async def main(folder: Path) -> Result:

@@ -93,7 +93,7 @@ def triples(world: World, count: int, seed: int = 0) -> list[Case]:
     # An owner has two orders to bid for.
     chosen = (three for three in product(world.actions, repeat=3) if set(three) != {"rebate"})
     sample = Random(f"{seed} {world}").sample(list(product(chosen, gaps)), count)
-    return [tuple(map(Move, actions, accumulate(views))) for actions, views in sample]
+    return [tuple(map(Move, actions, accumulate(views), strict=False)) for actions, views in sample]
 
 
 def check(world: World, cases: Sequence[Case], share: float = PAIR_SHARE) -> Outcome:

@@ -140,7 +140,7 @@ class Recorder:
         try:
             run = plain_run(self._test, views)
             is_reproduced = [view.digest for view in replay(run)] == [v.digest for v in views]
-        except (LookupError, ValueError, ConfigError):
+        except LookupError, ValueError, ConfigError:
             return
         if is_reproduced:
             self.runs.append(run)

@@ -9,7 +9,7 @@ from contextlib import ExitStack, chdir, contextmanager, redirect_stderr, redire
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -48,7 +48,6 @@ from tests.support.virtual_devnet.geths import virtual_geths
 from tests.support.virtual_devnet.keepers import keepers_as_tasks, locked_homes
 from tests.support.virtual_devnet.socket_clock import SocketClock
 
-T = TypeVar("T")
 SEPOLIA_FEE = 15 * GWEI
 FINAL_S = 1_200
 """After this time a block is final on every chain."""
@@ -163,11 +162,10 @@ def _sepolia(genesis_s: int) -> Iterator[Sepolia]:
             trio.run(process.wait)
 
 
-Rollup = TypeVar("Rollup", BaseSepolia, ArbitrumSepolia)
-
-
 @contextmanager
-def _rollup(kind: type[Rollup], genesis_s: int) -> Iterator[Rollup]:
+def _rollup[Rollup: (BaseSepolia, ArbitrumSepolia)](
+    kind: type[Rollup], genesis_s: int
+) -> Iterator[Rollup]:
     port = free_port()
     options: str = (
         f"--silent --port {port} --chain-id {kind.id} --no-mining --hardfork osaka --base-fee 7"
@@ -182,7 +180,7 @@ def _rollup(kind: type[Rollup], genesis_s: int) -> Iterator[Rollup]:
             process.kill()
 
 
-def run_on_testnets(folder: Path, story: Callable[[World], Awaitable[T]]) -> T:
+def run_on_testnets[T](folder: Path, story: Callable[[World], Awaitable[T]]) -> T:
     """Return the result of a story, which runs in an empty folder."""
     start_s, open_stream = int(clock.now()), trio.open_tcp_stream
     genesis_s = start_s - FINAL_S - 120

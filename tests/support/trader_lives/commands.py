@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import cache
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import outcome
@@ -18,8 +18,6 @@ from keeper.common.units import ChainId
 from keeper.transactions.session import Session
 from tests.support.faults import clock
 from tests.support.faults.blocking import InlineExecutor, in_loop
-
-T = TypeVar("T")
 
 
 class _Command(greenlet):  # type: ignore[misc]
@@ -50,7 +48,7 @@ def commands_in_loop() -> Iterator[None]:
         yield
 
 
-async def run(work: Callable[[], T], wakes_at: Callable[[], float] = float) -> T:
+async def run[T](work: Callable[[], T], wakes_at: Callable[[], float] = float) -> T:
     """Return a command's result. Its pauses last until `wakes_at`, as on a closed laptop."""
     async with trio.open_nursery() as nursery:
         command = _Command(outcome.capture)

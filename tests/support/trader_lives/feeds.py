@@ -36,4 +36,6 @@ def differing_feeds(seed: int) -> tuple[Feed, ...]:
     """
     choices = random.Random(f"feeds {seed}")
     columns = (0, 6, MAX_DELAY_S), (500, 1_000, 1_500), (-300, 0, 300)
-    return tuple(map(Feed, *(choices.sample(column, len(column)) for column in columns)))
+    return tuple(
+        map(Feed, *(choices.sample(column, len(column)) for column in columns), strict=False)
+    )

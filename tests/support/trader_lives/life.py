@@ -69,7 +69,7 @@ class Start:
     is_tidy: bool = True
 
     @classmethod
-    def of(cls, seed: int, *, is_tidy: bool = False) -> "Start":
+    def of(cls, seed: int, *, is_tidy: bool = False) -> Start:
         """Return a seed's choices."""
         versions = TIDY_CONTRACT_VERSIONS if is_tidy else CONTRACT_VERSIONS
         version = versions[seed % len(versions)]

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from coincurve import PrivateKey
@@ -18,8 +18,6 @@ from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives import commands
 from tests.support.trader_lives.chains import hex_of
 from tests.support.trader_lives.world import World, write_private
-
-T = TypeVar("T")
 
 BITCOIN_ADDRESS = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 """The owner's own, which is BIP 173's example."""
@@ -68,7 +66,7 @@ class Owner:
         for chain in world.chains.values():
             chain.call("anvil_setBalance", hex_of(self.address), hex(10**19))
 
-    async def use(self, work: Callable[[Client], T]) -> T:
+    async def use[T](self, work: Callable[[Client], T]) -> T:
         """Return the result of some calls to the Python client."""
 
         def command() -> T:

@@ -43,7 +43,7 @@ MAX_STEPS = 40
 class Untidy:
     """Further actions of a life, with random numbers of their own."""
 
-    def __init__(self, life: "Life") -> None:
+    def __init__(self, life: Life) -> None:
         self._life, self._world, self._owner = life, life.world, life.owner
         self._checker = life.checker
         self.random = random.Random(f"untidy {life.start.seed}")

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -48,8 +48,6 @@ from tests.support.trader_lives.keeper_urls import KeeperUrl
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
-
-T = TypeVar("T")
 
 HUB, FIRST_VENUE, SECOND_VENUE = map(ChainId, (31_501, 31_502, 31_503))
 VENUES = FIRST_VENUE, SECOND_VENUE
@@ -358,7 +356,7 @@ async def _built(setting: Setting) -> AsyncIterator[World]:
         nursery.cancel_scope.cancel()
 
 
-def run_in_world(setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
+def run_in_world[T](setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
     """Build a world in a temporary directory, and return the result of a story in it."""
 
     async def main() -> T:

@@ -487,7 +487,7 @@ async def unix_served(path: Path, handler: Handler) -> AsyncIterator[SocketRpc]:
     async def guarded(stream: trio.abc.Stream) -> None:
         try:
             await handler(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return
         finally:
             with trio.CancelScope(shield=True):

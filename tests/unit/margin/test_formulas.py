@@ -77,7 +77,7 @@ def test_open_interest_in_one_market_has_exactly_that_markets_depth(size):
 @pytest.mark.parametrize("deltas", list(product((-7 * PPM, 0, 3 * PPM + 1), repeat=3)))
 def test_the_worst_loss_is_that_of_the_worst_scenario_for_any_signs(deltas):
     shocks = margin_books.parameters().scenarios
-    worst = min(sum(map(int.__mul__, deltas, row)) for row in shocks)
+    worst = min(sum(map(int.__mul__, deltas, row, strict=False)) for row in shocks)
     assert Scenarios(shocks).worst_loss(deltas) == -(worst // PPM)
 
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from keeper.cli.common.output import print_json, print_rows
 from keeper.common.abi import word
@@ -27,7 +27,6 @@ from keeper.flows.terms import read_token
 from keeper.guard.chain_names import chain_id
 from keeper.settings.network import ChainSpec, NetworkSpec
 
-T = TypeVar("T")
 REQUIRED = (
     "origin", "input_token", "input_amount", "destination", "output_token", "output_amount",
     "recipient",
@@ -126,7 +125,7 @@ def read_order(
         ConfigError: a field is unknown, missing or invalid. The message names it.
     """
 
-    def field(name: str, read: Callable[[Any], T]) -> T:
+    def field[T](name: str, read: Callable[[Any], T]) -> T:
         try:
             return read(row.get(name))
         except ValueError as error:

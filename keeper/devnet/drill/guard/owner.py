@@ -26,7 +26,7 @@ class _ImpersonatedWallet:
     owner: bytes
     is_present: bool = True
 
-    def without_signatures(self) -> "_ImpersonatedWallet":
+    def without_signatures(self) -> _ImpersonatedWallet:
         return self
 
     async def fulfil(self, page: WalletPage, session: Session) -> bool:

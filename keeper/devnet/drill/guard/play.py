@@ -100,7 +100,9 @@ class CrashPlay:
 
     async def _read_loans(self) -> None:
         self._positions = await self._market.positions()
-        self._lowest = list(map(min, self._lowest, (one.health_ppm for one in self._positions)))
+        self._lowest = list(
+            map(min, self._lowest, (one.health_ppm for one in self._positions), strict=False)
+        )
 
     async def _settle(self) -> None:
         """Wait until the guard has read the present prices and is idle, and count its costs."""

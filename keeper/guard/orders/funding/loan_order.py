@@ -50,7 +50,7 @@ class LoanOrder:
     room_text: str = ""
     doubt: str = ""
 
-    def within_cap(self, outputs: Mapping[Call, bytes]) -> "LoanOrder":
+    def within_cap(self, outputs: Mapping[Call, bytes]) -> LoanOrder:
         """Return an order that adds collateral with the limit that a reading shows at its venue."""
         market, token, supplies = self.market, self.token, self.order.action == OrderAction.SUPPLY
         if not (supplies and token and isinstance(market, AaveMarket)):

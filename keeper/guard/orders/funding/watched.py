@@ -1,7 +1,6 @@
 """Decide from one reading of its chain whether an order is usable, and for how much. No I/O."""
 
 from dataclasses import dataclass, field, replace
-from typing import Generic, TypeVar
 
 from keeper.bridges.known import chain_name, tokens
 from keeper.chain.port import Call
@@ -34,7 +33,6 @@ from keeper.guard.rescue import reserve_id
 from keeper.guard.sources.port import ORDER_FAULTY_S
 from keeper.venues.tokens import decode_symbol, symbol_read
 
-OrderT = TypeVar("OrderT", bound=Order)
 _EXTRA_DECIMALS = 18
 _PLACES = {
     Source.TOKEN: "in the owner's wallet",
@@ -136,7 +134,7 @@ class OrderRehearsal:
 
 
 @dataclass(eq=False, slots=True)
-class WatchedOrder(Generic[OrderT]):
+class WatchedOrder[OrderT: Order]:
     """An order of one guarded account, with the calls that read it and its last rehearsal.
 
     Args:

@@ -294,4 +294,4 @@ def _accounts(book: Book, named: Collection[bytes], near_ppm: int) -> tuple[api.
     chosen[near] = True
     rows = (book.exact(row)[chosen].tolist() for row in (EQUITY, IMR, MMR, REQUIREMENT, HEALTH))
     legs = book.positions.packed(chosen.nonzero()[0])
-    return tuple(map(api.Account, book.select(chosen), *rows, legs))
+    return tuple(map(api.Account, book.select(chosen), *rows, legs, strict=False))

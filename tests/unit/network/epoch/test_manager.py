@@ -22,7 +22,7 @@ SPEC = replace(NETWORK, committee_size=4)
 def test_a_key_made_from_cards_is_kept_while_all_its_members_are_bonded(tmp_path, monkeypatch):
     net = Ceremonies(3, 4)
     descending = (bytes([number]) * 20 for number in (4, 3, 2, 1))
-    members = tuple(map(Member, descending, net.terms.hosts))
+    members = tuple(map(Member, descending, net.terms.hosts, strict=False))
     net.agree_on(terms_of(committee_of(SPEC, 1, members, SPEC.rule_set)))
     bonds = {member.address: (1, member.peer_id) for member in members}
     monkeypatch.setattr(manager, "first_bonds", lambda *_: bonds)

@@ -26,7 +26,7 @@ LIMITS = Limits()
 class End:
     """One end of a stream without buffers: a write waits until the other end has read it."""
 
-    def __init__(self, stream: trio.StapledStream, peer: bytes, node: "Node") -> None:
+    def __init__(self, stream: trio.StapledStream, peer: bytes, node: Node) -> None:
         self.muxed_conn = SimpleNamespace(peer_id=ID(peer))
         self._stream = stream
         self._node = node
@@ -57,7 +57,7 @@ class Node:
         self.is_awake.set()
         self._nursery = nursery
 
-    def accept(self, peer: "Node | None" = None) -> End:
+    def accept(self, peer: Node | None = None) -> End:
         """Read a new stream from a peer, or else from node 2, and return the writer's end."""
         near, far = trio.testing.lockstep_stream_pair()
         read = isolate_exceptions(self.gossip.read, lambda *fault: pytest.fail(str(fault)))
