@@ -311,7 +311,8 @@ def _read(file: _File | _FirstFile) -> Positions:
     if (
         len(file.accounts) != 32 * (len(starts) - 1)
         or any(len(column) != legs for column in columns)
-        or (starts[0], starts[-1]) != (0, legs)
+        or starts[0] != 0
+        or starts[-1] != legs
         or (starts[1:] < starts[:-1]).any()
     ):
         raise ValueError("columns do not fit each other")

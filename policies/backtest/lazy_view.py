@@ -37,7 +37,9 @@ class LazyView(api.MarketView, frozen=True):
     """A view that `with_accounts` can fill. It compares, prints and pickles as a plain view."""
 
     def _plain(self) -> api.MarketView:
-        return api.MarketView(**(asdict(self) | {"accounts": self.accounts}))
+        fields = asdict(self)
+        fields["accounts"] = self.accounts
+        return api.MarketView(**fields)
 
     def __eq__(self, other: object) -> bool:
         return self._plain() == (other._plain() if isinstance(other, LazyView) else other)

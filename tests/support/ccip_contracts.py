@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from eth_abi.abi import encode
+from eth_utils.address import to_checksum_address
 
 from keeper.bridges.ccip.config_checks import CcipDeployment, VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
@@ -109,7 +110,7 @@ async def _join(here: End, there: End) -> None:
     router, resolver = parts["router"].address, parts["resolver"].address
     checks = (router, other, False, 10, 150_000, 6 + 64 * 4)
     await parts["verifier"].tx("applyRemoteChainConfigUpdates", [checks])
-    signers = [here.site.harness.web3.to_checksum_address(address_of(key)) for key in KEYS]
+    signers = [to_checksum_address(address_of(key)) for key in KEYS]
     await parts["verifier"].tx("applySignatureConfigs", [], [(other, THRESHOLD, signers)])
     at = parts["verifier"].address
     await parts["resolver"].tx("applyInboundImplementationUpdates", [(TAG, at)])

@@ -15,6 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from eth_utils.address import to_checksum_address
+
 from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneDeployment
 from keeper.bridges.port import BridgeCall, BridgeRead, LaneTerms, LaneTiming
 from keeper.chain.evm.client import EvmChain
@@ -115,12 +117,10 @@ async def _core(harness: EvmHarness, chain: ChainId, remote: ChainId) -> dict[st
     hook = await make("MerkleTreeHook", mailbox.address)
     modules = await make("StaticMessageIdMultisigIsmFactory")
     signers = ["0x" + address_of(key).hex() for key in KEYS]
-    checksummed = [harness.web3.to_checksum_address(signer) for signer in signers]
+    checksummed = [to_checksum_address(signer) for signer in signers]
     await modules.tx("deploy(address[],uint8)", checksummed, THRESHOLD)
     at = await modules.call("getAddress(address[],uint8)", checksummed, THRESHOLD)
-    module = Contract(
-        harness, harness.web3.to_checksum_address(at), factory("StaticMessageIdMultisigIsm")[0]
-    )
+    module = Contract(harness, to_checksum_address(at), factory("StaticMessageIdMultisigIsm")[0])
     paymaster, oracle = await make("InterchainGasPaymaster"), await make("StorageGasOracle")
     await paymaster.tx("initialize", harness.deployer, harness.deployer)
     await oracle.tx("setRemoteGasDataConfigs", [(remote, 10**10, 10**9)])

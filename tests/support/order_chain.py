@@ -49,7 +49,7 @@ from tests.support.anvil import chain_of
 from tests.support.contracts import Reverted
 from tests.support.lending import CACHE, E8, ETHER, PRICE, USD, fetched
 from tests.support.morpho import deploy_morpho
-from tests.support.orders import OrderT, deploy_protect, deploy_stata, deploy_usdc
+from tests.support.orders import deploy_protect, deploy_stata, deploy_usdc
 from tests.support.revm_chain import Swift, revm
 from tests.support.saved_chains import SavedChain
 
@@ -65,12 +65,12 @@ Step = tuple[bytes, bytes, bool]
 """A call of `Puppet`: the target, the data, and whether it must succeed."""
 
 
-def with_terms(order: OrderT, **changes: Any) -> OrderT:
+def with_terms[OrderT: Order](order: OrderT, **changes: Any) -> OrderT:
     """Return an order with other terms."""
     return replace(order, terms=replace(order.terms, **changes))
 
 
-def with_limits(order: OrderT, **changes: Any) -> OrderT:
+def with_limits[OrderT: Order](order: OrderT, **changes: Any) -> OrderT:
     """Return an order with other limits."""
     return with_terms(order, limits=replace(order.terms.limits, **changes))
 
@@ -315,7 +315,7 @@ class OrderChain:
         limit = collateral * self.price * (0.83 if venue == "aave" else 0.86) / ETHER
         return limit * USD / debt if debt else float("inf")
 
-    def signed(self, order: OrderT) -> SignedProtectOrder[OrderT]:
+    def signed[OrderT: Order](self, order: OrderT) -> SignedProtectOrder[OrderT]:
         """Return an order with its owner's signature."""
         key = self.deployment.keys[self.accounts.index(order.terms.owner)]
         signature = PrivateKey(key).sign_recoverable(digest(order), hasher=None)

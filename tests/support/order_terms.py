@@ -31,5 +31,9 @@ def terms_of(
 
 def repayment(terms: Terms, loan: Loan, token: bytes, **changes: Any) -> ProtectionOrder:
     """Return an order whose wide bounds would let two keepers repay one after the other."""
-    fields = {"action": OrderAction.REPAY, "below_ppm": 1_600_000, "above_ppm": 3_000_000}
+    fields: dict[str, Any] = {
+        "action": OrderAction.REPAY,
+        "below_ppm": 1_600_000,
+        "above_ppm": 3_000_000,
+    }
     return ProtectionOrder(terms, loan, token=token, **(fields | changes))

@@ -4,6 +4,7 @@ import re
 from typing import Any
 
 from eth_account import Account
+from eth_utils.address import to_checksum_address
 
 from keeper.common.abi import calldata
 from keeper.contracts import artifact
@@ -33,7 +34,7 @@ async def deploy_protect(harness: ContractHarness) -> Contract:
     """Deploy `Protect` at its deterministic address."""
     call = calls.deploy_call(harness.anvil.chain)
     await harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
-    address = harness.w3.to_checksum_address(calls.contract_address())
+    address = to_checksum_address(calls.contract_address())
     return Contract(harness, address, artifact(NAME).abi)
 
 

@@ -126,7 +126,7 @@ async def _price(
     """Return the price of a deposit, or the answer that has none."""
     answer = limits
     if limits.status:  # a rescue does not wait for a second timeout of the same host
-        query = route | {"amount": size, "skipAmountLimit": "true"}
+        query: dict[str, str | int] = {**route, "amount": size, "skipAmountLimit": "true"}
         answer = await api.legacy("suggested-fees", query, "totalRelayFee", fetch)
     if not answer.error:
         body = answer.body

@@ -34,7 +34,7 @@ from keeper.cli.devnet.lifetime import CACHE as CACHE
 from keeper.cli.devnet.lifetime import devnet_folder, record_report, run_until_stopped
 from keeper.cli.devnet.running import FIXED_OPTIONS, was_given
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.units import ceil_div
+from keeper.common.units import ChainId, ceil_div
 from keeper.devnet import control, lending, previous_release, saved
 from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
@@ -329,7 +329,7 @@ def up(
     profiles = load_profiles(rpc_profile, chains, faster) if rpc_profile else []
     shock_ppm = 0 if scenario == "calm" else parse_price_change_ppm(shock, "--shock")
     if shock_ppm and not was_given(context, "shock"):
-        shock_ppm -= further_fall_ppm(DevnetSize(traders, finality).parameters([1]))
+        shock_ppm -= further_fall_ppm(DevnetSize(traders, finality).parameters([ChainId(1)]))
     options = liquidation.Options(
         seed=seed,
         traders=traders,

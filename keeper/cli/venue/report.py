@@ -58,7 +58,7 @@ def report(
                 "no liquidator has run on Aave v3 or Morpho Blue yet",
                 remedy=start_remedy(settings.home),
             )
-        reports = [
+        reports: list[dict[str, Any]] = [
             _report(ScoreboardStore(store, name), last, usd_per_million_calls)
             | stored_coverage(store, name)
             for name in names

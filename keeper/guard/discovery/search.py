@@ -43,7 +43,7 @@ async def venues_on(chain: EvmChain, sections: Mapping[str, Section]) -> dict[st
     venues = {name: row for name, row in sections.items() if row.get("chain") == chain.id}
     configured = [_identity(row) for row in venues.values()]
     for name in known_deployments():
-        row = section_of(name) | {"liquidate": False}
+        row: dict[str, Any] = {**section_of(name), "liquidate": False}
         if row["chain"] == chain.id and _identity(row) not in configured:
             contract = next(row[key] for key in _CONTRACT_KEYS if key in row)
             if await code_at(chain, bytes.fromhex(contract[2:])):

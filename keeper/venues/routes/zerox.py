@@ -94,7 +94,7 @@ class ZeroExRoute:
             "sellAmount": str(amount),
         }
         return await Remote(self.settings.url, SERVICE, limit=key).ask(
-            partial(msgspec.convert, type=_Response),
+            lambda answer: msgspec.convert(answer, _Response),
             "GET",
             f"/swap/allowance-holder/{endpoint}",
             params=params | more,

@@ -250,7 +250,7 @@ class Users:
                 self.results.told.append("a follower's first view")
 
     async def _ask_api(self) -> None:
-        await gather([lambda it=it: self._poll(it.ready) for it in self.cluster.keepers])  # type: ignore[misc]
+        await gather([lambda it=it: self._poll(it.ready) for it in self.cluster.keepers])
 
     async def _watch_alerts(self) -> None:
         while True:

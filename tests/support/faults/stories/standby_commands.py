@@ -173,11 +173,11 @@ class StandbyCommands(Story):
         order, hub = terms.id(NETWORK), self._spec.chain(HUB)
         leaf = STANDBY_WITHDRAWAL.leaf(NETWORK, 1, HUB, hub.contract("Standby") or b"", order, 0)
         fields, votes = voted(leaf, epoch=1, config=b"\x01" * 32)
-        for contract, *call in (
-            ("Snapshots", "ensure_votes", *fields, votes),
-            ("Standby", "withdraw", (*fields[:3], 0, 0, 0), (), order, 0),
+        for contract, function, arguments in (
+            ("Snapshots", "ensure_votes", (*fields, votes)),
+            ("Standby", "withdraw", ((*fields[:3], 0, 0, 0), (), order, 0)),
         ):
-            data = hex_of(encode_call(contract, *call))
+            data = hex_of(encode_call(contract, function, *arguments))
             self._hub.send(self._admin, hex_of(hub.contract(contract) or b""), data)
 
     # The user
