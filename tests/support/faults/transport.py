@@ -135,7 +135,15 @@ class _Listener(trio.abc.Listener[trio.abc.Stream]):
     """The listening socket of the keeper's own HTTP server."""
 
     def __init__(self) -> None:
-        self.incoming, self._accepted = trio.open_memory_channel[trio.abc.Stream](0)
+        self._incoming, self._accepted = trio.open_memory_channel[trio.abc.Stream](0)
+
+    async def connect(self) -> trio.abc.Stream:
+        """Return the client's end of a new connection."""
+        stream, far_end = memory_stream_pair()
+        # The server asks a stream's socket for the client's address.
+        vars(far_end)["socket"] = SimpleNamespace(getpeername=lambda: ("127.0.0.1", 0))
+        await self._incoming.send(far_end)
+        return stream
 
     async def accept(self) -> trio.abc.Stream:
         return await self._accepted.receive()
@@ -152,6 +160,8 @@ class Network:
         self.services: dict[int, Exchange] = {}
         self.websockets: dict[int, Callable[[], trio.abc.Stream]] = {}
         """The ports among `services` whose connections are WebSockets, and how to open one."""
+        self.commands_reach_keeper = False
+        """Whether the product's own clients can connect to `keeper_port`."""
         self._listeners: dict[int, _Listener | None] = {keeper_port: None}
         self._open_stream, self._open_listeners = trio.open_tcp_stream, trio.open_tcp_listeners
 
@@ -177,6 +187,9 @@ class Network:
             if port in self.websockets:
                 return self.websockets[port]()
             return Connection(self.services[port])
+        listener = self._listeners.get(port) if self.commands_reach_keeper else None
+        if host == "127.0.0.1" and listener:
+            return await listener.connect()
         if host == "127.0.0.1" and not clock.CLOCKS.virtual:  # a story's set-up uses anvil
             return await self._open_stream(host, port, **options)
         raise ConnectionRefusedError(f"the world has no service at {host}:{port}")
@@ -246,10 +259,7 @@ class Network:
         try:
             stream: trio.abc.Stream
             if listener := self._listeners[self.keeper_port]:
-                stream, far_end = memory_stream_pair()
-                # The server asks a stream's socket for the client's address.
-                vars(far_end)["socket"] = SimpleNamespace(getpeername=lambda: ("127.0.0.1", 0))
-                await listener.incoming.send(far_end)
+                stream = await listener.connect()
             elif clock.CLOCKS.virtual:
                 return None
             else:

@@ -1,0 +1,130 @@
+"""Compare each documented set-up with its best options in a crash. See docs/reference/benchmarks.md.
+
+The table goes to stderr. Each row has the level at which the defaults did worst against the best.
+"""
+
+# ruff: noqa: E402
+from tests.support.faults import clock
+
+clock.install()
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+from fnmatch import fnmatch
+from typing import Any, NamedTuple
+
+import trio
+import typer
+
+from keeper.cli.main import app
+from scripts.benches._figure import at_most, figure
+from tests.support.faults.defaults.set_ups import SET_UPS
+from tests.support.faults.defaults.user import LEVELS, Options, Result, SetUp, Step
+from tests.support.faults.runner import Runner, built
+from tests.support.reference_pages import below
+
+MAX_GAP = 0.0025
+"""The share of the loan that the defaults may lose beyond the best options."""
+ROW = "{:<22} {:>8} {:>6} {:>10} {:>10} {:>10} {:>8}  {}\n"
+
+
+class Comparison(NamedTuple):
+    """The results of a set-up at one level. `best` is the least loss with any options."""
+
+    set_up: SetUp
+    level: int
+    without: float
+    default: Result
+    best: float
+
+    @property
+    def gap(self) -> float:
+        """The share of the loan that the defaults lose more than the best options or no keeper."""
+        loss = self.default.loss - min(self.best, self.without)
+        return 0 if self.default.error else loss / self.set_up.user.size
+
+    @property
+    def is_useful(self) -> bool:
+        """Whether some options are clearly better than no keeper."""
+        return self.without - self.best > MAX_GAP * self.set_up.user.size
+
+
+def parse() -> argparse.Namespace:
+    """Return the options."""
+    parser = argparse.ArgumentParser(description="Compare each set-up with its best options.")
+    add = parser.add_argument
+    add("--set-up", action="append", help="a name or a pattern; repeatable")
+    add("--level", action="append", type=int, help="the close at which the position is liquidated")
+    add("--verbose", action="store_true", help="show every command, request and log line")
+    return parser.parse_args()
+
+
+def compare(runner: Runner, command: Any, set_up: SetUp, level: int) -> Comparison:
+    """Play a set-up with its defaults, with each expert's options, and without a keeper."""
+
+    def play(steps: Sequence[Step], options: Options) -> Result:
+        async def work() -> Result:
+            user = set_up.user(runner.story, runner.world, command, level)
+            return await user.play(steps, options)
+
+        outcome, result = runner.run_beside_node(work)
+        if result is None:
+            print("CRASH", set_up.name, *outcome.violations.values(), file=sys.stderr)
+            return Result(error="crash")
+        print(set_up.name, level, options, result, outcome.cpu_s, file=sys.stderr)
+        return result
+
+    without, default = play((), {}).loss, play(set_up.steps, {})
+    results = default, *(play(set_up.steps, options) for options in set_up.user.experts)
+    best = min((result.loss for result in results if not result.error), default=without)
+    return Comparison(set_up, level, without, default, best)
+
+
+def print_row(worst: Comparison, is_useful: bool) -> None:
+    """Print a set-up's losses in dollars, and its outcome."""
+    losses = [f"{loss:z,.0f}" for loss in (worst.without, worst.default.loss, worst.best)]
+    outcome = "LOSES" if worst.gap > MAX_GAP else "ok" if is_useful else "NO EFFECT"
+    if worst.default.error:
+        losses[1], outcome = "", f"refused: {worst.default.error}"
+    set_up, gap = worst.set_up, f"{worst.gap:.2%}"
+    size = f"{set_up.user.size:,}"
+    sys.stderr.write(ROW.format(set_up.name, size, worst.level, *losses, gap, outcome))
+
+
+async def main(options: argparse.Namespace) -> bool:
+    """Print the table and the figures, and return whether all meet their goals."""
+    os.environ["COLUMNS"] = "300"
+    command, patterns = typer.main.get_command(app), options.set_up or ["*"]
+    list(below(command, "keeper"))  # imports the commands once for all runs
+    chosen = [one for one in SET_UPS if any(fnmatch(one.name, each) for each in patterns)]
+    assert chosen, f"the set-ups are {[one.name for one in SET_UPS]}"
+    headings = "set-up", "loan", "level", "no keeper", "defaults", "best", "gap", "outcome"
+    sys.stderr.write(ROW.format(*headings))
+    losing = useless = refused = 0
+    largest = 0.0
+    for story in dict.fromkeys(one.user.story for one in chosen):
+        async with built(story()) as runner:
+            runner.verbose = options.verbose
+            for set_up in (one for one in chosen if one.user.story is story):
+                rows = [compare(runner, command, set_up, at) for at in options.level or LEVELS]
+                is_useful = any(row.is_useful for row in rows)
+                worst = max(rows, key=lambda row: (row.gap > MAX_GAP, row.default.error, row.gap))
+                print_row(worst, is_useful)
+                losing += worst.gap > MAX_GAP
+                useless += not is_useful
+                refused += bool(worst.default.error)
+                largest = max(largest, *(row.gap for row in rows))
+    figure("defaults_set_ups", len(chosen), "set-ups")
+    figure("defaults_refused", refused, "set-ups")
+    figure("defaults_largest_gap", 100 * largest, "% of the loan")
+    goals = (
+        at_most("defaults_losing", losing, "set-ups", 0),
+        at_most("defaults_without_effect", useless, "set-ups", 0),
+    )
+    return all(goals)
+
+
+if __name__ == "__main__":
+    sys.exit(0 if trio.run(main, parse()) else 1)

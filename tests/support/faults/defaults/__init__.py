@@ -1,0 +1,1 @@
+"""The checker of defaults: each documented set-up meets a real crash, and the dollars are counted."""

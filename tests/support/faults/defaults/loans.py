@@ -1,0 +1,198 @@
+"""The set-ups of a guard for a loan on Base."""
+
+from contextlib import AsyncExitStack
+from functools import partial
+
+import trio
+
+from keeper.devnet.contract_harness import MAX_UINT
+from tests.support.faults.defaults.home_user import AMPLE, HomeUser
+from tests.support.faults.defaults.user import Holdings, SetUp, Step
+from tests.support.faults.lives.free_plan import FreePlanEndpoint
+from tests.support.faults.lives.market import (
+    AAVE,
+    MORPHO,
+    REMOTE,
+    THRESHOLDS,
+    VAULT,
+    WALLET,
+    BorrowersMarket,
+)
+from tests.support.faults.owner import Wallet
+from tests.support.faults.stories.loans import raw
+from tests.support.faults.world import World
+from tests.support.lending import ETHER, USD
+
+FUNDS = 250_000
+"""The dollars that the borrower has beside the loan."""
+VENUE_NAMES = {AAVE: "aave_v3@base", MORPHO: "morpho_blue@base"}
+
+
+class Market(BorrowersMarket):
+    """The world of a borrower's lives, without its keeper."""
+
+    async def build(self, world: World, stack: AsyncExitStack) -> None:
+        """Also keep the story's own node from starting."""
+        await super().build(world, stack)
+        world.machine.program = trio.sleep_forever
+        self.weth, self.usdc = "0x" + self._weth.hex(), "0x" + self._usdc.hex()
+        self.places, self.stage = self._places, self._stage
+        self.morpho_market = "0x" + self._morpho.id.hex()
+
+    def liquidate(self, venue: str) -> None:
+        """Let a rival repay as much of the owner's loan as the venue allows."""
+        send, owner = partial(self.base.send, self._admin), raw(self.owner)
+        if venue == AAVE:
+            call = "liquidationCall(address,address,address,uint256,bool)"
+            send(self._pool, call, self._weth, self._usdc, owner, MAX_UINT, False)
+        else:
+            market = "(address,address,address,address,uint256)"
+            call = f"liquidate({market},address,uint256,uint256,bytes)"
+            send(self._blue, call, self._params, owner, 0, self._position()[1], b"")
+
+
+class Borrower(HomeUser):
+    """Has free plans for both chains. A rival liquidates the loan in the block of the price."""
+
+    story = Market
+    market: Market
+    venue = AAVE
+    experts = (
+        {"init": "--mode live", "guard add": AMPLE, "guard order": "--below auto"},
+        {
+            "init": "--mode live",
+            "guard add": f"{AMPLE} --floor 1.135 --target 1.6",
+            "guard order": "--below 1.13 --above 1.3",
+        },
+    )
+
+    async def open_position(self) -> None:
+        """See `User`."""
+        market, world = self.market, self.world
+        self.wallet = Wallet(market.owner, market.key, {one.id: one for one in world.chains})
+        (key := self.folder / "owner.key").touch(0o600)
+        key.write_text(market.key.hex())
+        self.variables |= {
+            "BASE_RPC": world.add_service(FreePlanEndpoint("base", market.base)),
+            "ARBITRUM_RPC": world.add_service(FreePlanEndpoint("arbitrum", market.arbitrum)),
+            "OWNER": market.owner,
+            "KEY": str(key),
+            "VAULT": market.vault,
+            "VENUE": VENUE_NAMES[self.venue],
+            "STOP": f"{1.125 * self.level:.0f}",
+        }
+        await self.open_loan()
+
+    async def open_loan(self) -> None:
+        """Borrow against as much ether as the level needs."""
+        market, world = self.market, self.world
+        market.supply(self.venue, self.size / THRESHOLDS[self.venue] / self.level)
+        await world.next_blocks()
+        market.borrow(self.venue, self.size)
+        await world.next_blocks()
+        assert not market.base.reverted
+
+    def localize(self) -> None:
+        """Use the stand-in for Circle, if the home has that bridge."""
+        if "\nservice =" in (self.world.machine.home / "keeper.toml").read_text():
+            self.market.stage.localize(self.world.machine.home)
+
+    def set_price(self, dollars: float) -> None:
+        """See `User`."""
+        self.market.set_price(dollars)
+        if self.market.loan(self.venue).health < 1:
+            self.market.liquidate(self.venue)
+
+    def funds(self) -> Holdings:
+        """Return the tokens and the gas. A share of the vault is a dollar."""
+        market = self.market
+        dollars = sum(self.units(*place) for place in market.places.values()) / USD
+        ether = (self.units(market.base, market.weth) + self.gas_wei()) / ETHER
+        return Holdings(dollars, ether)
+
+    def holdings(self) -> Holdings:
+        """See `User`."""
+        loan = self.market.loan(self.venue)
+        return self.funds().plus(Holdings(-loan.debt, loan.ether))
+
+
+class MorphoBorrower(Borrower):
+    """The same at Morpho Blue."""
+
+    venue = MORPHO
+
+
+def has(place: str) -> Step:
+    """Return the step in which the owner gets funds in a place."""
+
+    async def add_funds(user: Borrower) -> None:
+        user.market.add_funds(place, FUNDS)
+
+    return add_funds
+
+
+def sends(place: str, account: str = "guard", dollars: int = FUNDS) -> Step:
+    """Return the step that funds one of the keeper's accounts on the chain of a place."""
+
+    async def send_funds(user: Borrower) -> None:
+        (chain, token), to = user.market.places[place], raw(await user.account(account))
+        chain.send(user.market.owner, token, "mint(address,uint256)", to, dollars * USD)
+
+    return send_funds
+
+
+def on(home: str) -> Step:
+    """Return the step to another machine. `$GUARD` is then the guard account of the last one."""
+
+    async def move(user: Borrower) -> None:
+        user.variables["GUARD"] = await user.account("guard")
+        user.move_to(home)
+
+    return move
+
+
+INIT = "init --standalone --rpc base=$BASE_RPC --rpc arbitrum=$ARBITRUM_RPC"
+ADD, SIGN = "guard add $OWNER", "guard add $OWNER --browser"
+UNWIND = "guard order $OWNER --collateral WETH --debt USDC"
+GO_LIVE = HomeUser.send_gas, "mode live"
+HELPER = "guard deploy-helper --venue $VENUE"
+
+SET_UPS = (
+    # docs/tutorials/guard-a-position.md and docs/how-to/sign-orders.md
+    SetUp("orders", Borrower, (has(WALLET), INIT, SIGN, "run")),
+    SetUp("orders-bridge", Borrower, (has(REMOTE), INIT, SIGN, "run")),
+    SetUp("orders-vault", Borrower, (has(VAULT), INIT, f"{SIGN} --funds base:$VAULT", "run")),
+    SetUp("orders-morpho", MorphoBorrower, (has(WALLET), INIT, SIGN, "run")),
+    SetUp("orders-key", Borrower, (has(WALLET), INIT, f"{ADD} --key $KEY", "run")),
+    SetUp("orders-printed", Borrower, (has(WALLET), INIT, f"{ADD} --print", "run")),
+    SetUp("sale", Borrower, (INIT, f"{SIGN} --sell WETH", "run")),
+    SetUp("sale-morpho", MorphoBorrower, (INIT, f"{SIGN} --sell WETH", "run")),
+    SetUp("stop-loss", Borrower, (INIT, f"{SIGN} --stop-loss $STOP", "run")),
+    SetUp(
+        "orders-published",
+        Borrower,
+        (
+            *(has(WALLET), INIT, f"{SIGN} --publish"),
+            *(on("server"), INIT, "guard serve --venue $VENUE", *GO_LIVE, "run"),
+        ),
+    ),
+    SetUp(
+        "second-keeper",
+        Borrower,
+        (
+            *(has(WALLET), INIT, on("first"), INIT, f"{SIGN} --executor $GUARD"),
+            "guard export $OWNER > $ORDERS",
+            *(on("home"), f"{ADD} --orders $ORDERS", HomeUser.send_gas, "run"),
+        ),
+    ),
+    # docs/how-to/guard.md
+    SetUp("own-funds", Borrower, (INIT, ADD, sends(WALLET), *GO_LIVE, "run")),
+    SetUp("own-funds-bridge", Borrower, (INIT, ADD, sends(REMOTE), *GO_LIVE, "run")),
+    SetUp("own-funds-morpho", MorphoBorrower, (INIT, ADD, sends(WALLET), *GO_LIVE, "run")),
+    SetUp(
+        "own-funds-venue", Borrower, (INIT, f"{ADD} --venue $VENUE", sends(WALLET), *GO_LIVE, "run")
+    ),
+    # docs/how-to/unwind-orders.md
+    SetUp("unwind", Borrower, (INIT, ADD, *GO_LIVE, HELPER, f"{UNWIND} --browser", "run")),
+    SetUp("unwind-printed", Borrower, (INIT, ADD, *GO_LIVE, HELPER, UNWIND, "run")),
+)
