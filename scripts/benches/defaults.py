@@ -1,4 +1,4 @@
-"""Compare each documented set-up with its best options in a crash. See docs/reference/benchmarks.md.
+"""Compare each documented set-up with its best options in a real crash.
 
 The table goes to stderr. Each row has the level at which the defaults did worst against the best.
 """

@@ -1,1 +1,1 @@
-"""The checker of defaults: each documented set-up meets a real crash, and the dollars are counted."""
+"""The checker of defaults, which counts what a crash costs each documented set-up."""
