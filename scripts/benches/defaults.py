@@ -70,10 +70,7 @@ def compare(runner: Runner, command: Any, set_up: SetUp, level: int) -> Comparis
             return await user.play(steps, options)
 
         outcome, result = runner.run_beside_node(work)
-        if result is None:
-            print("CRASH", set_up.name, *outcome.violations.values(), file=sys.stderr)
-            return Result(error="crash")
-        print(set_up.name, level, options, result, outcome.cpu_s, file=sys.stderr)
+        assert result is not None, "\n".join([set_up.name, *outcome.violations.values()])
         return result
 
     without, default = play((), {}).loss, play(set_up.steps, {})

@@ -4,6 +4,7 @@ The leg that the price's move endangers has only the margin that its level needs
 mirror image of the crash.
 """
 
+import re
 import sys
 from contextlib import AsyncExitStack
 from decimal import Decimal
@@ -51,7 +52,7 @@ def _at_hyperliquid(venue: StandInExchange) -> Holdings:
 class Hedger(Borrower):
     """The loan's ether is hedged by a short on Hyperliquid."""
 
-    is_neutral = True
+    keeps_exposure = True
     experts = (
         {"guard add": AMPLE, "guard pair": "--grace 0 --band 200"},
         {"guard add": AMPLE, "guard pair": "--one-sided"},
@@ -91,7 +92,8 @@ class Hedger(Borrower):
 
     async def send_reserve(self) -> None:
         """Send the reserve to the guard's account on Hyperliquid."""
-        self.hyperliquid.deposit((await self.account("guard")).lower(), int(RESERVE * self.size))
+        address = re.findall(r"funds at\W+(0x\w{40})", self.printed)[0]
+        self.hyperliquid.deposit(address.lower(), int(RESERVE * self.size))
 
 
 class RallyHedger(Hedger):
@@ -159,8 +161,8 @@ class ShortSeller(HomeUser):
 
     story = Deposits
     market: Deposits
-    size = 100_000
-    experts = ({"init": "--mode live", "guard add": AMPLE},)
+    size, keeps_exposure = 100_000, True
+    experts = ({"init": "--mode live", "guard add": f"--max {SAVINGS}"},)
 
     async def open_position(self) -> None:
         """Give the short the margin that the level needs."""

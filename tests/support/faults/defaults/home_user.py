@@ -11,8 +11,8 @@ from tests.support.faults.defaults.user import Options, User
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World
 
-AMPLE = "--max 10000000"
-"""A daily limit that no rescue reaches."""
+AMPLE = "--max 500000"
+"""A daily limit above all of a user's funds."""
 
 
 class HomeUser(User):
@@ -37,7 +37,7 @@ class HomeUser(User):
     async def type(self, line: str, options: Options) -> str:
         """Also start the node for `run`, and write the output to a file after `>`."""
         if line == "run":
-            await self._read_accounts()
+            await self.read_accounts()
             self.world.machine.load_keys()
             self.world.start(self.world.machine.run_nodes)
             return ""
@@ -50,20 +50,21 @@ class HomeUser(User):
             (self.folder / file).write_text(output)
         return output
 
-    async def _read_accounts(self) -> Any:
+    async def read_accounts(self) -> Any:
+        """Note the accounts of the present home, and return their balances."""
         rows = json.loads(await self.type("wallet balances --json", {}))
         self.accounts = {row["account"]: row["address"] for row in rows}
         return rows
 
     async def send_gas(self) -> None:
         """Send each account the gas that `wallet balances` advises."""
-        for row in await self._read_accounts():
+        for row in await self.read_accounts():
             if wei := row["gas_missing_wei"]:
                 self.wallet.chains[row["chain"]].send(self.wallet.account, row["address"], wei=wei)
 
     async def account(self, name: str) -> str:
         """Return the address of one of the keeper's accounts."""
-        await self._read_accounts()
+        await self.read_accounts()
         return self.accounts[name]
 
     def units(self, chain: WorldChain, token: str) -> int:

@@ -2,7 +2,7 @@
 
 import trio
 
-from tests.support.faults.defaults.loans import GO_LIVE, Borrower, sends
+from tests.support.faults.defaults.loans import GO_LIVE, PAID_INIT, Borrower, sends
 from tests.support.faults.defaults.user import Holdings, SetUp
 from tests.support.faults.lives.market import MORPHO, WALLET
 
@@ -10,13 +10,12 @@ from tests.support.faults.lives.market import MORPHO, WALLET
 class Liquidator(Borrower):
     """Has a paid endpoint, and no rival."""
 
-    is_neutral = True
+    keeps_exposure = True
     experts = ({"venue add": "--speed fast"},)
 
     async def open_position(self) -> None:
         """Let the stranger borrow."""
         await super().open_position()
-        self.variables["BASE_RPC"] = self.world.add_endpoint("base", self.market.base)
         self.local = {**self.local, "venue add": "--set first_block=0"}
 
     def set_price(self, dollars: float) -> None:
@@ -41,7 +40,7 @@ class MorphoLiquidator(Liquidator):
     venue = MORPHO
 
 
-_ADD = "init --standalone --rpc base=$BASE_RPC", "venue add $VENUE"
+_ADD = PAID_INIT, "venue add $VENUE"
 _TOKENS = sends(WALLET, "operator", Liquidator.size)
 """Profits arrive in the debt's token, so an operator's account holds some."""
 

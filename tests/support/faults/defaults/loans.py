@@ -1,13 +1,15 @@
 """The set-ups of a guard for a loan on Base."""
 
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from typing import ClassVar
 
 import trio
 
 from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
-from tests.support.faults.defaults.user import Holdings, SetUp, Step
+from tests.support.faults.defaults.user import Holdings, Options, SetUp, Step
 from tests.support.faults.lives.free_plan import FreePlanEndpoint
 from tests.support.faults.lives.market import (
     AAVE,
@@ -57,7 +59,7 @@ class Borrower(HomeUser):
     story = Market
     market: Market
     venue = AAVE
-    experts = (
+    experts: ClassVar[Sequence[Options]] = (
         {"init": "--mode live", "guard add": AMPLE, "guard order": "--below auto"},
         {
             "init": "--mode live",
@@ -75,6 +77,7 @@ class Borrower(HomeUser):
         self.variables |= {
             "BASE_RPC": world.add_service(FreePlanEndpoint("base", market.base)),
             "ARBITRUM_RPC": world.add_service(FreePlanEndpoint("arbitrum", market.arbitrum)),
+            "PAID_RPC": world.add_endpoint("paid", market.base),
             "OWNER": market.owner,
             "KEY": str(key),
             "VAULT": market.vault,
@@ -151,7 +154,13 @@ def on(home: str) -> Step:
     return move
 
 
+async def fund_server(user: Borrower) -> None:
+    """Send gas to the account that `guard serve` names. No command advises an amount."""
+    user.market.base.send(user.market.owner, await user.account("operator"), wei=ETHER // 10)
+
+
 INIT = "init --standalone --rpc base=$BASE_RPC --rpc arbitrum=$ARBITRUM_RPC"
+PAID_INIT = "init --standalone --rpc base=$PAID_RPC"
 ADD, SIGN = "guard add $OWNER", "guard add $OWNER --browser"
 UNWIND = "guard order $OWNER --collateral WETH --debt USDC"
 GO_LIVE = HomeUser.send_gas, "mode live"
@@ -173,7 +182,8 @@ SET_UPS = (
         Borrower,
         (
             *(has(WALLET), INIT, f"{SIGN} --publish"),
-            *(on("server"), INIT, "guard serve --venue $VENUE", *GO_LIVE, "run"),
+            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", fund_server, "mode live"),
+            *("run", on("home"), HomeUser.read_accounts),
         ),
     ),
     SetUp(

@@ -18,6 +18,7 @@ from tests.support.browser_wallet import signer
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.owner_commands import invoke
 from tests.support.faults.story import Story
+from tests.support.faults.transport import Network
 from tests.support.faults.world import World
 
 CLOSES = (
@@ -84,8 +85,8 @@ class User(ABC):
     """The dollars of the loan, or of one leg."""
     experts: ClassVar[Sequence[Options]]
     """What experts add to a set-up's commands."""
-    is_neutral = False
-    """The user wants no exposure to ether, so the price risk of an open position counts."""
+    keeps_exposure = False
+    """The user wants no change of the net ether, so the price's later move counts for each change."""
 
     def __init__(self, story: Any, world: World, command: Any, level: int) -> None:
         self.market, self.world, self.level = story, world, scaled(level)
@@ -93,7 +94,7 @@ class User(ABC):
         self.variables: dict[str, str] = {}
         self.local: Options = {}
         """The options that only the local world needs."""
-        self.page_port = DEFAULT_PORT
+        self.page_port, self.printed = DEFAULT_PORT, ""
 
     @abstractmethod
     async def open_position(self) -> None:
@@ -126,7 +127,7 @@ class User(ABC):
         return Result(await self._crash())
 
     async def _crash(self) -> float:
-        """Return the loss. Only a neutral user's includes the price's move."""
+        """Return the loss: that of each minute's trades, liquidations and fees."""
         world, loss = self.world, 0.0
         world.crash_fees = True
         world.update_fees()
@@ -136,7 +137,7 @@ class User(ABC):
             self.set_price(price)
             await self.pass_minute()
             after = self.holdings()
-            value = prices[-1] if self.is_neutral else price
+            value = prices[-1] if self.keeps_exposure else price
             loss += before.dollars - after.dollars + (before.ether - after.ether) * value
         assert not world.machine.exits, world.machine.exits
         return loss
@@ -169,18 +170,20 @@ class User(ABC):
     async def _run(self, words: Sequence[str]) -> str:
         """Run a command, and accept its pages. The user does not wait for it beyond `COMMAND_S`."""
         output, failed = io.StringIO(), False
+        page = self.world.network.at_port(self.page_port)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._visit_pages, output)
+            nursery.start_soon(self._visit_pages, page, output)
             with trio.move_on_after(COMMAND_S):
                 failed = await self.invoke(words, output)
             nursery.cancel_scope.cancel()
         self.world.log(f"$ keeper {shlex.join(words)}\n{output.getvalue()}")
+        self.printed += output.getvalue()
         if failed:
             raise Refused(" ".join(output.getvalue().rpartition("error:")[2].split()))
         return output.getvalue()
 
-    async def _visit_pages(self, output: io.StringIO) -> None:
-        page, visited = self.world.network.at_port(self.page_port), 0
+    async def _visit_pages(self, page: Network, output: io.StringIO) -> None:
+        visited = 0
         while True:
             await trio.sleep(0.5)
             for found in re.findall(r"continue at \S+", output.getvalue())[visited:]:
