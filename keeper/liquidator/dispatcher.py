@@ -50,6 +50,8 @@ from policies.records.format import ReceiptEntry, Sent
 log = structlog.get_logger(__name__)
 
 APPROVAL_FEE_CAP, APPROVAL_LIFETIME_S = Wei(10**17), 600
+ALLOWANCE_FACTOR = 2
+"""An approval is this multiple of the need, so that accruing interest causes no further one."""
 OVERDUE_S = 90
 """An act that is pending for longer is reported. A liquidation's deadline is 60 s."""
 SALE_RETRIES = Backoff(0, ROUTINE.max_s, share=0.25)
@@ -110,7 +112,8 @@ class ActDispatcher:
         """Tasks that ended since the last dispatch. An older view still lists their used ids."""
         self.unsent = scoreboard.unsent if scoreboard else UnsentActs()
         self._allowances: dict[tuple[bytes, bytes], int] = {}
-        self._approved: set[tuple[bytes, bytes, int]] = set()
+        self._capped: dict[tuple[bytes, bytes], int] = {}
+        """By token and spender, an allowance that stayed too low after its approval."""
         self.ended: Counter[str] = Counter()
         self.predicted = self.realised = self.kept = 0
         """`kept` is the profit of acts whose seized collateral the keeper holds unsold."""
@@ -234,10 +237,7 @@ class ActDispatcher:
     def _haste(self, act: Act, task: Task, head: Header, cap: Wei) -> Haste:
         price = native_price_of(self._venue)
         venue, live = self._indexed, self._live
-        profit = act.profit if venue is None or venue.has_trusted_price(task) else 0
-        haste = self.hastener.tip(profit, task.gas_units, price, live=live)
-        if venue is not None and venue.serves_any_market:
-            haste = self.hastener.limited(act.task, haste, price, live=live)
+        haste = self.hastener.tip(act.profit, task.gas_units, price, live=live)
         # Only a new candidate is a race. A retry is simulated, so that it loses no gas again.
         if venue is None or not venue.unconfirmed:
             return haste
@@ -423,13 +423,18 @@ class ActDispatcher:
         for (token, spender, amount), allowed in zip(
             needed, await self._read_allowances(needed), strict=True
         ):
-            if allowed < amount and (token, spender, allowed) in self._approved:
+            if allowed >= amount:
+                self._capped.pop((token, spender), None)
+            elif self._capped.get((token, spender)) == allowed:
                 short.append(token.hex())  # approving again would give the same result
-            elif allowed < amount:
-                for value in (0, 2**256 - 1) if allowed else (2**256 - 1,):  # USDT needs the 0
-                    await self._send_approval(token, spender, value, head)
+            else:
+                bound = min(ALLOWANCE_FACTOR * amount, 2**256 - 1)
+                if allowed:  # USDT accepts a new allowance only after 0
+                    await self._send_approval(token, spender, 0, head)
+                status = await self._send_approval(token, spender, bound, head)
                 (result,) = await self._read_allowances([(token, spender, amount)])
-                self._approved.add((token, spender, result))
+                if result < amount and status not in (Status.DROPPED, Status.SUPERSEDED):
+                    self._capped[token, spender] = result
         if short:
             self._report(
                 "allowance", f"the allowance of these tokens is too low: {', '.join(short)}"
@@ -448,7 +453,9 @@ class ActDispatcher:
         self._allowances |= {pair[:2]: amount for pair, amount in zip(pairs, amounts, strict=True)}
         return amounts
 
-    async def _send_approval(self, token: bytes, spender: bytes, amount: int, head: Header) -> None:
+    async def _send_approval(
+        self, token: bytes, spender: bytes, amount: int, head: Header
+    ) -> Status:
         data = calldata("approve(address,uint256)", spender, amount)
         request = TransactionRequest(
             key=keccak(token + data + head.ref.hash),
@@ -462,3 +469,4 @@ class ActDispatcher:
         )
         outcome = await self._services.executor.submit(request, wait_for_finality=False)
         log.info("desk_allowance", venue=self._name, status=outcome.status.value)
+        return outcome.status

@@ -4,7 +4,8 @@ An act's task is the id of the liquidation opportunity, and its view is the mark
 on which the policy decided.
 
 If the venue can do all steps atomically, for example with a flash loan, the act is a single call: a
-`Whole`. Otherwise each step is a transaction, sized by the receipt of the step before it.
+`Whole`. Otherwise each step is a transaction, sized by the receipt of the step before it. That is
+the case for some plug-ins, and where the operator has chosen to hold collateral or a position.
 An `IndexedVenue` keeps a local table of its borrowers' positions.
 
 Each request is stored before it is sent. After a crash the same requests go to the executor again,
@@ -382,8 +383,6 @@ class _ActExecution:
             self.acts.end(plan.task)
         keeps_collateral = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
         result = ActResult(plan.task, tuple(outcomes), (), self.started.act.profit, 0)
-        if isinstance(self.venue, IndexedVenue) and result.succeeded:
-            self.venue.gas.learn_separate(sum(receipt.execution_gas for receipt in receipts))
         return self._with_earnings(result, receipts, keeps_collateral=keeps_collateral)
 
     async def _submit(

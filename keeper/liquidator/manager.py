@@ -162,7 +162,14 @@ class VenueManager:
         venue = await open_venue(spec, self._chains[spec.chain], self._services.keeper)
         bidder = self._oracle_bidder(spec, venue)
         runner = VenueRunner(
-            spec.name, venue, spec.first_block, self._policy, self._services, bidder, spec.speed
+            spec.name,
+            venue,
+            spec.first_block,
+            self._policy,
+            self._services,
+            bidder,
+            spec.speed,
+            spec.missing_choice,
         )
         runner.is_catching_up = self._errors.pop(spec.name, None) is not None
         self.runners.append(runner)

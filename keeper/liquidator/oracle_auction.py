@@ -214,7 +214,7 @@ class OracleAuctionBidder:
             future_venue, steps, self._signer.address if self._signer else NO_BIDDER, tip
         )
         if single_call is None:
-            raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
+            raise ValueError("a bid needs a liquidation that sells its collateral at once")
         log.info("auction_bid", why=act.why, profit=act.profit, tip=tip, sent=bool(self._signer))
         if self._signer is None:
             self.ended["told"] += 1  # the released name for "counted, but not sent"

@@ -45,8 +45,10 @@ from keeper.liquidator.scoreboard import Scoreboard
 from keeper.liquidator.scores import ScoreboardStore
 from keeper.liquidator.services import KIND, RunnerServices
 from keeper.policy_runtime.instance import PolicyInstance
-from keeper.transactions.request import Mode
+from keeper.transactions.request import Mode, SenderRole
+from keeper.venues import close_contract
 from keeper.venues.block_reader import VIEW_GAS
+from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
 from keeper.venues.indexed import IndexedVenue
 from keeper.venues.observed_liquidations import valued_liquidations
 from keeper.venues.port import Venue
@@ -86,6 +88,7 @@ class VenueRunner:
         services: shared by all venues.
         oracle_bidder: bids for the right to liquidate directly after an oracle's price update.
         speed: the intervals, and an act's spending on speed.
+        missing_choice: the setting without which this venue stays in shadow mode, if any.
     """
 
     def __init__(
@@ -97,7 +100,14 @@ class VenueRunner:
         services: RunnerServices,
         oracle_bidder: OracleAuctionBidder | None = None,
         speed: Speed = EAGER,
+        missing_choice: str = "",
     ) -> None:
+        self._withheld = self._choice_note = ""
+        if missing_choice and services.executor.mode is Mode.LIVE:
+            self._withheld = f"it sends nothing: {missing_choice}, and restart the keeper"
+            services = replace(services, executor=services.executor.limited_to(Mode.SHADOW))
+        elif missing_choice:
+            self._choice_note = f"live mode would send nothing: {missing_choice}"
         self.name, self.venue, self.oracle_bidder = name, venue, oracle_bidder
         self._services, self._speed = services, speed
         venue.shadow = services.executor.mode is not Mode.LIVE
@@ -172,6 +182,7 @@ class VenueRunner:
                 nursery.start_soon(self._repeat, "lag", self._heads.sample_lag, LAG_SAMPLE_S)
                 nursery.start_soon(self._repeat, "routes", self._search_routes, 0)
                 nursery.start_soon(self._repeat, "rescan", self.indexer.rescan, 1)
+                nursery.start_soon(self._repeat, "helper", self._deploy_helper, IDLE_S)
             nursery.start_soon(self._repeat, "recovery", self._recover, 1)
             nursery.start_soon(self._repeat, "signing", self.acts.read_signing_state, IDLE_S)
             if self._indexed is not None and self.pushes is not None:
@@ -219,6 +230,17 @@ class VenueRunner:
     async def _maintain(self) -> None:
         if self._indexed is not None and self._examined and self.indexer.head is not None:
             await self._indexed.maintain(self.indexer.head)
+
+    async def _deploy_helper(self) -> None:
+        venue, services = self._indexed, self._services
+        if venue is None or venue.shadow or not (self._examined and venue.needs_helper):
+            return
+        creation = close_contract.deploy(venue.chain.id).data
+        helper = HelperContract(close_contract.NAME, creation, close_contract.helper_read())
+        async with services.spending_locks[venue.chain.id]:  # the chain's venues share the helper
+            await deploy_if_missing(helper, venue.chain, services.executor, SenderRole.URGENT)
+        self._heads.wake()
+        await trio.sleep(self._speed.poll_s)  # the next view finds it
 
     def _head(self) -> Header:
         assert self.indexer.head is not None, "a block has been examined"
@@ -401,6 +423,7 @@ class VenueRunner:
         if self.oracle_bidder is None:
             errors.pop("feeds", None)  # the status then says that the auctioned share is unknown
         problems = [*errors.values(), self.acts.overdue, self.acts.obstacle, self.venue.refused]
+        problems.append(self._withheld)
         problems += self.coverage.problem(scan_ended=indexer.is_settled), indexer.backlog_problem
         problems.append(NO_BORROWERS if indexer.found_nothing else "")
         problems.append(self._indexed.sale_problem() if self._indexed else "")
@@ -418,7 +441,7 @@ class VenueRunner:
         """Return this venue's row of /status. Amounts are µUSD since the node's start."""
         pushes = self.pushes
         # `lacks` is the setup that live mode still needs.
-        notes = [self.venue.lacks, self.acts.caveat if self.tasks else ""]
+        notes = [self._choice_note, self.venue.lacks, self.acts.caveat if self.tasks else ""]
         row = VenueRow(
             venue=self.name,
             chain=self.venue.chain.id,

@@ -1,8 +1,7 @@
 """A liquidator's costs of speed: polling, a priority fee, and sending without a simulation.
 
 A transaction that is sent without a simulation saves one round trip, and pays for its gas if it
-reverts. Its highest possible fee is therefore reserved from a daily limit before it is sent. So is
-the priority fee in a market that any account may have created, which can fake a profit.
+reverts. Its highest possible fee is therefore reserved from a daily limit before it is sent.
 """
 
 from dataclasses import dataclass, replace
@@ -26,8 +25,6 @@ MIN_ASSUMED_GAS = 600_000
 """Without a simulation, a call is assumed to need this much, or twice as much as the last one."""
 TIP_BALANCE_DIVISOR = 8
 """A tip takes at most this fraction of the account's balance, so that more acts can follow."""
-LOST_TIPS_USD = 100
-"""The daily limit on lost priority fees in untrusted markets, if `lost_gas_usd` is 0."""
 _DAY_S = 86_400
 
 
@@ -119,18 +116,6 @@ class Hastener:
             wei = min(wei, ((self._state and self._state.balance) or 0) // TIP_BALANCE_DIVISOR)
         return Haste(wei, max(1, gas_units))
 
-    def limited(self, task: bytes, haste: Haste, native_price: int, *, live: bool) -> Haste:
-        """Return a haste whose tip fits the daily limit, and in live mode reserve that tip."""
-        if not haste.tip_wei:
-            return haste
-        limit = (self.speed.lost_gas_usd or LOST_TIPS_USD) * 10**6
-        # A revert can use the whole gas limit, which is under four times the expected gas.
-        at_most = 4 * haste.tip_wei * native_price // WEI_PRICE_PER_MICRO_USD
-        at_most = max(0, min(at_most, limit - self.lost_uusd))
-        if live:
-            self._reserve(task, at_most)
-        return replace(haste, tip_wei=at_most * WEI_PRICE_PER_MICRO_USD // native_price // 4)
-
     def prepared(
         self, task: bytes, haste: Haste, head: Header, native_price: int, fee_cap: int
     ) -> Haste:
@@ -155,7 +140,7 @@ class Hastener:
 
     def settle(self, task: bytes, lost_uusd: int, *, was_sent: bool = True) -> None:
         """Replace an act's reservation, if it has one, with its loss."""
-        if self.speed.lost_gas_usd or self.speed.tip_ppm:
+        if self.speed.lost_gas_usd:
             with self._store.cached() as rows:
                 rows.execute("UPDATE venue_lost_gas SET uusd = ? WHERE task = ?", (lost_uusd, task))
         if was_sent:  # the nonce and the balance have changed

@@ -36,10 +36,7 @@ MAX_SWAPS, MAX_SWAP_DATA = 3, 12_288
 _WITH_SWAPS = keccak(b"with_swaps((address,address,address,uint256,bytes)[],bytes)")[:4]
 _MINIMAL_PROXY_CODE = "602d3d8160093d39f3363d3d373d3d3d363d73{}5af43d82803e903d91602b57fd5bf3"
 """The creation code of a sandbox: an EIP-1167 minimal proxy of the given address."""
-MISSING = (
-    "this chain has no helper contract yet;"
-    " to send without own funds, create it first: `keeper venue deploy-helper`"
-)
+MISSING = "the contract Close is not on this chain yet; the keeper deploys it in live mode"
 
 
 class FlashLoanSource(IntEnum):

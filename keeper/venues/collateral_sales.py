@@ -26,7 +26,6 @@ from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff
 from keeper.common.text import printable
 from keeper.common.units import PPM, symbol_text
-from keeper.contracts.port import Call
 from keeper.venues import uniswap_v3
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.port import outputs
@@ -477,17 +476,6 @@ class Sales:
         loss = min(MAX_LOSS_PPM, FIRST_LOSS_PPM << min(failures, 16))
         value = amount * sold.price * 10**bought.decimals * (PPM - loss) // PPM
         return int(value // (bought.price * 10**sold.decimals))
-
-    def swap(self, pair: Pair, amount: int, min_out: int, recipient: bytes, until_s: int) -> Call:
-        """Return the call of a sale from the keeper's own account.
-
-        Raises:
-            ValueError: no Uniswap path is known.
-        """
-        path = self.path(pair, amount)
-        if not path:
-            raise ValueError("no Uniswap path is known for this sale")
-        return uniswap_v3.swap(self.dex, path, amount, min_out, recipient, until_s)
 
 
 def _subject(pair: Pair) -> str:

@@ -70,8 +70,6 @@ class IndexedVenue(ABC):
     """The contracts and topics of the events that name borrowers."""
     knows_all_markets = True
     """Whether `total_debts` includes markets in which no borrower is known."""
-    serves_any_market = False
-    """Whether any account can add a market, and so choose the profit that a position shows."""
 
     def __init__(
         self, chain: Chain, book: PositionBook, sales: Sales | None, place: bytes, gas_units: int
@@ -215,10 +213,6 @@ class IndexedVenue(ABC):
         """Return why a position is never shown to the policy, or an empty text."""
         return "the account is guarded by this keeper" if key[-20:] in self.guarded else ""
 
-    def has_trusted_price(self, task: api.Task) -> bool:
-        """Return whether no outsider can choose the price of the token in which a task pays."""
-        return True
-
     # Prices.
 
     def price_reads(self) -> list[Read]:
@@ -352,7 +346,7 @@ class IndexedVenue(ABC):
         def curves(subset: list[bytes]) -> tuple[api.Depth, ...] | None:
             return self._sales.cached(self._needed_sales(subset)[0], now_s) if self._sales else None
 
-        if not (self.has_helper or self.shadow):  # own funds are spent only after a confirmation
+        if not (self.has_helper or self.shadow):  # nothing can be sent yet
             return [], ()
         if (depth := curves(keys)) is not None:
             return keys, depth
@@ -403,10 +397,24 @@ class IndexedVenue(ABC):
         """The code that a simulation must place at the helper's address; empty if it is there."""
         return b"" if self.has_helper else close_contract.helper_code()
 
-    def _helper_note(self) -> str:
-        """Return a note if the helper is missing. Live mode warns before the first candidate."""
-        missing = self._sales is not None and not self.has_helper
-        return close_contract.MISSING if missing and (self.tasks.keys or not self.shadow) else ""
+    @property
+    def needs_helper(self) -> bool:
+        """Whether the venue sells collateral, and its last view found no helper for that."""
+        return self._sales is not None and not self.has_helper
+
+    def _sendable(self, tasks: Sequence[api.Task]) -> tuple[api.Task, ...]:
+        """Return a view's tasks, unless live mode must wait for the helper, and note that."""
+        is_relevant = self.needs_helper and (self.tasks.keys or not self.shadow)
+        self.lacks = close_contract.MISSING if is_relevant else ""
+        self.refused = ""
+        if self.shadow or not self.needs_helper:
+            return tuple(tasks)
+        for key in list(self.tasks.keys.values()):
+            self.tasks.leave(key, close_contract.MISSING)
+        if self.tasks.keys:
+            count = len(self.tasks.keys)
+            self.lacks, self.refused = "", f"{count} positions could be liquidated; {self.lacks}"
+        return ()
 
     async def maintain(self, head: Header) -> None:
         """Refresh slow terms, and quote the collateral of the positions most at risk.

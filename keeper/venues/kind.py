@@ -41,6 +41,8 @@ class Kind:
             contract does not match the section. None if the kind has no liquidator.
         section: the declaration of its keys, if it was made by `declared`.
         lending: a plug-in's `keeper.guard.market.LendingProtocol`, if its loans can be guarded.
+        missing_choice: (result of `parse`) → the risk that the section does not accept, with the
+            key that would, or an empty text. Until then the liquidator sends nothing.
     """
 
     about: str
@@ -50,6 +52,7 @@ class Kind:
     open: Callable[[Any, Chain, bytes], Awaitable[Venue]] | None
     section: type[Section] | None = None
     lending: object = None
+    missing_choice: Callable[[Any], str] = lambda _: ""
 
     @classmethod
     def declared(
@@ -59,6 +62,7 @@ class Kind:
         open_venue: Callable[[Any, Chain, bytes], Awaitable[Venue]] | None,
         about: str,
         lending: object = None,
+        missing_choice: Callable[[Any], str] = lambda _: "",
     ) -> Self:
         """Return a kind whose keys a `Section` declares. `parse` receives the validated section."""
         fields = msgspec.structs.fields(section)
@@ -68,4 +72,6 @@ class Kind:
         def parse_row(chain: ChainId, row: Row) -> Any:
             return parse(chain, section_of({key: row[key] for key in keys & set(row)}, section))
 
-        return cls(about, needed, keys - needed, parse_row, open_venue, section, lending)
+        return cls(
+            about, needed, keys - needed, parse_row, open_venue, section, lending, missing_choice
+        )

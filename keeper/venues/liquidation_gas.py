@@ -11,8 +11,6 @@ class LiquidationGas:
     def __init__(self, units: int) -> None:
         self.units = units
         """The gas of one liquidation with its sale: an assumption until one has been simulated."""
-        self.separate_units = 0
-        """The gas of the last liquidation and sale that were mined separately; 0 if none was."""
         self._amsterdam = False
         """Whether the chain has the gas prices of Amsterdam, the Ethereum fork after Osaka."""
         self._estimate: tuple[Header, int] | None = None
@@ -25,7 +23,7 @@ class LiquidationGas:
         """Take the chain's fees at a block."""
         if fees.amsterdam and not self._amsterdam:
             self._amsterdam = True
-            self.units, self.separate_units = map(self.for_fork, (self.units, self.separate_units))
+            self.units = self.for_fork(self.units)
         self._estimate = head, urgent_price(fees)
 
     def price_wei(self, head: Header) -> int:
@@ -43,8 +41,3 @@ class LiquidationGas:
         """Learn the gas of an act's single call from its simulation or its receipt."""
         # One expensive route or token must not make every other position look small.
         self.units = min(gas_used, self.units * 5 // 4)
-
-    def learn_separate(self, gas_used: int) -> None:
-        """Learn the gas of a liquidation and its separate sale from their receipts."""
-        previous = self.separate_units
-        self.separate_units = min(gas_used, previous * 5 // 4) if previous else gas_used

@@ -92,6 +92,12 @@ class VenueSpec:
     liquidate: bool = True
     speed: Speed = field(default_factory=Speed)
 
+    @property
+    def missing_choice(self) -> str:
+        """Why the liquidator may send nothing, with the setting that permits it; or empty."""
+        cause = self.kind.missing_choice(self.parsed) if self.liquidate else ""
+        return cause and f"{cause} in [venues.{self.name}] of keeper.toml"
+
 
 def venues_of(sections: Mapping[str, Mapping[str, Any]], config_path: str) -> tuple[VenueSpec, ...]:
     """Return the configured venues by name.

@@ -5,14 +5,13 @@ add              check a deployment's contracts, estimate the scan, and write it
 report           compare real liquidations with this keeper's decisions
 import, export   the list of borrowers
 new              create a package that adds a kind of venue
-deploy-helper    create the contract that liquidates and sells in one transaction
 
 In KIND@PLACE, the kind is a protocol and the place is one of its deployments. The scan is the first
-search of the chain's logs for borrowers. The helper is the contract of `deploy-helper`.
+search of the chain's logs for borrowers. The helper is the contract `Close`.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -21,29 +20,24 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import send, session_of
-from keeper.cli.common.options import chain_option
+from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
     console,
     print_json,
     print_rows,
-    print_sent,
     print_table,
 )
 from keeper.cli.venue.borrowers import export_borrowers, import_borrowers, on_chain
 from keeper.cli.venue.report import report
 from keeper.cli.venue.speed import Forecast, measure_forecast
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
-from keeper.common.units import ChainId
 from keeper.liquidator.reaction import SpeedChoice
 from keeper.liquidator.scan_estimate import ScanEstimate, estimate_scan
-from keeper.settings import config, keys
+from keeper.liquidator.services import KIND
+from keeper.settings import config
 from keeper.settings.editing import change_settings, one_section
-from keeper.transactions.accounts import sender_for
-from keeper.transactions.calls import BatchCall
-from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
 from keeper.venues.contract_checks import contract_warnings
 from keeper.venues.kinds import kind_of, names
@@ -128,6 +122,7 @@ async def add(
         )
     if settings.venues.get(name, {}).get("liquidate") is False and not setting:
         (spec,) = venues_of({name: settings.venues[name]}, str(file))
+        _check_choice(settings, replace(spec, liquidate=True), "edit the section, and repeat this")
         forecast = await _forecast(settings, spec, speed)
         faster = forecast.timing.settings(speed) if forecast else {}
         faster = {key: value for key, value in faster.items() if key not in settings.venues[name]}
@@ -156,6 +151,7 @@ async def add(
             where=str(file),
             remedy=f'add [chains.{spec.chain}] with rpc = ["https://…"]',
         )
+    _check_choice(settings, spec, "repeat this with --set KEY=VALUE")
     helper, scan = await _check(settings, spec, place, row)
     warnings = await on_chain(
         settings, spec.chain, lambda client: contract_warnings(client.endpoints, row)
@@ -182,9 +178,17 @@ async def add(
     if spec.liquidate:
         console().print(_scan_text(scan), markup=False)
         forecast.print(speed)
-    if not helper and settings.node.mode == "live":
-        console().print(close_contract.MISSING)
     console().print(f"next: keeper run --home {home}", markup=False)
+
+
+def _check_choice(settings: config.Config, spec: VenueSpec, remedy: str) -> None:
+    """Refuse a liquidator that would send nothing in a live keeper. Warn in any other mode."""
+    if not spec.missing_choice:
+        return
+    if settings.mode_of(KIND) == "live":
+        raise ConfigError(spec.missing_choice, where=spec.name, remedy=remedy)
+    warning = f"warning: live mode would send nothing: {spec.missing_choice}"
+    console(err=True).print(warning, markup=False)
 
 
 async def _forecast(
@@ -214,6 +218,8 @@ def _changed(section: Mapping[str, Any], texts: Sequence[str]) -> dict[str, Any]
         if table == "tokens" and symbol:
             tokens = {**_tokens(changed), symbol: stripped}
             changed[table] = {name: address for name, address in tokens.items() if address}
+        elif stripped in ("true", "false"):
+            changed[key.strip()] = stripped == "true"
         else:
             changed[key.strip()] = int(stripped) if stripped.isdecimal() else stripped
     return changed
@@ -284,61 +290,6 @@ def _scan_text(scan: ScanEstimate | None) -> str:
 app.command()(report)
 app.command(name="import")(import_borrowers)
 app.command(name="export")(export_borrowers)
-
-
-@app.command(name="deploy-helper")
-@asynchronous
-async def deploy_helper(
-    chain: Annotated[
-        int,
-        chain_option("The chain's name or id. One deployment serves every keeper."),
-    ],
-    home: Home = Path(),
-    as_json: JsonFlag = False,
-) -> None:
-    """Create the contract that liquidates and sells in one transaction. It has no owner."""
-    settings = config.load(home.resolve())
-    target_chain = ChainId(chain)
-    if target_chain not in settings.endpoints:
-        raise ConfigError(
-            f"this home has no endpoint of chain {chain}",
-            where=str(settings.home / "keeper.toml"),
-            remedy=f"one of {', '.join(map(str, settings.endpoints))}",
-        )
-    address = "0x" + close_contract.helper_address().hex()
-    state = await on_chain(settings, target_chain, _helper_state)
-    sent: list[str] = []
-    if not state["helper"]:
-        if not state["deployer"]:
-            raise ConfigError(
-                f"chain {chain} lacks the deterministic deployment proxy",
-                where="0x" + close_contract.CREATE2_DEPLOYER.hex(),
-                remedy="github.com/Arachnid/deterministic-deployment-proxy explains how to"
-                " deploy it",
-            )
-        payer = sender_for(keys.load_from_config(settings), SenderRole.URGENT)  # the operator
-        call = close_contract.deploy(target_chain)
-        creation = BatchCall(call.to, call.data)
-        sent = await send(settings, target_chain, payer, [creation])
-    if as_json:
-        print_json({"helper": address, "chain": chain, "transactions": sent})
-        return
-    if sent:
-        print_sent(sent, f"created {address} on chain {chain}")
-    else:
-        console().print(f"{address} is on chain {chain} already; all keepers share it")
-
-
-async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
-    """Return whether the helper and the deployment proxy are on a chain."""
-    ask = partial(chain.endpoints.call, "eth_getCode")
-    deployed = {}
-    for name, address in (
-        ("helper", close_contract.helper_address()),
-        ("deployer", close_contract.CREATE2_DEPLOYER),
-    ):
-        deployed[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
-    return deployed
 
 
 @app.command()

@@ -3,7 +3,8 @@
 If the reserves of all of a borrower's collateral are at full utilisation, the keeper can repay from
 its own funds and take aTokens. Once a reserve has available liquidity (`cash`) again, `redeem` of
 the keeper's helper contract (Close.vy) withdraws and sells the collateral in one call.
-A `Pair` is the symbols of the sold and the bought token.
+Releases up to 0.7.0 also sold ordinary collateral in a second transaction. What they have seized
+and not sold is sold here. A `Pair` is the symbols of the sold and the bought token.
 """
 
 from collections.abc import Awaitable, Mapping
@@ -12,7 +13,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
-from keeper.venues import close_contract
+from keeper.venues import close_contract, uniswap_v3
 from keeper.venues.aave_v3.calls import first_word
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import MIN_LEFTOVER
@@ -23,6 +24,7 @@ from keeper.venues.tokens import balance_read
 ASSUMED_FAILURES = 2
 """A sale's slippage limit is 0.5 % · 2**failures, so redeemed aTokens are sold with at most 2 %."""
 NO_BORROWER = bytes(20)
+SWAP_DEADLINE_S = 600
 
 
 async def _fault_of(read: Awaitable[None]) -> str:
@@ -41,10 +43,13 @@ class DeferredSales:
         sales: finds swap routes and builds swaps; with None, nothing is sold.
         min_bonus_ppm: the minimum bonus, after the protocol fee, for which aTokens are accepted.
             With None they never are.
+        keeper: the account that holds the collateral.
     """
 
-    def __init__(self, sales: Sales | None, min_bonus_ppm: int | None) -> None:
-        self._sales, self._min_bonus_ppm = sales, min_bonus_ppm
+    def __init__(self, sales: Sales | None, min_bonus_ppm: int | None, keeper: bytes) -> None:
+        self._sales, self._min_bonus_ppm, self._keeper = sales, min_bonus_ppm, keeper
+        self._stored: dict[bytes, int] = {}
+        """Amounts of ordinary collateral whose sale has failed, perhaps for its allowance."""
         self._unrouted: dict[Pair, int] = {}
         """Amounts without a route. A waiting sale adds itself again on each attempt."""
         self._requested: dict[bytes, int] = {}
@@ -95,11 +100,14 @@ class DeferredSales:
         balances = await reader([balance_read(reserve.token, reserve.a_token) for reserve in sold])
         self._cash = {r.asset: first_word(data) for r, data in zip(sold, balances, strict=True)}
 
-    def allowances(self, state: PoolState, helper: bytes) -> list[tuple[bytes, bytes, int]]:
-        """Return the (aToken, spender, amount) allowances that the helper contract needs."""
-        return [
-            (state.market.reserve(a).a_token, helper, size) for a, size in self._a_tokens.items()
-        ]
+    def allowances(self, state: PoolState) -> list[tuple[bytes, bytes, int]]:
+        """Return the (token, spender, amount) allowances that the waiting sales need."""
+        if self._sales is None:
+            return []
+        reserve, helper = state.market.reserve, close_contract.helper_address()
+        router = self._sales.dex.router
+        needed = [(reserve(asset).a_token, helper, size) for asset, size in self._a_tokens.items()]
+        return needed + [(reserve(a).token, router, size) for a, size in self._stored.items()]
 
     def path(self, pair: Pair, amount: int) -> bytes:
         """Return the Uniswap path of a sale.
@@ -139,3 +147,20 @@ class DeferredSales:
         )
         a_token = market.reserve(asset).a_token
         return close_contract.redeem(job, a_token, self._sales.dex, path, min_out, market.chain)
+
+    def sell_stored(
+        self, state: PoolState, pair: Pair, amount: int, failures: int, now_s: int
+    ) -> Call:
+        """Return the sale of collateral that an earlier release has seized and not sold.
+
+        Raises:
+            ValueError: there is no path.
+        """
+        assert self._sales is not None, "a sale needs routes"
+        if failures:
+            self._stored[pair[0]] = max(amount, self._stored.get(pair[0], 0))
+        path = self.path(pair, amount)
+        sold, bought = map(state.asset, pair)
+        min_out = self._sales.min_proceeds(amount, sold, bought, failures)
+        until_s = now_s + SWAP_DEADLINE_S
+        return uniswap_v3.swap(self._sales.dex, path, amount, min_out, self._keeper, until_s)

@@ -32,13 +32,14 @@ class AaveSpec:
         market: the pool without reserves.
         tokens: (32-byte symbol, address) of those the operator named.
         coin: symbol of the reserve that has the native token's price, such as WETH.
-        dex: where to sell; None keeps what is seized.
+        dex: where to sell, or None.
         sales: (sold symbol, bought symbol, fee) of chosen pools.
         morpho: Morpho Blue, for free flash loans, or empty.
         auction: where its oracle updates are auctioned; None does not bid.
         shares_ppm: the minimum liquidation bonus, in ppm, for which the keeper accepts aTokens if
             the collateral's reserve has no liquidity; with None it skips that collateral.
         routes: the settings of optional sale routes, such as the 0x API.
+        keep_collateral: whether a venue without `dex` may liquidate from the keeper's own funds.
     """
 
     market: aave_v3.AaveDeployment
@@ -50,6 +51,7 @@ class AaveSpec:
     auction: price_auction.Auction | None = None
     shares_ppm: int | None = None
     routes: Row = field(default_factory=dict, compare=False)
+    keep_collateral: bool = False
 
 
 class AaveSection(Section, frozen=True):
@@ -67,9 +69,16 @@ class AaveSection(Section, frozen=True):
         str | tuple[str, ...],
         about(
             'The Uniswap pools that buy seized collateral: `"all"`, or tokens and fee tier, as in '
-            '`["WETH USDC 500"]`. Empty keeps the collateral.'
+            '`["WETH USDC 500"]`.'
         ),
     ] = ()
+    keep_collateral: Annotated[
+        bool,
+        about(
+            "Without `sales`, true repays from the keeper's own tokens and keeps the collateral, "
+            "whose price may fall."
+        ),
+    ] = False
     router: Annotated[str | None, about("Uniswap v3's router. Required with `sales`.")] = None
     quoter: Annotated[str | None, about("Uniswap v3's quoter. Required with `sales`.")] = None
     routes: SaleRoutes = msgspec.field(default_factory=dict)
@@ -120,6 +129,8 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
         raise ValueError(f"shares_ppm = {min_bonus_ppm!r} must be from 0 to 999_999; 30_000 is 3 %")
     if min_bonus_ppm is not None and dex is None:
         raise ValueError("shares_ppm needs sales: aTokens are taken to be sold")
+    if section.keep_collateral and dex is not None:
+        raise ValueError("keep_collateral contradicts sales; leave one of them out")
     if routes and dex is None:
         raise ValueError("routes needs sales, router and quoter")
     return AaveSpec(
@@ -132,6 +143,16 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
         auction,
         min_bonus_ppm,
         routes,
+        section.keep_collateral,
+    )
+
+
+def _missing_choice(spec: AaveSpec) -> str:
+    if spec.dex is not None or spec.keep_collateral:
+        return ""
+    return (
+        "it has no way to sell collateral; set `sales`, `router` and `quoter`, or, to pay with the"
+        " keeper's own tokens and carry the collateral's price risk, set `keep_collateral = true`"
     )
 
 
@@ -174,4 +195,10 @@ async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> "AaveVenue":
     return AaveVenue(chain, market, sales, keeper, spec.coin, spec.morpho, spec.shares_ppm)
 
 
-KIND = Kind.declared(AaveSection, parse, open_aave, "a pool of Aave v3 or of a fork, such as Spark")
+KIND = Kind.declared(
+    AaveSection,
+    parse,
+    open_aave,
+    "a pool of Aave v3 or of a fork, such as Spark",
+    missing_choice=_missing_choice,
+)

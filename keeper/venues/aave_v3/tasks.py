@@ -23,9 +23,6 @@ from policies.api import Task, Term, Wide
 UNLIMITED = 2**120
 INTEREST_BUFFER_PPM = 2_000
 """Added when a whole debt is repaid, for the interest until the call is mined."""
-TWO_STEP_GAS = 410_000
-"""The gas of a liquidation and a separate sale at the Osaka fork, until receipts measure it."""
-NOT_OWNED = "is not among own funds"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,14 +34,14 @@ class TaskBuilder:
         deferred: decides when aTokens are accepted because a reserve has no liquidity.
         atomic: whether liquidation and sale are one call of the keeper's helper contract, Close.vy.
         gas_units: the gas of that call.
-        separate_gas_units: the measured gas of a liquidation and a separate sale, or 0.
+        own_funds_gas: the gas of a liquidation that repays from the keeper's own funds.
     """
 
     state: PoolState
     deferred: DeferredSales
     atomic: bool
     gas_units: int
-    separate_gas_units: int = 0
+    own_funds_gas: int
 
     def takes_a_tokens(self, borrower: Borrower) -> bool:
         """Return whether the borrower is liquidated for aTokens, which are sold later."""
@@ -85,7 +82,7 @@ class TaskBuilder:
         """Return why none of the borrower's debts can be repaid."""
         market = self.state.market
         debts = [market.reserve(leg.market) for leg in borrower.legs if leg.kind is LegKind.DEBT]
-        missing = "cannot be lent" if self.uses_flash_loan(borrower) else NOT_OWNED
+        missing = "cannot be lent" if self.uses_flash_loan(borrower) else "is not among own funds"
         return ", ".join(
             f"{symbol_text(debt.asset)} {debt.blocked_reason or missing}" for debt in debts
         )
@@ -116,7 +113,7 @@ class TaskBuilder:
             max_size=Wide(flash_loan * PPM // (PPM + INTEREST_BUFFER_PPM) if uses_loan else 2**100),
             terms=tuple(terms),
             reserve=0,  # the minimum bid, not an Aave reserve
-            gas_units=self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
+            gas_units=self.gas_units if uses_loan else self.own_funds_gas,
             min_left=Wide(self._min_leftover(debt)),
             loan=Wide(flash_loan),
             loan_ppm=premium,

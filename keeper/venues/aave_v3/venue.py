@@ -1,8 +1,8 @@
 """The liquidator's adapter for a pool of Aave v3 or of a fork.
 
-Each liquidatable borrower gets one task, and the policy chooses the collateral. With the helper
-contract, a flash loan, the liquidation and the sale are one call. Without it, the keeper repays
-from its own funds and sells in a second transaction.
+Each liquidatable borrower gets one task, and the policy chooses the collateral. A flash loan, the
+liquidation and the sale are one call of the helper contract. The keeper spends its own funds only
+if its operator has chosen to keep the collateral, or to take aTokens that cannot be redeemed yet.
 
 The helper contract is Close.vy. The book holds all borrowers' balances in memory. `shadow` means
 that nothing is sent, and a missing helper is then simulated. Deferred sales wait for a swap route
@@ -23,7 +23,7 @@ from keeper.chain.port import Call as Read
 from keeper.chain.port import Chain, Header, Log, Receipt
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
-from keeper.common.units import PPM, symbol_text
+from keeper.common.units import PPM, ppm_ceil, symbol_text
 from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
@@ -32,7 +32,7 @@ from keeper.venues.aave_v3 import events
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_reader import PoolReader
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
-from keeper.venues.aave_v3.tasks import NOT_OWNED, TWO_STEP_GAS, UNLIMITED, TaskBuilder
+from keeper.venues.aave_v3.tasks import INTEREST_BUFFER_PPM, UNLIMITED, TaskBuilder
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.candidates import MAX_CANDIDATES, top_rows
 from keeper.venues.close_contract import FlashLoanSource
@@ -59,7 +59,8 @@ from policies.api import Account, MarketView, Wide
 
 ASSUMED_GAS = round(CallKind.LIQUIDATION.measured(amsterdam=False) + 5_000, -4)
 """The measured gas of a liquidation before the Amsterdam fork, rounded up to ten thousand."""
-SWAP_DEADLINE_S = 600
+OWN_FUNDS_GAS = 410_000
+"""The gas of a liquidation from own funds at the Osaka fork, with that of a later sale."""
 
 
 class AaveVenue(IndexedVenue):
@@ -89,8 +90,8 @@ class AaveVenue(IndexedVenue):
         self._pool = PoolReader(market, keeper, morpho)
         super().__init__(chain, self._pool.book, sales, market.pool, ASSUMED_GAS)
         self.addresses, self.topics = (market.pool,), (aave_v3.BORROW_TOPIC,)
-        self._keeper, self._native_asset, self._morpho = keeper, native_asset, morpho
-        self._deferred = DeferredSales(sales, shares_ppm)
+        self._native_asset, self._morpho = native_asset, morpho
+        self._deferred = DeferredSales(sales, shares_ppm, keeper)
         self._forecast: PoolState | None = None
         self._head: Header | None = None
         self._borrowers: dict[bytes, Borrower] = {}
@@ -102,13 +103,10 @@ class AaveVenue(IndexedVenue):
 
     @property
     def _builder(self) -> TaskBuilder:
-        state = self._state
-        lends = any(r.flash_loans_enabled for r in state.market.reserves) or any(
-            state.morpho_liquidity.values()
+        own_funds_gas = self.gas.for_fork(OWN_FUNDS_GAS)
+        return TaskBuilder(
+            self._state, self._deferred, self._sales is not None, self.gas.units, own_funds_gas
         )
-        atomic = self._sales is not None and (self.has_helper or (self.shadow and lends))
-        separate = self.gas.separate_units or self.gas.for_fork(TWO_STEP_GAS)
-        return TaskBuilder(state, self._deferred, atomic, self.gas.units, separate)
 
     @property
     def _native_price(self) -> int:
@@ -250,13 +248,6 @@ class AaveVenue(IndexedVenue):
                 tasks.append(self._task(borrower, debts, head))
             else:
                 self._refusals[borrower.user] = builder.refusal_reason(borrower)
-        # Any account can open a loan that nobody lends for, so such a loan is only listed as left.
-        # `refused` makes the keeper not ready, which is right if deploying the helper would help.
-        self.lacks, self.refused = self._helper_note(), ""
-        waiting = [row for row in self._refusals.items() if NOT_OWNED in row[1]][:3]
-        if waiting and self.lacks and not (self.has_helper or self.shadow):
-            reasons = [f"0x{user.hex()}: {reason}" for user, reason in waiting]
-            self.lacks, self.refused = "", "; ".join([*reasons, self.lacks])
         chain = state.market.chain
         return MarketView(
             view=head.ref.number,
@@ -272,7 +263,7 @@ class AaveVenue(IndexedVenue):
             inventory=tuple(
                 api.Holding(chain, a, Wide(min(n, UNLIMITED))) for a, n in state.funds.items()
             ),
-            tasks=tuple(tasks),
+            tasks=self._sendable(tasks),
             heads=((chain, head.ref.number),),
         )
 
@@ -379,25 +370,23 @@ class AaveVenue(IndexedVenue):
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
-        """The (token, spender, amount) approvals that are needed without a flash loan."""
+        """The (token, spender, amount) approvals for own funds and for deferred sales."""
         state, builder = self._state, self._builder
-        needed = self._deferred.allowances(state, close_contract.helper_address())
         borrowers = list(self._borrowers.values())
         if builder.atomic:
             borrowers = [b for b in borrowers if b.is_liquidatable and builder.takes_a_tokens(b)]
         else:
             # `_at_risk` lists the borrowers just above health 1, ranked by closeness and profit.
-            at_risk = self._borrowers_of(self._at_risk[:MAX_CANDIDATES])
-            borrowers += [b for b in at_risk if b.account_data.health_ppm < WATCH_PPM]
-            # Without any of a borrower's debt tokens, there is no collateral to sell either.
-            owned = [asset for asset, amount in state.funds.items() if amount]
-            borrowers = [b for b in borrowers if any(b.size(LegKind.DEBT, a) for a in owned)]
+            at_risk = [key for key in self._at_risk[:MAX_CANDIDATES] if key not in self._borrowers]
+            borrowers += self._borrowers_of(at_risk)
+            borrowers = [b for b in borrowers if b.account_data.health_ppm < WATCH_PPM]
+        needed = self._deferred.allowances(state)
         for reserve in state.market.reserves if borrowers else ():
-            if any(borrower.size(LegKind.DEBT, reserve.asset) for borrower in borrowers):
-                needed.append((reserve.token, state.market.pool, state.funds.get(reserve.asset, 0)))
-            if self._sales is not None and not builder.atomic:
-                max_collateral = max(b.size(LegKind.COLLATERAL, reserve.asset) for b in borrowers)
-                needed.append((reserve.token, self._sales.dex.router, max_collateral))
+            owed = sum(borrower.size(LegKind.DEBT, reserve.asset) for borrower in borrowers)
+            amount = min(
+                ppm_ceil(owed, PPM + INTEREST_BUFFER_PPM), state.funds.get(reserve.asset, 0)
+            )
+            needed.append((reserve.token, state.market.pool, amount))
         return tuple(row for row in needed if row[2])
 
     @property
@@ -418,7 +407,7 @@ class AaveVenue(IndexedVenue):
     def whole(
         self, steps: Sequence[Step], tip: int = 0, swaps: Sequence[Swap] = ()
     ) -> Whole | None:
-        """Return a liquidation and its sale as one call, or None if they are sent separately.
+        """Return a liquidation and its sale as one call, or None if nothing is sold now.
 
         The call reverts unless its profit meets the minimum of the policy's sale, and covers its
         gas and `tip`, the wei paid to the block builder.
@@ -427,7 +416,7 @@ class AaveVenue(IndexedVenue):
             ValueError: the steps are not the liquidation of a borrower in the view.
         """
         state, builder = self._state, self._builder
-        if self._sales is None or not builder.atomic:
+        if self._sales is None:
             return None
         first, *sales = steps
         user, debt, collateral = (
@@ -460,39 +449,31 @@ class AaveVenue(IndexedVenue):
         return Whole(close_contract.with_sale(call, swaps), price, refund, self._helper_override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
-        """Return the call of one step. A sale sells what the liquidation before it seized.
+        """Return a liquidation from own funds, or the deferred sale of what one has seized.
 
-        `tries` counts the sale's earlier failures. More failures allow a larger loss, up to a cap.
+        `tries` counts the sale's earlier failures.
 
         Raises:
-            ValueError: the step names another venue, or a pair without a route.
+            ValueError: the step belongs in one call with its sale, or its sale is not possible yet.
         """
         state, builder = self._state, self._builder
         if step.kind is StepKind.LIQUIDATE:
-            user = user_of(step)
-            borrower = self._borrowers.get(user)
-            if borrower is not None:
-                names = bytes_arg(step, "market"), bytes_arg(step, "collateral")
-                size = builder.debt_to_cover(borrower, *names, int_arg(step, "size"))
-                step = replace(step, args=tuple(sorted({**dict(step.args), "size": size}.items())))
-            as_a_token = borrower is not None and builder.takes_a_tokens(borrower)
+            borrower = self._borrowers.get(user := user_of(step))
+            if borrower is None or builder.uses_flash_loan(borrower):
+                raise ValueError(f"step {step.id!r} is not a liquidation from own funds")
+            names = bytes_arg(step, "market"), bytes_arg(step, "collateral")
+            size = builder.debt_to_cover(borrower, *names, int_arg(step, "size"))
+            step = replace(step, args=tuple(sorted({**dict(step.args), "size": size}.items())))
+            as_a_token = builder.takes_a_tokens(borrower)
             return aave_v3.liquidate(state.market, step, user, as_a_token=as_a_token)
-        if self._sales is None or step.venue != self._sales.dex.router:
-            raise ValueError(f"step {step.id!r} sells through no pool of this venue")
-        pair = bytes_arg(step, "asset_in"), bytes_arg(step, "asset_out")
-        amount, min_out = int_arg(step, "amount"), int_arg(step, "least_out")
         liquidation = aave_v3.decode_liquidation(state.market, before[-1].logs) if before else None
-        if liquidation is not None:
-            amount, min_out = liquidation.seized, min_out * liquidation.seized // max(1, amount)
-            if liquidation.as_a_token:
-                return self._deferred.redeem(state, pair, amount)
-        self._deferred.path(pair, amount)  # raises, and requests a search, if no route is known
-        if tries:
-            min_out = self._sales.min_proceeds(
-                amount, state.asset(pair[0]), state.asset(pair[1]), tries
-            )
-        until_s = (0 if self._head is None else self._head.timestamp) + SWAP_DEADLINE_S
-        return self._sales.swap(pair, amount, min_out, self._keeper, until_s)
+        if self._sales is None or step.venue != self._sales.dex.router or liquidation is None:
+            raise ValueError(f"step {step.id!r} sells no seized collateral through this venue")
+        pair = bytes_arg(step, "asset_in"), bytes_arg(step, "asset_out")
+        if liquidation.as_a_token:
+            return self._deferred.redeem(state, pair, liquidation.seized)
+        now_s = 0 if self._head is None else self._head.timestamp
+        return self._deferred.sell_stored(state, pair, liquidation.seized, tries, now_s)
 
 
 def _rounded_up(size: int) -> int:

@@ -15,7 +15,7 @@ class MorphoContracts:
         coin: the wrapped native token.
         dollar: a stablecoin that serves as an intermediate token of Uniswap paths, or empty.
         dex: where collateral is sold.
-        markets, vaults: the allowlist; if both are empty, every market is served.
+        markets, vaults: the allowlist; if both are empty, every market is only watched.
         factory: the PreLiquidationFactory, or empty.
     """
 

@@ -74,8 +74,6 @@ class MarketTable:
         self.offsets: dict[bytes, int] = {}
         """Market → its collateral column in the position book. The next holds its debt shares."""
         self.token_prices: dict[bytes, int] = {}
-        self.listed: set[bytes] = set()
-        """The loan tokens whose prices come from the oracle, and not from Uniswap."""
         self.invalid: set[bytes] = set()
         """Ids that name no market, and addresses that are not pre-liquidation contracts."""
         self.problems: dict[str, str] = {}
@@ -240,7 +238,6 @@ class MarketTable:
     async def _price_loans(self, listed: dict[bytes, bytes], reader: BlockReader) -> None:
         prices = {token: bounded_price(data) for token, data in listed.items()}
         self.token_prices |= {token: price for token, price in prices.items() if price}
-        self.listed = (self.listed - prices.keys()) | {token for token in prices if prices[token]}
         now, contracts = reader.head.timestamp, self._contracts
         due = [t for t, price in prices.items() if not price and self._quote_due.get(t, 0) <= now]
         due = sorted(due, key=lambda token: self._quote_due.get(token, 0))[:MAX_QUOTED_TOKENS]

@@ -30,7 +30,7 @@ class MorphoSpec(MorphoContracts):
 
 
 class MorphoSection(Section, frozen=True):
-    """The markets of Morpho Blue on one chain. Without `markets` or `vaults`, all are served."""
+    """The markets of Morpho Blue on one chain. Live mode needs `markets` or `vaults`."""
 
     blue: Annotated[str, about("Morpho Blue.")]
     oracle: Annotated[
@@ -73,10 +73,19 @@ def parse(chain: ChainId, section: MorphoSection) -> MorphoSpec:
     )
 
 
+def _missing_choice(spec: MorphoSpec) -> str:
+    if spec.markets or spec.vaults:
+        return ""
+    return (
+        "any account can create a Morpho market that wastes the keeper's gas; list the trusted ones"
+        " as `markets` or `vaults`"
+    )
+
+
 def _listed(value: str | list[str] | None, key: str) -> list[str]:
     """Return a list, or a comma-separated text as `--set` gives it."""
     if value is not None and not value:
-        raise ValueError(f"{key} is empty; leave the key out to serve every market")
+        raise ValueError(f"{key} is empty; leave the key out to watch every market")
     return [part.strip() for part in value.split(",")] if isinstance(value, str) else value or []
 
 
@@ -111,4 +120,10 @@ async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> "MorphoV
     return MorphoVenue(chain, replace(spec, dex=dex), sales)
 
 
-KIND = Kind.declared(MorphoSection, parse, open_morpho, "all markets of Morpho Blue on a chain")
+KIND = Kind.declared(
+    MorphoSection,
+    parse,
+    open_morpho,
+    "markets of Morpho Blue on a chain",
+    missing_choice=_missing_choice,
+)

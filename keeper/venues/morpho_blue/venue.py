@@ -102,7 +102,6 @@ class MorphoVenue(IndexedVenue):
         self._contracts, self._routes = contracts, sales
         self.addresses = (contracts.blue,)
         self.knows_all_markets = self._table.is_restricted  # Morpho has no list of its markets
-        self.serves_any_market = not self._table.is_restricted
         self._pre_topics = (events.SET_AUTHORIZATION_TOPIC,) if contracts.factory else ()
         self.topics = (calls.BORROW_TOPIC, *self._pre_topics)
         self._borrowers: dict[bytes, _Borrower] = {}
@@ -186,12 +185,6 @@ class MorphoVenue(IndexedVenue):
         market = self._table.markets.get(key[:-20])
         problem = f"its market is skipped: {market.problem}" if market and market.problem else ""
         return super().why_skipped(key) or problem
-
-    def has_trusted_price(self, task: Task) -> bool:
-        """Return whether a task's market is on the allowlist, or the oracle prices its loan."""
-        borrower = self._borrowers.get(task.account)
-        is_listed = borrower is not None and borrower.market.params.loan in self._table.listed
-        return is_listed or self._table.is_restricted
 
     def skipped(self) -> dict[str, str]:
         """Also list quarantined markets, and the number of markets outside the allowlist."""
@@ -320,18 +313,6 @@ class MorphoVenue(IndexedVenue):
         tasks = [
             self._task(borrower, *terms, head) for borrower in near if (terms := borrower.terms)
         ]
-        # The status shows `lacks` (missing setup) and `refused` (why nothing is liquidated).
-        self.lacks, self.refused = self._helper_note(), ""
-        if not self.has_helper and not self.shadow:
-            tasks = []
-            for key in list(self.tasks.keys.values()):
-                self.tasks.leave(key, close_contract.MISSING)
-            if self.tasks.keys:
-                self.lacks = ""
-                self.refused = (
-                    f"{len(self.tasks.keys)} positions could be liquidated;"
-                    f" {close_contract.MISSING}"
-                )
         return MarketView(
             view=head.ref.number,
             now_ms=head.timestamp * 1000,
@@ -342,7 +323,7 @@ class MorphoVenue(IndexedVenue):
             ),
             depth=tuple(depth),
             gas=(self.gas_at(head),),
-            tasks=tuple(tasks),
+            tasks=self._sendable(tasks),
             heads=((self.chain.id, head.ref.number),),
         )
 

@@ -22,6 +22,7 @@ class PerpSpec:
 
     market: perp_v2.PerpMarket
     coin_feed: bytes
+    keep_positions: bool = False
 
 
 class PerpSection(Section, frozen=True):
@@ -33,6 +34,9 @@ class PerpSection(Section, frozen=True):
     base: Annotated[str, about("The market's base token.")]
     market: Annotated[str, about("The market's symbol, such as ETH-USD.")]
     coin_feed: Annotated[str, about("A feed of the native token in dollars, with 8 decimals.")]
+    keep_positions: Annotated[
+        bool, about("True takes liquidated positions over. The keeper does not close them.")
+    ] = False
 
 
 def parse(chain: ChainId, section: PerpSection) -> PerpSpec:
@@ -44,7 +48,16 @@ def parse(chain: ChainId, section: PerpSection) -> PerpSpec:
     texts = section.clearing, section.balance, section.config, section.base
     clearing, balance, config, base = map(address_of, texts)
     market = perp_v2.PerpMarket(chain, clearing, balance, config, base, symbol(section.market))
-    return PerpSpec(market, address_of(section.coin_feed))
+    return PerpSpec(market, address_of(section.coin_feed), section.keep_positions)
+
+
+def _missing_choice(spec: PerpSpec) -> str:
+    if spec.keep_positions:
+        return ""
+    return (
+        "a liquidator takes the position over, and the keeper does not close it; to carry its price"
+        " risk, set `keep_positions = true`"
+    )
 
 
 async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
@@ -63,4 +76,10 @@ async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
     return PerpVenue(chain, spec.market, keeper, spec.coin_feed)
 
 
-KIND = Kind.declared(PerpSection, parse, open_perp, "a market of Perpetual Protocol v2")
+KIND = Kind.declared(
+    PerpSection,
+    parse,
+    open_perp,
+    "a market of Perpetual Protocol v2",
+    missing_choice=_missing_choice,
+)
