@@ -82,8 +82,7 @@ def doubt_remedy(position: Position, venue: str, stop: FundingSource) -> Remedy:
 def _new_order(status: AccountStatus) -> Remedy:
     account = _arguments(status.account.owner, status.account.venue)
     return Remedy(
-        f"Run `keeper guard deploy-helper --venue {shlex.quote(status.account.venue)}`, and sign"
-        " a new order with the loan's tokens:",
+        "Sign a new order with the loan's tokens:",
         f"keeper guard order {account} --collateral TOKEN --debt TOKEN --browser",
     )
 

@@ -28,7 +28,7 @@ from keeper.cli.guard import closing, groups, margin, orders, report
 from keeper.cli.guard.add import add
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.options import Address, OneVenue
-from keeper.cli.guard.order import deploy_helper, order
+from keeper.cli.guard.order import order
 from keeper.cli.guard.rehearse import rehearse
 from keeper.cli.guard.remove import remove
 from keeper.common.units import symbol_text
@@ -142,4 +142,3 @@ app.command()(groups.unpair)
 app.command()(closing.close)
 app.command()(backtest)
 app.command()(order)
-app.command()(deploy_helper)

@@ -1,4 +1,4 @@
-"""`keeper guard order` and `deploy-helper`: unwind orders and the guard's helper contracts.
+"""`keeper guard order`: sign an unwind order.
 
 To unwind is to repay a loan by selling its own collateral. A hedge order sells collateral at any
 health factor, so that the guard can reduce a long together with the short that hedges it.
@@ -14,24 +14,20 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.quotes import amount_text
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Call
 from keeper.cli.common.amounts import parse_percent, parse_units
 from keeper.cli.common.loop import asynchronous
-from keeper.cli.common.onchain import print_progress, send, whole_session_of
+from keeper.cli.common.onchain import print_progress, whole_session_of
 from keeper.cli.common.options import AMOUNT, HEALTH, PERCENT, duration_option
-from keeper.cli.common.output import Home, console, print_json, print_rows
+from keeper.cli.common.output import Home, console, print_json
 from keeper.cli.guard.options import parse_millionths
 from keeper.cli.guard.owner_wallet import hex_option
+from keeper.cli.guard.unwind_helper import deploy_unwind_helper
 from keeper.common.abi import calldata
 from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.guard.formatting import ratio
-from keeper.guard.loans import repay_helper
-from keeper.guard.orders import calls as order_calls
-from keeper.guard.orders import reads as order_reads
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.page_server import ask_in_browser
@@ -44,19 +40,12 @@ from keeper.guard.unwind.order import (
     UNLIMITED,
     SignedOrder,
     UnwindOrder,
-    helper_data,
-    helper_of,
 )
 from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.signing import SigningInputs, read_signing_inputs
-from keeper.settings import keys
-from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.addresses import account_addresses
-from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
-from keeper.venues.close_contract import CREATE2_DEPLOYER
-from keeper.venues.port import outputs
 from keeper.venues.settings import venues_of
 
 DEFAULT_VALID_DAYS = 30
@@ -118,7 +107,8 @@ async def order(
 
     With --browser, the owner signs on a local page. Otherwise the command prints the data to sign
     (eth_signTypedData_v4); repeat it with the printed --until and the signatures. The order is
-    simulated before it is accepted. Except for --hedge, prefer `keeper guard add --sell`, which
+    simulated before it is accepted, for which the keeper deploys its contract if that is missing.
+    Except for --hedge, prefer `keeper guard add --sell`, which
     sells no more collateral than a repayment needs.
     """
     sources = {name: context.get_parameter_source(name) for name in ("below", "above")}
@@ -157,6 +147,9 @@ async def order(
     terms = replace(unwind_order, allow_full=allow_full, executor=sender)
     drafted = read_draft(draft, terms.until)
     unwind_order = completed(terms, inputs, previous, drafted, max_amount=units, hedge=hedge)
+    if (signature or browser) and not inputs.has_helper:
+        await deploy_unwind_helper(guard, chain, pool)
+        block = guard.session.chain(chain).latest.number or block
     if signature:
         signatures = hex_option(signature, "--signature"), hex_option(permit, "--permit")
     elif browser:
@@ -289,59 +282,4 @@ def _accept(
     out.print(
         f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
         f" to {to_checksum_address(inputs.helper)}"
-    )
-
-
-@asynchronous
-async def deploy_helper(
-    venue: Annotated[
-        str, typer.Option(help="A configured venue, or a deployment such as aave_v3@base.")
-    ],
-    home: Home = Path(),
-) -> None:
-    """Deploy a venue's missing contracts for repayments and collateral sales. All keepers use them.
-
-    The operator account pays the gas, or the guard account if it holds more.
-    """
-    guard = GuardContext(home, whole_session_of)
-    name = guard.propose_section(venue)
-    row = guard.settings.venues[name]
-    chain = ChainId(int(row["chain"]))
-    # label → (a call that returns data only if the helper exists, its deployment calldata)
-    helpers = {
-        "repayment helper": (repay_helper.deployed_read(), repay_helper.deploy_call(chain).data)
-    }
-    if row["kind"] == "aave_v3":
-        pool = guard.pool(name)
-        helpers = {
-            "address": (Call(helper_of(pool), calldata("pool()")), helper_data(pool))
-        } | helpers
-    with guard.open_database() as store:
-        stored = [signed for some in store.signed_orders().values() for signed in some]
-    if any(signed.order.terms.chain == chain for signed in stored):
-        helpers["Protect"] = order_reads.deployed_read(), order_calls.deploy_call(chain).data
-    own_keys = keys.load_from_config(guard.settings)
-    roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)  # the operator and guard accounts
-
-    async def read_state(client: EvmChain) -> tuple[Any, Any]:
-        probe_outputs = await outputs(
-            client, [read for read, _ in helpers.values()], (await client.head()).ref
-        )
-        return probe_outputs, await client.balances([account_of(own_keys, role) for role in roles])
-
-    probe_outputs, balances = await _on_chain(guard, chain, read_state)
-    calls = [
-        BatchCall(CREATE2_DEPLOYER, data)
-        for (_, data), output in zip(helpers.values(), probe_outputs, strict=True)
-        if not output
-    ]
-    payer = sender_for(own_keys, roles[balances[1] > balances[0]])
-    guard.session.sender(chain, payer).waits_for_fees = False  # a crash needs the helpers most
-    sent = await send(guard.settings, chain, payer, calls) if calls else []
-    print_rows(
-        "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",
-        [
-            *((label, to_checksum_address(read.to)) for label, (read, _) in helpers.items()),
-            *(("transaction", transaction) for transaction in sent),
-        ],
     )

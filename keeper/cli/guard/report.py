@@ -17,7 +17,6 @@ from keeper.common.condition import Remedy
 from keeper.common.units import PPM
 from keeper.guard.drafts import draft_of
 from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
-from keeper.guard.loans.lending import LendingChain
 from keeper.guard.loans.trigger import VOLATILE_RULE, TriggerRule
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
@@ -228,7 +227,6 @@ def _source_text(guard: Guard, source: FundingSource) -> str:
 def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     assert status.planned is not None
     steps = [status.planned.state.advice, _target_advice(status)]
-    venue = guard.venues.for_account(status.account)
     address = guard.venues.funding_address
     remedies = [gas_remedy(need, address) for need in status.gas if need.is_short]
     if status.advice and status.advice.remedy:
@@ -245,11 +243,6 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
     steps += [f"{remedy.text} {remedy.command}".rstrip() for remedy in dict.fromkeys(remedies)]
     if not running:
         steps.append("Start the keeper: keeper run")
-    if isinstance(venue, LendingChain) and not (venue.has_repay_helper or status.orders):
-        steps.append(
-            "Optional, so that a repayment cannot coincide with your own:"
-            f" keeper guard deploy-helper --venue {status.account.venue}"
-        )
     return [step for step in steps if step]
 
 

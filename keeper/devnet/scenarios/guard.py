@@ -105,7 +105,6 @@ def replay_of(prices: Path) -> ScenarioInputs:
 async def _order(home: Path, stage: GuardStage) -> None:
     """Sign the owner's order that allows unwinding the guarded account as a last resort."""
     owner = stage.harness.accounts[GUARDED]
-    await command(home, "guard", "deploy-helper", "--venue", "aave0")
     arguments = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
     typed = json.loads(await command(home, *arguments))
     signatures = [
@@ -145,12 +144,9 @@ async def _keeper(
         for address in (operator_account, guard_account):
             await stage.anvil.rpc.call("anvil_setBalance", [address, hex(GAS_FUNDS_WEI)])
     await funds_stage.usdc.tx("mint", guard_account, script.funds * USD)
-    for stage in stages:
-        await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
     add = "guard", "add", loan_stage.harness.accounts[GUARDED], "--venue", "aave0"
     if script.is_replay:
         await command(home, *add)
-        await command(home, "guard", "deploy-helper", "--venue", "aave0")
     else:
         source = f"{funds_stage.anvil.chain}:USDC"
         await command(home, *add, "--floor", str(FLOOR), "--target", "1.6", "--from", source)

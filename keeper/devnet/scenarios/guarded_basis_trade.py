@@ -214,7 +214,6 @@ async def _guard_pair(stage: BasisStage, home: Path) -> None:
     await command(home, "guard", "key", "hyperliquid", *approval)
     await command(home, "guard", "pair", "aave0:ETH", "hyperliquid:ETH", "--band", str(BAND))
     await command(home, "mode", "live")
-    await command(home, "guard", "deploy-helper", "--venue", "aave0")
     order = "guard", "order", owner, "--venue", "aave0", "--collateral", "WETH", "--debt", "USDC"
     arguments = *order, "--hedge"
     typed = json.loads(await command(home, *arguments))

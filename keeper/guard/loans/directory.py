@@ -184,6 +184,7 @@ class LendingVenues:
             for chain in self.chains.values():
                 nursery.start_soon(repeat, "balances", partial(read_funds, chain.chain))
                 nursery.start_soon(repeat, "liquidations", partial(_watch, chain.liquidations))
+                nursery.start_soon(repeat, "helper contracts", chain.helpers.deploy)
             await keep_running("orders", start_sources, event="guard_waits")
 
 

@@ -27,6 +27,7 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.guard.formatting import duration
 from keeper.guard.loans import repay_helper
 from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas
+from keeper.guard.loans.helper_contracts import HelperContracts
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.protocols import PlugInMarket
 from keeper.guard.loans.tasks import had_no_effect
@@ -86,11 +87,7 @@ class LendingChain:
         self._last_new_block_at, self._last_final_repayment_block = NEVER, 0
         self._debts: dict[Debt, None] = {}
         self._reverted: set[bytes] = set()
-
-    @property
-    def has_repay_helper(self) -> bool:
-        """Whether `ConditionalRepay`, which repays only below a health factor, is deployed here."""
-        return self._reading.has_repay_helper
+        self.helpers = HelperContracts(chain, services.shared)
 
     async def read(
         self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
@@ -116,7 +113,9 @@ class LendingChain:
         progress = await self._progress(rescues, arrivals)
         reading, sources = self._reading, services.sources()
         offers, reserves = self._offers(sources)
-        readings |= self._account_readings(offers, sources)
+        accounts_read = self._account_readings(offers, sources)
+        readings |= accounts_read
+        self.helpers.follow(reading, offers, accounts_read.values(), progress.values())
         for source in sources:
             source.follow(progress, reading)
         for entry in progress.values():

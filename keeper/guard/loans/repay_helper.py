@@ -1,6 +1,6 @@
 """Build calls of `ConditionalRepay`, which repays only while the health factor is below a bound.
 
-The guard repays through it where it is deployed.
+A live guard deploys it where it is missing, and repays through it.
 The contract has the same address on every chain, derived from its code (EIP-1014). The payer
 approves that address. A call that is no longer needed reverts with `NOT_NEEDED` and moves nothing.
 A `BridgeCall` is any unsigned transaction; no bridge is involved here.

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import Chain
 from keeper.common.clock import NEVER
 from keeper.common.units import ChainId, Wei
 from keeper.guard.loans.balances import Balances
@@ -16,6 +17,7 @@ from keeper.guard.stored_time import StoredTime
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import SenderRole, TaskState, TransactionRequest
+from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
@@ -40,6 +42,10 @@ class RescueTasks:
             why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"",
             urgent=True,
         )  # fmt: skip
+
+    async def deploy(self, helper: HelperContract, chain: Chain, reserve_wei: int) -> None:
+        """Deploy a contract that rescues need, as `deploy_if_missing` does."""
+        await deploy_if_missing(helper, chain, self._executor, self._role, reserve_wei)
 
     def deadline(self, chain: ChainId) -> int:
         """Return the deadline of a new transaction, by the chain's own clock."""

@@ -26,7 +26,7 @@ def repay_id(token: bytes) -> str:
 
 
 class OwnFunds(KeeperFunds):
-    """Repays through `ConditionalRepay` where that is deployed, and otherwise at the market."""
+    """Repays through `ConditionalRepay` once that is deployed, and until then at the market."""
 
     def __init__(self, services: SourceServices) -> None:
         super().__init__(services)

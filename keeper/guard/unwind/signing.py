@@ -44,6 +44,7 @@ class SigningInputs:
         allowance: what the helper may take of it already.
         order_nonce: the owner's nonce at the helper.
         is_contract: whether the owner is a contract wallet, such as a Safe.
+        has_helper: whether the helper is deployed. Its address and the order do not depend on that.
     """
 
     chain: ChainId
@@ -56,6 +57,7 @@ class SigningInputs:
     allowance: int
     order_nonce: int
     is_contract: bool
+    has_helper: bool = True
 
     def order_data(self, order: UnwindOrder) -> dict[str, Any]:
         """Return the EIP-712 data of an order."""
@@ -114,7 +116,7 @@ async def read_signing_inputs(
 
     Raises:
         RemoteFault: the chain cannot be read.
-        ValueError: the position has no such tokens, or no helper is deployed.
+        ValueError: the position has no such tokens, or the endpoint's state is outdated.
     """
     sold = _token_by_symbol(position.collaterals, collateral, "collateral")
     owed = _token_by_symbol(position.debts, debt, "debt")
@@ -125,16 +127,11 @@ async def read_signing_inputs(
         Call(helper, calldata("pool()")),
     ]
     reserve, helpers_pool = await outputs(chain, reads, at)
-    deployed = helpers_pool[12:] == pool
-    if not deployed and chain.head_age.stale:
+    has_helper = helpers_pool[12:] == pool
+    if not has_helper and chain.head_age.stale:
         raise ValueError(
             f"it is not known whether the helper contract exists, because {chain.head_age.stale}."
-            " Repeat the command; if it is missing, `keeper guard deploy-helper` deploys it"
-        )
-    if not deployed:
-        raise ValueError(
-            f"there is no helper contract at 0x{helper.hex()} on chain {chain.id}:"
-            " `keeper guard deploy-helper` deploys it"
+            " Repeat the command"
         )
     a_token = aave_v3.decode_reserve(b"", sold.token, reserve).a_token
     reads = [
@@ -149,7 +146,7 @@ async def read_signing_inputs(
     return SigningInputs(
         chain.id, helper, sold, owed, a_token,
         str(decode_output(("string",), name)[0]), permit_nonce, allowance, order_nonce,
-        is_contract=code != "0x" and not code.startswith(_DELEGATION),
+        is_contract=code != "0x" and not code.startswith(_DELEGATION), has_helper=has_helper,
     )  # fmt: skip
 
 
