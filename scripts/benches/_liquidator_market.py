@@ -216,6 +216,7 @@ class Market:
             f"morpho_blue@base --set blue={self.morpho[0].blue.address} --set pre_liquidations="
             f" --set first_block={section_of(PLACE)['first_block']}"
             f" --set coin={self.made.weth.address} --set dollar={self.made.usdc.address}"
+            f" --set markets={','.join('0x' + market.id.hex() for market in self.morpho)}"
         )
 
     async def set_price(self, price_e8: int) -> None:

@@ -20,7 +20,7 @@ PAGE = (ROOT / "docs/tutorials/first-liquidation.md").read_text(encoding="utf-8"
 
 async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, monkeypatch):
     commands = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
-    init, add, run, status, report, export, deploy, go_live, withdraw = commands
+    init, add, run, status, report, export, go_live, withdraw = commands
     assert run == "keeper run --home ~/keeper"
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
@@ -71,19 +71,16 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             assert "no listed position has debt" in await user.types(wrong_list, fails=True)
 
             # The user goes live without gas and without the helper contract.
-            assert address.lower() in await user.types(deploy, fails=True)
             await user.types(go_live)
             assert 'liquidation = "closer"' in (keeper.home / "keeper.toml").read_text()
             await keeper.start()
-            await until(lambda venue: "deploy-helper" in venue.get("notes", ""))
+            await until(lambda venue: f"for gas to {address.lower()}" in venue.get("trouble", ""))
             with fail_after(60):
                 while "gas" not in dict((await keeper.status())["health"]["reasons"]):
                     await anvil.mine()
                     await trio.sleep(0.1)
 
             await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
-            assert "is not a known chain" in await user.types(deploy + "e", fails=True)
-            await user.types(deploy)
             await until(lambda venue: venue.get("notes") == "")
             await market.fall(1_790)
             await until(lambda venue: venue.get("acts", {}).get("succeeded"))

@@ -32,14 +32,16 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
             owner, aave_market.weth, 10 * ETHER, aave_market.usdc, 12_000 * USD
         )
 
-        faults = {}
+        faults, listed = {}, [blue.id]
         for number, code in enumerate(BROKEN_ORACLES):
             market = await another_market(blue, aave_market.usdc, aave_market.weth, number)
             await market.borrow(outsider, ETHER // 100, 800_000 if number % 2 else 15 * USD)
             faults[market.oracle.address] = code
+            listed.append(market.id)
         market = await another_market(blue, await harness.token("BAD", 6), aave_market.weth, 20)
         await market.borrow(outsider, ETHER, 1_000 * USD)
         faults[market.loan.address] = INVALID
+        listed.append(market.id)
         broken_markets = len(faults)
         token, feed = await harness.token("ODD", 18), await harness.feed(2_000 * E8)
         await aave_market.aave.list_reserve(token, feed, (8_000, 8_300, 10_500))
@@ -54,7 +56,7 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
             f" && keeper venue add morpho_blue@base {home} --name blue --set poll_s=0.2"
             f" --set blue={blue.blue.address} --set dollar={aave_market.usdc.address}"
             f" --set pre_liquidations= --set first_block={section_of(PLACE)['first_block']}"
-            f" && keeper venue deploy-helper {home} --chain base"
+            f" --set markets={','.join('0x' + market_id.hex() for market_id in listed)}"
             f" && keeper guard add {owner} {home} --venue base"
             f" && keeper guard add {owner} {home} --venue blue/0x{blue.id.hex()}"
         )

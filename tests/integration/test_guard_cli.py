@@ -128,15 +128,13 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert (row["floor"], row["target"], row["max"]) == ("1.250", "1.600", "$20,000")
         await env.fall(2_000)
 
-        # the owner's order: no helper, then no signature, then another's, then his own
+        # the owner's order: another's signature, then no permit, then both signatures
         order = ("order", owner, "--collateral", "weth", "--debt", "USDC")
-        assert "there is no helper contract" in await run(*order)
         assert "has no collateral 'WBTC'" in await run(
             "order", owner, "--collateral", "WBTC", "--debt", "USDC"
         )
-        await _fund(env, home)
-        assert "Unwind is deployed" in await run("deploy-helper", "--venue", "aave")
         typed = json.loads(await run(*order))
+        await _fund(env, home)
 
         def seal(signer: int, name: str) -> str:
             signable = encode_typed_data(full_message=typed[name])
@@ -162,7 +160,6 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         key.write_text(env.harness.anvil.key(OWNER).hex())
         await env.weth.tx("mint", GuardContext(home).address, ETHER)
         assert "not deployed" in await run(*add, "aave", "--keeper-funds", "weth")
-        assert "Protect" in await run("deploy-helper", "--venue", "aave")
         output = await run("add", owner, "--key", str(key), "--stop-loss", "1,600", "--json")
         assert "warning: wrong was not searched" in output
         rows = json.loads(output.splitlines()[-1])

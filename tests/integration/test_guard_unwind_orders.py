@@ -244,11 +244,9 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
             await env.aave.borrow(borrower, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
             await run("add", borrower, "--venue", "aave")
         arguments = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slippage", "0.75")
-        assert "there is no helper contract" in await run(*arguments)
         operator = "0x" + keys.load(home / "keys", "guard").address.hex()
         await harness.anvil.rpc.call("anvil_setBalance", [operator, hex(ETHER)])
         await harness.anvil.mine()
-        await run("deploy-helper", "--venue", "aave")
 
         for option in ("--below", "--above"):
             assert "too low" in await run(*arguments, option, "1.09")

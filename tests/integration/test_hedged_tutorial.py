@@ -66,7 +66,6 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
             assert message in str((await run("guard", *arguments)).exception)
         assert "it has no unwind order" in await step("guard pair")
         await step("mode live")
-        await step("guard deploy-helper")
         narrow = await run(*shlex.split(Template(lines[0]).substitute(values))[1:], "--below", "2")
         assert "applies at any health factor" in str(narrow.exception)
         typed = json.loads(await step("guard order"))

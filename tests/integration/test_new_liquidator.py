@@ -9,7 +9,7 @@ import pytest
 from keeper.venues import close_contract
 from tests.support import preloaded
 from tests.support.anvil import anvil_binary
-from tests.support.lending import ETHER, USD
+from tests.support.lending import USD
 from tests.support.new_liquidator import Newcomer, lines, newcomer
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
@@ -31,8 +31,8 @@ async def test_the_manuals_commands_lead_to_a_first_decision(
     assert setup == "scripts/setup --minimal && source .venv/bin/activate"
     assert run == "keeper run --home ~/keeper"
     async with newcomer(anvil_binary, tmp_path) as user:
-        anvil, types = user.made.harness.anvil, user.types
-        (address,) = re.findall("address +(0x[0-9a-fA-F]{40})", await types(user.init(init)))
+        types = user.types
+        assert re.search("address +0x[0-9a-fA-F]{40}", await types(user.init(init)))
         wrong = await forked(user, f"{add} --set=pool={user.made.weth.address}", fails=True)
         assert "does not answer as an Aave v3 pool" in wrong
         away = await forked(user, add.replace("aave_v3@", "morpho_blue@"), fails=True)
@@ -45,7 +45,7 @@ async def test_the_manuals_commands_lead_to_a_first_decision(
         assert venue_status["acts"] == {"recorded": 1}, venue_status
         assert venue_status["predicted_uusd"] > 100 * USD
         assert close_contract.MISSING in venue_status["notes"]
-        await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
-        deploy = "keeper venue deploy-helper --home ~/keeper --chain 8453"
-        assert "already" not in await types(deploy)
-        assert "already; all keepers share it" in await forked(user, deploy)
+        await forked(user, "keeper mode live --home ~/keeper")
+        unsold = f"{add} --name kept --set sales= --set router= --set quoter="
+        assert "`keep_collateral = true`" in await forked(user, unsold, fails=True)
+        assert "wrote [venues.kept]" in await forked(user, f"{unsold} --set keep_collateral=true")

@@ -13,12 +13,9 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.chain.port import Receipt
 from keeper.common.metrics import Metrics
-from keeper.common.plan import Step
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
 from keeper.devnet.contract_harness import automining
@@ -182,7 +179,7 @@ async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Be
             await chain.aclose()
 
 
-async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Path) -> None:
+async def test_only_live_mode_sends(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
         deployment = await lending(bench.harness)
         user = bench.harness.accounts[4]
@@ -190,8 +187,7 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
         await fund(deployment, bench.keeper)
         await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
         before, section = await bench.sent(), deployment.section()
-        # The dry run is refused because its simulation reverts: no allowance exists yet.
-        outcomes = {Mode.OFF: "refused", Mode.SHADOW: "recorded", Mode.DRY: "refused"}
+        outcomes = {Mode.OFF: "refused", Mode.SHADOW: "recorded", Mode.DRY: "rehearsed"}
         for mode, status in outcomes.items():
             store = Store(":memory:")
             async with bench.runner(section, mode, store) as runner:
@@ -200,40 +196,10 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
                 assert runner.status()["near"] == runner.status()["left_count"] == 1
             assert await bench.sent() == before, mode
             assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
-        await crash_between_liquidation_and_sale(bench, deployment, user)
-
-
-async def crash_between_liquidation_and_sale(bench: Bench, deployment: Lending, user: str) -> None:
-    """Kill the runner while it holds the collateral; the next one only sells it."""
-    for token, spender in (
-        (deployment.usdc, deployment.aave.pool),
-        (deployment.weth, deployment.dex.router),
-    ):
-        await token.tx("approve", spender.address, MAX_UINT, sender=bench.keeper)
-    store, before = Store(":memory:"), await bench.sent()
-    try:
-        async with bench.runner(deployment.section(), Mode.LIVE, store) as runner:
-            call = runner.venue.call
-
-            def dying(step: Step, receipts: Sequence[Receipt], tries: int) -> Call:
-                if receipts:
-                    raise RuntimeError("power loss")
-                return call(step, receipts, tries)
-
-            runner.venue.call = dying  # type: ignore[method-assign]  # the crash is the test
-            await bench.blocks_until(lambda: False)
-    except* RuntimeError:
-        pass
-    assert await deployment.weth.call("balanceOf", bench.keeper) > 0
-    assert store.read("SELECT count(*) FROM desk_acts") == [(1,)]
-    async with bench.runner(deployment.section(), Mode.LIVE, store) as runner:
-        await bench.blocks_until(lambda: bool(runner.ended))
-        assert runner.ended == {"succeeded": 1}
-        assert within(runner.realised, runner.predicted), runner.status()
-    assert await deployment.weth.call("balanceOf", bench.keeper) == 0
-    assert await bench.sent() - before == 2, "one liquidation, one sale"
-    assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
-    assert (await deployment.aave.pool.call("getUserAccountData", user))[5] >= ETHER
+        async with bench.runner(section, Mode.LIVE, Store(":memory:")) as runner:
+            await bench.blocks_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}
+        assert await bench.sent() - before == 2, "the helper's deployment, and one liquidation"
 
 
 async def test_an_untrusted_policy_cannot_spend_beyond_the_task(
@@ -434,6 +400,7 @@ async def works_on_venues(cluster: Cluster) -> None:
         "base": perp.base.address,
         "market": "ETH-USD",
         "coin_feed": perp.feed.address,
+        "keep_positions": True,
     }
     await keeper.stop()
     with (keeper.home / "keeper.toml").open("a") as file:

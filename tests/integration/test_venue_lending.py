@@ -6,17 +6,16 @@ from typing import Any
 
 import pytest
 from eth_utils.address import to_checksum_address
-from vyper import compile_code
 
 from keeper.chain.port import Call as Read
 from keeper.chain.rpc import RpcError
+from keeper.common.abi import calldata
 from keeper.common.store import Store
-from keeper.common.units import PPM
+from keeper.common.units import PPM, Wei
+from keeper.liquidator.execution import ActStore, StartedAct, StoredCall
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
-from keeper.venues.aave_v3.tasks import TWO_STEP_GAS
 from policies.api import Act, Skip
-from policies.records.format import ReceiptEntry
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD, open_emode
 from tests.support.morpho import deploy_morpho
@@ -181,33 +180,39 @@ async def test_atokens_of_an_illiquid_reserve_are_optionally_seized_and_sold_lat
         assert await market.weth.call("balanceOf", me) == 0
 
 
-async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path) -> None:
-    """No account is liquidatable any more, but the seized collateral is still sold."""
+@pytest.mark.parametrize("tries", [0, 2])
+async def test_collateral_that_an_earlier_release_left_unsold_is_sold(
+    anvil_binary: Path, tries: int
+) -> None:
+    """Release 0.7.0 stored a liquidation from own funds and its sale as two steps."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         user, me = harness.accounts[2], harness.accounts[6]
         await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
         await market.usdc.tx("mint", me, 20_000 * USD)
+        await market.usdc.tx("approve", market.aave.pool.address, 20_000 * USD, sender=me)
         await market.fall(1_890)
-        try:
-            async with keeper.runner(keeper.section(), store=store) as runner:
-                call = runner.venue.call
-
-                def dying(step, before, tries):
-                    if before:
-                        raise RuntimeError("power loss")
-                    return call(step, before, tries)
-
-                runner.venue.call = dying
-                await keeper.mine_until(lambda: False)
-        except* RuntimeError:
-            pass
-        assert await market.weth.call("balanceOf", me) > 0
-        assert await market.aave.health(user) > ETHER
+        venue = await keeper.venue()
+        venue.shadow = True
+        view, decided = await keeper.decided(venue, [user])
+        started, acts = (
+            StartedAct(decided[user], view.view, Wei(ETHER // 10)),
+            ActStore(store, "one"),
+        )
+        (first, sale), task = started.plan().steps, started.act.task
+        signature = "liquidationCall(address,address,address,uint256,bool)"
+        arguments = market.weth.raw, market.usdc.raw, bytes.fromhex(user[2:]), started.act.size
+        pool, data = market.aave.pool.raw, calldata(signature, *arguments, False)
+        acts.begin(started)
+        acts.store_call(task, first.id, StoredCall(pool, data, view.now_ms // 1_000 + 600))
+        if tries:
+            acts.store_call(task, sale.id, StoredCall(b"", b"", 0, tries))
         async with keeper.runner(keeper.section(), store=store) as runner:
-            await keeper.mine_until(lambda: bool(runner.ended))
-            assert runner.ended == {"succeeded": 1}, runner.status()
+            await keeper.mine_until(lambda: not acts.open() and runner.realised > 0)
+            assert runner.ended["succeeded"] == 1, runner.status()
         assert await market.weth.call("balanceOf", me) == 0
+        assert await market.usdc.call("balanceOf", me) > 20_050 * USD
+        assert await market.weth.call("allowance", me, market.dex.router02.address) < 10 * ETHER
 
 
 async def test_a_crash_during_an_atomic_liquidation_costs_nothing(anvil_binary: Path) -> None:
@@ -281,100 +286,49 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
             assert within(runner.realised, shadow[1]), (runner.status(), shadow)
 
 
-async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
+async def test_a_live_keeper_deploys_the_helper_once_and_risks_none_of_its_tokens(
     anvil_binary: Path,
 ) -> None:
-    """A rival sells first: the collateral sells for less later, and is booked only then."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
-        user, me = harness.accounts[2], harness.accounts[6]
+        user, me, rpc = harness.accounts[2], harness.accounts[6], harness.anvil.rpc
         await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
-        await market.fall(1_890)
-        section = keeper.section(router=market.dex.router.address)
-        async with keeper.runner(
-            section, Mode.SHADOW
-        ) as runner:  # no funds, no helper, yet an answer
-            await keeper.mine_until(lambda: bool(runner.ended))
-            assert runner.ended == {"recorded": 1}
-            assert runner.predicted > 100 * USD
-            assert "deploy-helper" in runner.status()["notes"]
         await market.usdc.tx("mint", me, 20_000 * USD)
-        async with keeper.runner(section) as runner:
-            call, sold, waiting = runner.venue.call, [], []
-
-            def stubborn(step, before, tries):  # the price moves away before the sale
-                sold.append(tries)
-                if tries:
-                    waiting.append((runner.status()["trouble"], runner.realised))
-                made_call = call(step, before, tries)
-                if before and tries < 2:
-                    return call(
-                        type(step)(
-                            step.id, step.chain, step.kind, step.venue,
-                            tuple(sorted({**dict(step.args), "least_out": 10**15}.items())),
-                        ),
-                        before,
-                        0,
-                    )  # fmt: skip
-                return made_call
-
-            runner.venue.call = stubborn
-            await keeper.mine_until(lambda: "succeeded" in runner.ended)
-            assert "unsold after 1 tries" in waiting[0][0]
-            assert [realised for _, realised in waiting] == [0, 0]
-            # A view from just before the liquidation can cause a second act, which is not sent.
-            assert dict(runner.ended, refused=0) == {"succeeded": 1, "refused": 0}
-            assert runner.realised > 0
-            assert "sold" not in runner.status()["trouble"]
-            used = sum(
-                entry.gas_used for entry in keeper.entries if isinstance(entry, ReceiptEntry)
-            )
-            assert runner.venue.gas.separate_units == used > 0, "receipts price the next task"
-            assert used == pytest.approx(TWO_STEP_GAS, rel=0.1)
-        assert await market.weth.call("balanceOf", me) == 0
-        assert sold[-1] == 2
+        await market.fall(1_890)
+        await rpc.call("anvil_setBalance", [me, "0x0"])
+        async with keeper.runner(keeper.section()) as runner:
+            await keeper.mine_until(lambda: f"gas to {me.lower()}" in runner.status()["trouble"])
+            await rpc.call("anvil_setBalance", [me, hex(ETHER)])
+            await keeper.mine_until(lambda: runner.realised > 0 and not runner.status()["trouble"])
+        assert int(await rpc.call("eth_getTransactionCount", [me, "latest"]), 16) == 2
+        assert await market.usdc.call("balanceOf", me) > 20_100 * USD
+        assert await market.usdc.call("allowance", me, market.aave.pool.address) == 0
 
 
-SHORT = """
-# pragma version 0.4.3
-# A token that keeps allowances in 96 bits, as UNI and COMP do.
-decimals: public(constant(uint8)) = 18
-symbol: public(constant(String[8])) = "UNI"
-totalSupply: public(uint256)
-balanceOf: public(HashMap[address, uint256])
-allowance: public(HashMap[address, HashMap[address, uint256]])
-
-@external
-def mint(to: address, amount: uint256):
-    self.balanceOf[to] += amount
-
-@external
-def approve(spender: address, amount: uint256) -> bool:
-    assert amount < 2**96 or amount == max_value(uint256)
-    self.allowance[msg.sender][spender] = min(amount, 2**96 - 1)
-    return True
-
-@external
-def transfer(to: address, amount: uint256) -> bool:
-    self.balanceOf[msg.sender] -= amount
-    self.balanceOf[to] += amount
-    return True
-
-@external
-def transferFrom(owner: address, to: address, amount: uint256) -> bool:
-    self.allowance[owner][msg.sender] -= amount
-    self.balanceOf[owner] -= amount
-    self.balanceOf[to] += amount
-    return True
-"""
+async def test_collateral_is_kept_only_by_choice_and_with_a_bounded_allowance(
+    anvil_binary: Path,
+) -> None:
+    async with keeper_at(anvil_binary) as keeper:
+        market, harness = keeper.made, keeper.made.harness
+        user, me, rpc = harness.accounts[2], harness.accounts[6], harness.anvil.rpc
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+        await market.usdc.tx("mint", me, 10**6 * USD)
+        await market.fall(1_890)
+        async with keeper.runner(keeper.section(sales=None)) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert "`keep_collateral = true` in [venues.one]" in runner.status()["trouble"]
+        assert int(await rpc.call("eth_getTransactionCount", [me, "latest"]), 16) == 0
+        async with keeper.runner(keeper.section(sales=None, keep_collateral=True)) as runner:
+            await keeper.mine_until(lambda: runner.acts.kept > 0)
+        assert await market.weth.call("balanceOf", me) > ETHER
+        assert await market.usdc.call("allowance", me, market.aave.pool.address) < 32_000 * USD
 
 
 async def test_an_allowance_is_approved_once(anvil_binary: Path) -> None:
-    """A token without unlimited allowances is not approved again on every poll."""
+    """The interest that a debt accrues in every block causes no further approval."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
-        code = compile_code(SHORT, output_formats=("abi", "bytecode"))
-        uni = await harness.deploy(code["abi"], code["bytecode"])
+        uni = await harness.token("UNI", 18)
         await market.aave.list_reserve(uni, await harness.feed(10 * E8), (0, 0, 0))
         await market.aave.lend(uni, 10**6 * ETHER)
         user, me = harness.accounts[2], harness.accounts[6]
@@ -385,7 +339,7 @@ async def test_an_allowance_is_approved_once(anvil_binary: Path) -> None:
         async def sent():
             return int(await harness.anvil.rpc.call("eth_getTransactionCount", [me, "latest"]), 16)
 
-        async with keeper.runner(keeper.section(router=market.dex.router.address)) as runner:
+        async with keeper.runner(keeper.section(sales=None, keep_collateral=True)) as runner:
             look = runner.venue.view
 
             async def counted(users, head):
@@ -393,11 +347,11 @@ async def test_an_allowance_is_approved_once(anvil_binary: Path) -> None:
                 return await look(users, head)
 
             runner.venue.view = counted
-            await keeper.mine_until(lambda: runner.near > 0 and max(looks, default=0) >= 2)
+            await keeper.mine_until(lambda: runner.near > 0 and max(looks, default=0) >= 1)
             seen = len(looks)
             await keeper.mine_until(lambda: len(looks) > seen + 12)
             assert "allowance of these tokens" not in runner.status()["trouble"]
-        assert await sent() == 2, "one for the pool, one for the router"
+        assert await sent() == 1
 
 
 async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Path) -> None:
@@ -418,16 +372,15 @@ async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Pat
             "dollar": market.usdc.address,
             "router": market.dex.router02.address,
             "quoter": market.dex.quoter.address,
+            "markets": ["0x" + blue.id.hex()],
         }
         async with keeper.runner(section, Mode.SHADOW) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"recorded": 1}
             assert runner.predicted > 100 * USD, "shadow mode says what it would have earned"
-            assert "deploy-helper" in runner.status()["notes"], "and what is missing"
+            assert runner.status()["notes"] == close_contract.MISSING, "and what is missing"
             assert not runner.status()["trouble"], "a keeper that does all it should is ready"
         async with keeper.runner(section) as runner:
-            await keeper.mine_until(lambda: "deploy-helper" in runner.status()["trouble"])
-            await keeper.helper()
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert within(runner.realised, runner.predicted), runner.status()
@@ -439,7 +392,7 @@ async def test_a_new_helper_is_noticed_in_its_own_block(anvil_binary: Path) -> N
     async with keeper_at(anvil_binary) as keeper:
         venue = await keeper.venue()
         await venue.view((), await keeper.chain.head())
-        assert "deploy-helper" in venue.lacks
+        assert venue.lacks == close_contract.MISSING
         await keeper.helper()
         await venue.view((), await keeper.chain.head())
         assert not venue.lacks

@@ -117,6 +117,7 @@ async def sound_market(keeper):
         "dollar": lending_market.usdc.address,
         "router": lending_market.dex.router02.address,
         "quoter": lending_market.dex.quoter.address,
+        "markets": ["0x" + blue.id.hex()],
     }
     return blue, section
 
@@ -140,12 +141,13 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
         (blue, section), rpc = await sound_market(keeper), harness.anvil.rpc
         user, other = harness.accounts[2:4]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
-        expected = {}
+        expected, listed = {}, section.pop("markets")
         for number, (code, reason) in enumerate(BROKEN_ORACLES.items()):
             market = await another_market(blue, lending_market.usdc, lending_market.weth, number)
             await market.borrow(other, ETHER // 100, 800_000 if number % 2 else 15 * USD)
             await rpc.call("anvil_setCode", [market.oracle.address, code])
             expected[f"WETH/USDC 0x{market.id.hex()}"] = reason
+            listed.append("0x" + market.id.hex())
         broken = await another_market(blue, await harness.token("BAD", 6), lending_market.weth, 20)
         await broken.borrow(other, ETHER, 1_000 * USD)
         await rpc.call("anvil_setCode", [broken.loan.address, "0xfe"])
@@ -181,6 +183,11 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
                     "allowlist": "11 markets with borrowers are not on it"
                 }
         async with keeper.runner(section) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert set(runner.ended) == {"recorded"}, "a live keeper only watches unlisted markets"
+            assert "it sends nothing: any account can create" in runner.status()["trouble"]
+        listed += ["0x" + market.id.hex() for market in (broken, worthless, unlisted)]
+        async with keeper.runner(section | {"markets": listed}) as runner:
             await keeper.mine_until(lambda: runner.ended["succeeded"] == 2)
             await keeper.mine_until(lambda: runner.status()["skipped_count"] >= len(expected))
             status = runner.status()

@@ -55,6 +55,7 @@ from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import (
     Mode,
     Obstacle,
+    SenderRole,
     Status,
     TaskOutcome,
     TaskState,
@@ -309,6 +310,9 @@ class MemoryExecutor:
         self.tasks: dict[bytes, LedgerTask] = {}
         self.planned_at: dict[bytes, float] = {}
         self._changed = trio.Event()
+
+    def address(self, chain: ChainId, role: SenderRole) -> None:
+        """Name no account, so that a chain without the helper stays without it."""
 
     async def find_task(self, key: bytes) -> LedgerTask | None:
         return self.tasks.get(key)

@@ -63,7 +63,7 @@ class Keeper:
         return {name: value for name, value in {**row, **changes}.items() if value is not None}
 
     async def helper(self) -> None:
-        """Create `Close` as `keeper venue deploy-helper` does."""
+        """Create `Close` before the keeper would."""
         call = close_contract.deploy(CHAIN)
         await self.made.harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
 
@@ -116,7 +116,7 @@ class Keeper:
         )
         venue = await open_venue(spec, self.chain, self.address)
         policy = PolicySpec("x", "policies.liquidation:Liquidation", config, budget_ms=5_000)
-        runner = VenueRunner("one", venue, 0, policy, tools, speed=speed)
+        runner = VenueRunner("one", venue, 0, policy, tools, None, speed, spec.missing_choice)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
             nursery.start_soon(runner.run)

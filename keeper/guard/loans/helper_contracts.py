@@ -21,6 +21,9 @@ from keeper.venues.helper_deployment import HelperContract
 
 log = structlog.get_logger(__name__)
 
+LASTING_S = 60
+"""A deployment that has failed for this long degrades the loans of its chain."""
+
 
 class HelperContracts:
     """The helpers that the last reading of a chain lacked."""
@@ -32,9 +35,9 @@ class HelperContracts:
         self._attempts = Schedule(RECHECK, services.balances.clock)
 
     @property
-    def failure(self) -> str:
-        """Why a missing helper could not be deployed, or an empty text."""
-        return self._attempts.failure
+    def warnings(self) -> tuple[str, ...]:
+        """Why a missing helper cannot be deployed, once that has lasted."""
+        return (self._attempts.failure,) if self._attempts.failing_s >= LASTING_S else ()
 
     def follow(
         self,
@@ -64,7 +67,7 @@ class HelperContracts:
         try:
             await self._services.tracker.tasks.deploy(helper, chain, self._reserve_wei)
         except (RemoteFault, ValueError) as fault:
-            if str(fault) != self.failure:
+            if str(fault) != self._attempts.failure:
                 log.warning("guard_waits", work="helper contracts", error=str(fault))
             self._attempts.fail(str(fault))
 
@@ -86,6 +89,7 @@ def _missing(
         for key, own in offers.items()
         if not isinstance(reading.loans[key].market, PlugInMarket)
         for offer in own
+        if not offer.terms.unusable
     )
     if spends_own_funds and not reading.has_repay_helper:
         creation = repay_helper.deploy_call(reading.chain).data

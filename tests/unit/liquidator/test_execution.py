@@ -84,7 +84,7 @@ async def test_a_stored_act_with_a_used_id_is_dropped_after_a_restart(tmp_path):
 
 
 async def run_in_steps(tmp_path, steps, *, reverts):
-    """Run an act as separate transactions. Return the dispatcher, venue and recorded receipts."""
+    """Run an act as separate transactions. Return the dispatcher and the recorded receipts."""
     store, records = Store(":memory:"), []
     async with rig(store=store) as at:
         venue = Mock(
@@ -121,26 +121,24 @@ async def run_in_steps(tmp_path, steps, *, reverts):
             while nursery.child_tasks:
                 await at.block()
     assert ActStore(store, "one").open() == []
-    return dispatcher, venue, [entry for entry in records if isinstance(entry, ReceiptEntry)]
+    return dispatcher, [entry for entry in records if isinstance(entry, ReceiptEntry)]
 
 
 @pytest.mark.parametrize("steps", [(CLOSE,), (CLOSE, SALE)], ids=["no sale", "sale"])
 async def test_the_gas_of_a_reverted_first_step_is_a_realised_loss(tmp_path, steps):
-    dispatcher, venue, receipts = await run_in_steps(tmp_path, steps, reverts=True)
+    dispatcher, receipts = await run_in_steps(tmp_path, steps, reverts=True)
     assert dispatcher.ended == {"reverted": 1}
     assert [(entry.step, entry.status) for entry in receipts] == [("liquidate", 0)]
     loss = -receipts[0].gas_used * receipts[0].gas_price // 10**12  # one token is worth 1 USD
     assert dispatcher.realised == receipts[0].realised == loss < 0
     assert dispatcher.predicted == receipts[0].predicted == 0
     assert dispatcher.kept == 0
-    venue.gas.learn_separate.assert_not_called()
 
 
-async def test_the_venue_learns_the_gas_of_steps_that_all_succeeded(tmp_path):
-    dispatcher, venue, receipts = await run_in_steps(tmp_path, (CLOSE, SALE), reverts=False)
+async def test_a_venue_without_an_atomic_call_gets_one_transaction_for_each_step(tmp_path):
+    dispatcher, receipts = await run_in_steps(tmp_path, (CLOSE, SALE), reverts=False)
     assert dispatcher.ended == {"succeeded": 1}
     assert [(entry.step, entry.status) for entry in receipts] == [("liquidate", 1), ("swap", 1)]
-    venue.gas.learn_separate.assert_called_once_with(sum(entry.gas_used for entry in receipts))
 
 
 def test_a_task_gets_a_new_id_after_each_act_even_in_the_same_block():

@@ -28,6 +28,7 @@ from keeper.settings import template
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.venues.aave_v3.section import AaveSpec
+from keeper.venues.deployments import section_of
 from keeper.venues.perpetual_v2.section import PerpSpec
 from keeper.venues.port import Near
 from keeper.venues.settings import venues_of
@@ -267,6 +268,7 @@ def test_venues_are_read_from_the_configuration() -> None:
         ({"coin": "ETH"}, "coin 'ETH' is not listed in tokens"),
         ({"sales": ["WETH DAI 500"]}, "names a token that is not listed"),
         ({"router": None}, "router is missing"),
+        ({"keep_collateral": True}, "keep_collateral contradicts sales"),
         ({"chain": "x"}, "chain: expected `int`"),
     ],
 )
@@ -274,6 +276,23 @@ def test_an_invalid_section_names_the_cause(changes: dict[str, object], why: str
     row = {key: value for key, value in {**AAVE, **changes}.items() if value is not None}
     with pytest.raises(ConfigError, match=why):
         venues_of({"aave": row}, "keeper.toml")
+
+
+@pytest.mark.parametrize(
+    ("row", "choice"),
+    [
+        (section_of("aave_v3@gnosis"), {"keep_collateral": True}),
+        (PERP, {"keep_positions": True}),
+        (section_of("morpho_blue@base"), {"markets": ["0x" + "01" * 32]}),
+        (section_of("morpho_blue@base"), {"vaults": ["0x" + "01" * 20]}),
+    ],
+)
+def test_a_risk_beyond_gas_needs_a_choice(row: dict[str, Any], choice: dict[str, Any]) -> None:
+    sections = {"a": row, "b": row | choice, "c": row | {"liquidate": False}, "d": AAVE}
+    undecided, *others = (spec.missing_choice for spec in venues_of(sections, "keeper.toml"))
+    assert f"`{next(iter(choice))}" in undecided
+    assert undecided.endswith("in [venues.a] of keeper.toml")
+    assert others == ["", "", ""]
 
 
 def test_settings_and_coins_are_read_and_unknown_kinds_refused(tmp_path: Path) -> None:

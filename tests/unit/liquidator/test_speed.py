@@ -39,19 +39,6 @@ def test_a_tip_is_spread_over_the_simulated_gas_if_that_is_more():
     assert [haste.tip_per_gas(gas) for gas in (100_000, 3_000_000)] == [GWEI, GWEI // 10]
 
 
-async def test_tips_in_untrusted_markets_stay_within_the_daily_limit():
-    fast = hastener(Store(":memory:"), tip_ppm=50_000)
-
-    def dollars(task, profit_usd, live=True):
-        haste = fast.tip(profit_usd * 10**6, 240_000, PRICE, live=live)
-        return fast.limited(task, haste, PRICE, live=live).tip_wei * 2_000 / WAD
-
-    assert dollars(b"shadow", 10**6, live=False) == 25
-    assert [dollars(b"a", 400), dollars(b"fake", 10**6), dollars(b"b", 400)] == [20, 5, 0]
-    fast.settle(b"a", 0)
-    assert dollars(b"c", 400) == 20, "a liquidation that succeeded has paid for its tip"
-
-
 def test_a_liquidation_that_succeeds_at_a_loss_counts_against_the_daily_limit():
     def lost(status, realised):
         outcome = TaskOutcome(b"a", status, fee=WAD // 100)

@@ -276,6 +276,7 @@ class MorphoLiquidation(AaveLiquidation):
             "blue": morpho.blue.address,
             "dollar": market.usdc.address,
             "pre_liquidations": "",
+            "markets": "0x" + morpho.id.hex(),
         }
         return ["morpho_blue@base", *(f"--set={key}={value}" for key, value in settings.items())]
 

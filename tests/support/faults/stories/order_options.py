@@ -5,9 +5,8 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from keeper.devnet.uniswap import deploy_uniswap
-from keeper.guard.loans import repay_helper
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.unwind.order import SignedOrder, helper_of
+from keeper.guard.unwind.order import SignedOrder
 from keeper.venues.deployments import section_of
 from tests.support.base_arbitrum_chains import BASE
 from tests.support.browser_wallet import signer
@@ -17,9 +16,9 @@ from tests.support.lending import CACHE, ETHER, USD
 
 
 class UnwindCommands(OwnerCommands):
-    """The keeper deploys the helper contracts, and the borrower signs a printed unwind order."""
+    """The borrower signs a printed unwind order, for which the keeper deploys the contract."""
 
-    lasts_s, keeper_sends = 10.0, 2
+    lasts_s, keeper_sends = 10.0, 1
 
     async def deploy(self, stack: AsyncExitStack) -> None:
         """Also deploy Uniswap v3, with its router and quoter at their addresses on Base."""
@@ -42,7 +41,6 @@ class UnwindCommands(OwnerCommands):
             return ""
 
         return [
-            Step(("deploy-helper", AAVE), self._lack_of_helpers, is_undone=self._lack_of_helpers),
             Step(self._order, sign, prints=True),
             Step(lambda: self._signed, lambda _: "" if self.unwind() else "no order is stored"),
         ]
@@ -59,12 +57,6 @@ class UnwindCommands(OwnerCommands):
             f"--permit={permit}",
         )
 
-    def _lack_of_helpers(self, text: str = "") -> str:
-        for helper in helper_of(self.stage.aave.pool.raw), repay_helper.deployed_read().to:
-            if self.chains[BASE].anvil("eth_getCode", "0x" + helper.hex(), "latest") == "0x":
-                return "a helper contract is not deployed"
-        return ""
-
     def unwind(self) -> SignedOrder | None:
         """Return the stored unwind order."""
         with self.store() as store:
@@ -77,9 +69,8 @@ class UnwindPage(UnwindCommands):
     lasts_s = 6.0
 
     async def steps(self) -> Sequence[Step]:
-        """Begin with deployed helper contracts."""
+        """Sign in the browser."""
         *_, last = await super().steps()
-        await self.guard("deploy-helper", AAVE)
         return [Step((*self._order, *self.browser), last.lack)]
 
 
@@ -91,7 +82,6 @@ class OrderRemoval(UnwindCommands):
     async def steps(self) -> Sequence[Step]:
         """Remove the loan with the owner's key."""
         await super().steps()
-        await self.guard("deploy-helper", AAVE)
         self.output = await self.guard(*self._order)
         await self.guard(*self.with_signatures(self.printed()))
         earlier, unwind = self.orders(), self.unwind()

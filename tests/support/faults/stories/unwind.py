@@ -60,11 +60,10 @@ class Unwind(LocalRescue):
         await self.sign_unwind_order(world, OWNER, "WETH")
 
     async def sign_unwind_order(self, world: World, index: int, collateral: str) -> None:
-        """Deploy the helper contracts with little gas, and let an account sign its order."""
+        """Let an account sign its order, whose contract is deployed with little gas."""
         command, harness = world.machine.command, self.stage.harnesses[BASE]
         self.base.send(self.admin, self.account, wei=ETHER // 5_000)
         await world.next_blocks()
-        await command("guard", "deploy-helper", "--venue=aave_v3@base")
         options = f"--collateral={collateral}", "--debt=USDC", "--below=auto"
         order = "guard", "order", harness.accounts[index], *options
         typed, key = json.loads(await command(*order)), harness.anvil.key(index)

@@ -63,9 +63,12 @@ async def test_an_order_has_the_facts_of_the_pools_helper():
     assert list(permit["message"].values()) == [*parties, UNLIMITED, 3, ORDER.until]
 
 
-async def test_a_missing_helper_or_token_is_named():
-    with pytest.raises(ValueError, match="deploy-helper"):
-        await facts(is_deployed=False)
+async def test_an_order_can_be_signed_before_its_helper_is_deployed():
+    signing = await facts(is_deployed=False)
+    assert (signing.has_helper, signing.helper, signing.order_nonce) == (False, helper_of(POOL), 0)
+
+
+async def test_a_missing_token_is_named():
     with pytest.raises(ValueError, match="no collateral 'WBTC'; it has WETH"):
         await facts(collateral="WBTC")
 

@@ -93,7 +93,7 @@ def test_the_search_finds_each_form_of_suggestion():
     ("line", "error"),
     [
         ("keeper policy check", "policy"),
-        ("keeper guard deploy-helper", "venue"),
+        ("keeper guard order 0x01 --debt USDC", "collateral"),
         ("keeper status --verbosely", "No such option"),
         ("keeper guard unknown", "No such command"),
     ],

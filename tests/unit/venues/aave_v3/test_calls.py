@@ -114,14 +114,16 @@ def test_an_atomic_liquidation_repays_at_most_the_flash_loan() -> None:
         {USDC: 10**8, WETH: 2_000 * 10**8},
         {USDC: 10**12, WETH: 5 * 10**18},
     )
-    atomic = TaskBuilder(state, DeferredSales(None, None), True, 1)
+    atomic = TaskBuilder(state, DeferredSales(None, None, USER), True, 1, 1)
     task = atomic.task(b"t", recipient, state.market.reserve(*atomic.repayable(recipient)))
     assert (task.market, int(task.loan)) == (WETH, 10**18)
     assert 997 * 10**15 < task.max_size < 10**18, "the loan also covers interest until it is mined"
     steps = replace(atomic, atomic=False)
     debts = steps.repayable(recipient)
     task = steps.task(b"t", recipient, state.market.reserve(max(debts, key=debts.get)))
-    assert (task.market, int(task.loan)) == (USDC, 0), "two transactions spend own funds"
+    assert (task.market, int(task.loan)) == (USDC, 0), (
+        "a keeper that keeps the collateral spends own funds"
+    )
 
 
 def test_aave_liquidation_calldata() -> None:

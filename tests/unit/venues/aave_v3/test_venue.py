@@ -64,10 +64,10 @@ async def deployment(aave):
     return await read_reserves(aave.chain, calls.AaveDeployment(CHAIN, POOL, DATA, ORACLE))
 
 
-async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None, sales=None):
+async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None, sales=None, keeps=False):
     aave.chain.on(close_contract.helper_address(), "version()", 2 if helper else None)
     aave.chain.tokens[USDC_TOKEN].balances[KEEPER] = own_usdc * 10**6
-    sales = sales or Sales(DEX)
+    sales = None if keeps else sales or Sales(DEX)
     return AaveVenue(aave.chain, await deployment(aave), sales, KEEPER, WETH, BLUE, shares_ppm)
 
 
@@ -205,14 +205,23 @@ async def test_morpho_lends_a_part_of_a_debt_that_the_pool_cannot_lend(aave, fre
     assert (venue.why_skipped(ALICE), venue.refused) == ("" if tasks else "USDC cannot be lent", "")
 
 
-async def test_a_missing_helper_contract_is_added_to_a_refusal(aave):
-    venue = await venue_of(aave, helper=False)
+async def test_own_funds_are_neither_spent_nor_approved_while_the_helper_is_missing(aave):
+    venue = await venue_of(aave, helper=False, own_usdc=20_000)
     assert not (await venue.view([ALICE], aave.chain.header)).tasks
-    assert venue.refused.endswith(f"USDC is not among own funds; {close_contract.MISSING}")
-    assert not venue.lacks
-    venue = await venue_of(aave, helper=False, own_usdc=5_000)
-    assert (await venue.view([ALICE], aave.chain.header)).tasks
-    assert (venue.refused, venue.lacks) == ("", close_contract.MISSING)
+    assert venue.refused == f"1 positions could be liquidated; {close_contract.MISSING}"
+    assert (venue.needs_helper, venue.allowances) == (True, ())
+    with pytest.raises(ValueError, match="not a liquidation from own funds"):
+        venue.call(liquidation(4_000), ())
+
+
+@pytest.mark.parametrize(("own_usdc", "approved"), [(0, 0), (5_000, 5_000), (10**6, 16_533)])
+async def test_a_keeper_that_keeps_collateral_needs_an_allowance_for_the_debt(
+    aave, own_usdc, approved
+):
+    venue = await venue_of(aave, helper=False, own_usdc=own_usdc, keeps=True)
+    view = await venue.view([ALICE], aave.chain.header)
+    assert (len(view.tasks), venue.needs_helper) == (bool(own_usdc), False)
+    assert venue.allowances == ((USDC_TOKEN, POOL, approved * 10**6),) * bool(approved)
 
 
 @pytest.mark.parametrize(
@@ -238,37 +247,36 @@ async def test_one_call_must_earn_its_gas_and_its_tip(aave):
 
 @pytest.mark.parametrize(("size", "asked"), [(16_498, 16_498_000_000), (16_499, 16_531_998_001)])
 async def test_a_repayment_of_nearly_everything_asks_for_the_interest_too(aave, size, asked):
-    venue = await venue_of(aave, helper=False, own_usdc=20_000)
+    venue = await venue_of(aave, own_usdc=20_000, keeps=True)
     await venue.view([ALICE], aave.chain.header)
     signature = "liquidationCall(address,address,address,uint256,bool)"
     expected = calldata(signature, WETH_TOKEN, USDC_TOKEN, ALICE, asked, False)
     assert venue.call(liquidation(size), ()).data == expected
 
 
-async def test_a_separate_sale_sells_what_the_last_transaction_seized(aave):
-    venue = await venue_of(aave, helper=False, own_usdc=20_000)
+async def test_a_stored_sale_sells_what_was_seized_at_the_current_price(aave):
+    venue = await venue_of(aave)
     await venue.view([ALICE], aave.chain.header)
 
-    def swap(weth, least):
-        return uniswap_v3.swap(DEX, PATH, weth, least, KEEPER, START_S + 600)
+    def swap(least):
+        return uniswap_v3.swap(DEX, PATH, 21 * WAD // 10, least, KEEPER, START_S + 600)
 
-    assert venue.call(sale(), ()) == swap(4 * WAD, 7_900 * 10**6)
     before = [receipt(), receipt(liquidated())]
-    assert venue.call(sale(), before) == swap(21 * WAD // 10, 4_147_500_000)
-    assert venue.call(sale(), before, tries=1) == swap(21 * WAD // 10, 4_158_000_000)
-    with pytest.raises(ValueError, match="no pool of this venue"):
-        venue.call(sale(venue=POOL), before)
+    assert (venue.call(sale(), before), venue.allowances) == (swap(4_179_000_000), ())
+    assert venue.call(sale(), before, tries=1) == swap(4_158_000_000)
+    assert venue.allowances == ((WETH_TOKEN, ROUTER, 21 * WAD // 10),)
+    for wrong, receipts in ((sale(venue=POOL), before), (sale(), ())):
+        with pytest.raises(ValueError, match="sells no seized collateral"):
+            venue.call(wrong, receipts)
 
 
 async def test_a_sale_without_a_path_waits_for_the_next_maintenance(aave):
-    venue = await venue_of(aave, helper=False)
+    venue, before = await venue_of(aave), [receipt(liquidated())]
     await venue.view([BOB], aave.chain.header)
     with pytest.raises(ValueError, match="no pool that buys WETH for USDC"):
-        venue.call(sale(), ())
+        venue.call(sale(), before)
     await venue.maintain(aave.chain.mine())
-    assert venue.call(sale(), ()).to == ROUTER
-    with pytest.raises(ValueError, match="no Uniswap path"):
-        Sales(DEX).swap((WETH, USDC), 1, 1, KEEPER, 0)
+    assert venue.call(sale(), before).to == ROUTER
 
 
 async def test_collateral_that_is_lent_out_is_taken_as_shares_and_redeemed_later(aave):
@@ -297,7 +305,7 @@ async def test_collateral_that_is_lent_out_is_taken_as_shares_and_redeemed_later
     ("bonus", "minimum", "enough"), [(50_000, 45_000, True), (50_000, 45_001, False), (0, 0, True)]
 )
 def test_shares_are_taken_for_the_bonus_after_the_protocols_fee(bonus, minimum, enough):
-    assert DeferredSales(None, minimum).is_bonus_enough(bonus, 100_000) is enough
+    assert DeferredSales(None, minimum, KEEPER).is_bonus_enough(bonus, 100_000) is enough
 
 
 async def test_observed_liquidations_are_valued_unless_a_token_is_unknown(aave):
@@ -507,8 +515,7 @@ async def test_learned_gas_falls_at_once_and_rises_by_at_most_a_quarter(aave):
     venue = await venue_of(aave)
     for used, learned in ((400_000, 400_000), (900_000, 500_000), (300_000, 300_000)):
         venue.gas.learn(used)
-        venue.gas.learn_separate(used)
-        assert venue.gas.units == venue.gas.separate_units == learned
+        assert venue.gas.units == learned
 
 
 async def test_a_task_keeps_its_id_until_the_borrower_has_recovered(aave):

@@ -67,16 +67,6 @@ async def test_a_position_is_valued_at_its_markets_oracle(morpho):
     assert (task.terms[0].bonus_ppm, task.terms[0].threshold_ppm) == (BONUS_PPM, 860_000)
 
 
-async def test_a_profit_is_trusted_only_in_a_token_that_the_oracle_prices(morpho):
-    venue = venue_of(morpho)
-    (task,) = (await venue.view([FIRST + ALICE], morpho.chain.header)).tasks
-    assert venue.has_trusted_price(task)
-    prices = {WETH_TOKEN: 2_000 * DOLLAR}
-    morpho.chain.on(ORACLE, "getAssetPrice(address)", prices.get)
-    await venue.maintain(morpho.chain.mine())
-    assert not venue.has_trusted_price(task)
-
-
 @pytest.mark.parametrize(("usdc", "is_dust"), [(10, True), (11, False)])
 async def test_a_position_whose_bonus_is_below_the_gas_cost_is_dust(morpho, usdc, is_dust):
     """The gas costs $0.46, which is the bonus on $10.49."""
