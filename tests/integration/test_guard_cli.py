@@ -82,7 +82,10 @@ quoter = "{dex.quoter.address}"
     return home
 
 
-async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_an_account_is_guarded_and_explained(
+    anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KEEPER_PASSWORD", "guard")
     async with lending(anvil_binary) as env:
         owner, other = env.harness.accounts[OWNER], env.harness.accounts[2]
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
