@@ -1,9 +1,10 @@
 """`keeper mode`: show or change whether the keeper sends transactions.
 
 In shadow mode the keeper decides on live data, in dry mode it also simulates its transactions, and
-only in live mode does it send them.
+in live mode it sends them. Shadow mode also executes the guard's signed orders.
 """
 
+from contextlib import closing
 from pathlib import Path
 from typing import Annotated
 
@@ -27,7 +28,7 @@ def mode(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show or set the keeper's mode. Only in live mode does it send transactions.
+    """Show or set the keeper's mode. In the modes off and dry, it sends no transaction.
 
     A running standalone keeper applies the change by itself. A member of a network needs a restart.
     """
@@ -39,6 +40,16 @@ def mode(
         print_json({"mode": settings.node.mode, "restart_needed": outcome == reload.RESTART})
     else:
         console().print(f"keeper.toml sets {settings.modes_text}. {outcome}".strip(), markup=False)
+        if to and settings.node.mode == "shadow" and (settings.home / "guard.db").exists():
+            _mention_orders(settings)
+
+
+def _mention_orders(settings: config.Config) -> None:
+    from keeper.guard.wiring import open_store  # the other uses of the command do not load it
+
+    with closing(open_store(settings, read_only=True)) as store:
+        if store.permits() and (store.orders() or store.signed_orders()):
+            console().print("The guard still executes signed orders. `keeper mode dry` stops that.")
 
 
 def _write(settings: config.Config, to: str) -> config.Config:

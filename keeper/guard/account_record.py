@@ -9,6 +9,7 @@ from keeper.common.clock import NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.guard.history import MAX_LATE_S, RouteHealth, Usage
+from keeper.guard.permits import HeldOrders
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
 from keeper.guard.port import AccountReading, RescueProgress, VenueReading
 from keeper.guard.protection import STALE_S, AccountProtection, ProtectionState, assess, unknown
@@ -49,6 +50,7 @@ class AccountRecord:
 
     `recorded` are the methods logged outside live mode since the account fell below its trigger.
     `unchecked_since` is the first of the readings in a row in which a source awaited its check.
+    `held` is empty in live mode.
     """
 
     account: GuardedAccount
@@ -59,6 +61,7 @@ class AccountRecord:
     decision: AccountPlan | None = None
     recorded: set[RescueMethod] = field(default_factory=set)
     unchecked_since: Instant = NEVER
+    held: HeldOrders = field(default_factory=HeldOrders)
 
     def observe(self, reading: AccountReading, read_at: Instant) -> None:
         """Take a new reading."""
@@ -83,7 +86,10 @@ class AccountRecord:
         missing = max(state.needs(ANY_OWN_FUNDS, trigger), 1) if lacks else 0
         blocked = routes.obstacles(self.reading.sources, reserves, missing)
         # Reductions are unwinds that are used only for the legs of a group.
-        for source in (*self.reading.sources, *self.reading.reductions):
+        offered = [*self.reading.sources, *self.reading.reductions]
+        for source in (
+            self.held.limit(self.account.key, offered) if self.held.permitted else offered
+        ):
             reason = blocked.get(source.id) or source.unusable or paused.get(source.id, "")
             seconds = max(source.seconds, routes.seconds.get(source.id, 0))
             same = (reason, seconds) == (source.unusable, source.seconds)
@@ -101,15 +107,16 @@ class AccountRecord:
             return AccountStatus(self.account, unknown(reason), None, None, problem, fault)
         age_s, gas, orders = clock.age_s(self.read_at), self.reading.gas, self.reading.orders
         protection = assess(
-            self.planned, self.decision, progress,
-            age_s=age_s, now_s=clock.unix_s(), live=live, error=problem, gas=gas,
+            self.planned, self.decision, progress, age_s=age_s, now_s=clock.unix_s(),
+            live=live, has_orders=bool(self.held.signed), error=problem, gas=gas,
         )  # fmt: skip
         error = protection.reason if age_s > STALE_S else ""
         if self.decision.actions and not error and self.feed.actions.failing_s > MAX_LATE_S:
             protection = _unable_to_act(protection, self.feed.actions.failure)
         return AccountStatus(
-            self.account, protection, self.planned, self.decision, error, fault, gas, orders
-        )
+            self.account, protection, self.planned, self.decision, error, fault, gas, orders,
+            orders_only=bool(self.held.permitted),
+        )  # fmt: skip
 
 
 def _unable_to_act(protection: AccountProtection, cause: str) -> AccountProtection:

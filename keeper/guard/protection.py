@@ -65,6 +65,7 @@ class AccountProtection:
             account is still below its trigger after the usual time of a fast one.
         read_only: the guard can only raise alerts at its venue.
         is_starting: it is unknown only because a funding source awaits its first check.
+        is_withheld: it has signed orders, and the keeper's mode does not let the guard use them.
         concerns: the causes with alerts of their own. `state` and `reason` include them.
         without_concerns: its protection apart from these; None if it has none.
     """
@@ -81,6 +82,7 @@ class AccountProtection:
     slow: bool = False
     read_only: bool = False
     is_starting: bool = False
+    is_withheld: bool = False
     concerns: tuple[Concern, ...] = ()
     without_concerns: "AccountProtection | None" = None
 
@@ -104,12 +106,12 @@ class AccountProtection:
     def is_failing(self) -> bool:
         """Whether the guard cannot do its work, which fails /readyz and stops the heartbeat.
 
-        An account above its trigger that only lacks funds or live mode, or that the guard can only
-        read, does not count.
+        An account above its trigger that only lacks funds, that has no orders and lacks live mode,
+        or that the guard can only read, does not count.
         """
         if self.state is ProtectionState.UNPROTECTED:
             is_cut_off = self.shortage in (Shortage.SOURCE, Shortage.GAS) and not self.read_only
-            return self.endangered or is_cut_off
+            return self.endangered or is_cut_off or self.is_withheld
         is_late = self.slow or self.state in (ProtectionState.UNKNOWN, ProtectionState.OVERDUE)
         return self.liquidatable or is_late
 
@@ -146,6 +148,7 @@ def assess(
     age_s: float,
     now_s: int,
     live: bool,
+    has_orders: bool = False,
     error: str = "",
     gas: Sequence[GasNeed] = (),
 ) -> AccountProtection:
@@ -157,7 +160,8 @@ def assess(
         progress: of the open rescues, by id.
         age_s: the age of the reading.
         now_s: unix seconds.
-        live: whether the keeper may send transactions.
+        live: whether the keeper may send this account's rescues.
+        has_orders: whether its owner has signed orders. It matters only without `live`.
         error: why there is no newer reading, if that is known.
         gas: what a rescue needs on each chain.
     """
@@ -197,7 +201,8 @@ def assess(
         state, reason, shortage = ProtectionState.PROTECTED, decision.why, Shortage.NONE
     elif not live:
         state = ProtectionState.UNPROTECTED
-        reason = f"the keeper is not in live mode and sends nothing; {decision.why}"
+        unused = ", not even under the signed orders" * has_orders
+        reason = f"the keeper is not in live mode and sends nothing{unused}; {decision.why}"
     elif endangered:
         acts = bool(decision.actions) and health >= PPM
         state = ProtectionState.RESCUING if acts else ProtectionState.UNPROTECTED
@@ -213,6 +218,7 @@ def assess(
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,
         sudden_fall_ppm=covered_fall(account.state), slow=slow,
+        is_withheld=has_orders and not live,
         read_only=isinstance(account.state, MarginState) and account.state.read_only,
     )  # fmt: skip
 

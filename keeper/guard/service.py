@@ -19,6 +19,7 @@ from keeper.guard.formatting import approx_dollars
 from keeper.guard.hedges import Hedges
 from keeper.guard.history import phase_of
 from keeper.guard.journal import Blocking, RescueJournal
+from keeper.guard.permits import HeldOrders, held_orders
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import GuardedVenue, Phase, Reserve, VenueDirectory
 from keeper.guard.rescue import GuardedAccount
@@ -38,7 +39,7 @@ class Guard:
     Args:
         store: accounts and rescues.
         venues: where the accounts are.
-        mode: only live mode sends anything.
+        mode: live mode sends every rescue, and shadow mode those under permitted orders.
         metrics: the instruments.
         clock: gives the time.
         blocking: runs database writes; by default in a thread.
@@ -82,6 +83,11 @@ class Guard:
         """The guarded accounts."""
         return [record.account for record in self._state.records.values()]
 
+    @property
+    def sends(self) -> bool:
+        """Whether the rescues of any account are sent."""
+        return any(map(self._state.sends, self._state.records.values()))
+
     def reload(self) -> None:
         """Load the changes that commands made to the accounts."""
         version = self.store.version()
@@ -96,8 +102,13 @@ class Guard:
         self.owners = frozenset(account.owner for account in accounts)
         for loop in self._loops.values():
             loop.records = []
+        held = held_orders(self.store, self.mode, self.venues.funding_address)
+        grouped = {leg.account for group in self.hedging.groups for leg in group.legs}
         for account in accounts:
             record = previous.pop(account.key, AccountRecord(account))
+            record.held = held.get(account.key, HeldOrders())
+            if account.key in grouped:  # a sale would unbalance it, since no exchange gets orders
+                record.held = HeldOrders(record.held.signed)
             record.account, self._state.records[account.key] = account, record
             try:
                 loop = self._loop_of(self.venues.for_account(account))

@@ -70,6 +70,10 @@ class GuardState:
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
 
+    def sends(self, record: AccountRecord) -> bool:
+        """Return whether an account's rescues are sent."""
+        return self.live or bool(record.held.permitted)
+
     def observe(self, feed: VenueFeed, reading: VenueReading) -> None:
         """Take a venue's new reading."""
         feed.reading, feed.failure = reading, None
@@ -138,11 +142,11 @@ class GuardState:
 
     def status(self, record: AccountRecord, *, advised: bool = True) -> AccountStatus:
         """Return an account's present status, by default with the advice on its orders."""
-        status = record.status(self.progress, self.clock, live=self.live)
+        status = record.status(self.progress, self.clock, live=self.sends(record))
         if status.planned is None:
             return status
         reviewed = self.planner.review(record.account.key, status.protection)
-        if self.live and self.clock.age_s(record.unchecked_since) < STALE_S:
+        if self.sends(record) and self.clock.age_s(record.unchecked_since) < STALE_S:
             reviewed = while_starting(reviewed)
         status = status if reviewed is status.protection else replace(status, protection=reviewed)
         if advised:

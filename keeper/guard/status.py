@@ -54,7 +54,8 @@ class AccountStatus:
     """What is known about one account. `planned` and `decision` are None before its first reading.
 
     `error` is why the account cannot be read now, and `fault` is the network failure behind it.
-    `gas` is what a rescue needs on each chain.
+    `gas` is what a rescue needs on each chain. With `orders_only`, the keeper is in shadow mode,
+    and executes the account's signed orders.
     """
 
     account: GuardedAccount
@@ -66,6 +67,7 @@ class AccountStatus:
     gas: tuple[GasNeed, ...] = ()
     orders: tuple[SignedOrderStatus, ...] = ()
     advice: OrderAdvice | None = None
+    orders_only: bool = False
 
     def advised(self, advice: OrderAdvice | None) -> "AccountStatus":
         """Return the status with the advice on its orders."""

@@ -45,6 +45,7 @@ _KNOWN_TABLE = "CREATE TABLE guard_known_loan (account BLOB PRIMARY KEY, body BL
 _STOP_TABLE = """CREATE TABLE guard_stop_loan (
     account BLOB NOT NULL, digest BLOB NOT NULL, body BLOB NOT NULL,
     PRIMARY KEY (account, digest))"""
+_PERMIT_TABLE = "CREATE TABLE guard_permit (key BLOB PRIMARY KEY)"
 OrderKey = tuple[bytes, bytes]
 """An account's key, and the digest of one of its orders."""
 MAX_ENDED = 64
@@ -73,6 +74,7 @@ class GuardStore:
         store.table("guard_ended_unwind", 1, _ENDED_UNWIND_TABLE, added=True)
         store.table("guard_known_loan", 1, _KNOWN_TABLE, added=True)
         store.table("guard_stop_loan", 1, _STOP_TABLE, added=True)
+        store.table("guard_permit", 1, _PERMIT_TABLE, added=True)
 
     def close(self) -> None:
         """Close the database."""
@@ -173,6 +175,17 @@ class GuardStore:
                 _SAVE_SIGNED,
                 [(account.key, *row) for row in rows.items()],
             )
+        self._edits += 1
+
+    def permits(self) -> frozenset[bytes]:
+        """Return the keys of the orders that the guard may execute in shadow mode."""
+        return frozenset(key for (key,) in self._store.read("SELECT key FROM guard_permit"))
+
+    def permit(self, *keys: bytes) -> None:
+        """Add to `permits`. A permit outlasts its order, whose last transfer may need delivery."""
+        with self._store.durable() as connection:
+            rows = [(key,) for key in keys]
+            connection.executemany("INSERT OR IGNORE INTO guard_permit VALUES (?)", rows)
         self._edits += 1
 
     def order_options(self, account: GuardedAccount, purpose: str) -> dict[str, Any]:

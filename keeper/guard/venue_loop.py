@@ -1,7 +1,7 @@
 """Read one venue, plan, and store and send the rescues of its accounts, round after round.
 
-Outside live mode nothing is sent. The guard then records what it would have done, once each time an
-account passes its trigger.
+If the mode does not let it send an account's rescues (permits.py), the guard records what it would
+have done, once each time the account passes its trigger.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -207,7 +207,7 @@ class VenueLoop:
         for record, action in batch:
             if action.source.method not in record.recorded:
                 drafts.append(draft_of(self._state.status(record), action, now_s))
-                record.recorded |= set() if self._state.live else {action.source.method}
+                record.recorded |= set() if self._state.sends(record) else {action.source.method}
         if not drafts:
             return
         drafts.sort(key=lambda draft: draft.health_ppm)
@@ -222,13 +222,18 @@ class VenueLoop:
             if rescue.state is RescueState.SUPERSEDED:  # the next reading shows what came first
                 self._timer.wake()
 
+    def _sends(self, account: bytes) -> bool:
+        record = self._state.records.get(account)
+        return record is not None and self._state.sends(record)
+
     async def _prepared(self, drafts: Sequence[Rescue], now_s: int) -> list[Rescue]:
-        if not self._state.live:
-            result = f"mode {self._mode.value}: nothing was sent"
-            return [draft.ended(RescueState.RECORDED, now_s, result) for draft in drafts]
-        return [
+        sent = [draft for draft in drafts if self._sends(draft.account)]
+        unsent = f"mode {self._mode.value}: nothing was sent"
+        recorded = [d.ended(RescueState.RECORDED, now_s, unsent) for d in drafts if d not in sent]
+        results = await self.venue.prepare(sent) if sent else ()
+        return recorded + [
             draft.ended(RescueState.FAILED, now_s, result) if isinstance(result, str) else result
-            for draft, result in zip(drafts, await self.venue.prepare(drafts), strict=True)
+            for draft, result in zip(sent, results, strict=True)
             if result is not None
         ]
 
@@ -266,7 +271,9 @@ class VenueLoop:
 
     def _interval_s(self, reading: VenueReading, statuses: Sequence[AccountStatus]) -> float:
         is_busy = polling.is_rescuing if self._background else polling.needs_every_block
-        busy = [status for status in statuses if self._state.live and is_busy(status)]
+        busy = [
+            status for status in statuses if is_busy(status) and self._sends(status.account.key)
+        ]
         if not busy:
             idle_s = polling.BACKGROUND_IDLE_S if self._background else polling.IDLE_S
             return reading.pause_s or idle_s

@@ -83,8 +83,8 @@ class NodeSection(Section, frozen=True):
     mode: Annotated[
         str,
         msgspec.Meta(
-            description="off (read chains), shadow (decide locally), dry (simulate, "
-            "send nothing) or live."
+            description="off (read chains), shadow (decide locally, and execute only the guard's "
+            "signed orders), dry (simulate, send nothing) or live."
         ),
     ]
     password_file: Annotated[

@@ -58,7 +58,7 @@ class Executor:
         ledger: stores every step before it is taken.
         chains: the chains it may act on.
         mode: whether requests are only logged, simulated, or sent.
-        keys: the source of each sender's key; used in live mode only.
+        keys: the source of each sender's key; used in live mode, and by `for_signed_orders`.
         schedules: the fee schedule of each sender.
         poll_s: the shortest polling interval of a sender with open tasks.
         clock: returns unix seconds, for the ledger's history.
@@ -86,20 +86,27 @@ class Executor:
         self._capabilities = capabilities_for(mode, keys)
         self._journal = GroupCommit(ledger, clock)  # the ledger's only writer
         sender_metrics = SenderMetrics(metrics or Metrics())
-        self._workers = {
-            (chain, role): SenderWorker(
-                chains[chain],
-                role,
-                signer,
-                schedules[role],
-                ledger,
-                self._journal,
-                sender_metrics,
-                poll_s,
-                urgent,
-            )
-            for (chain, role), signer in self._capabilities.signers.items()
-        }
+
+        def workers_for(signers: Mapping[Account, Sender]) -> dict[Account, SenderWorker]:
+            return {
+                (chain, role): SenderWorker(
+                    chains[chain],
+                    role,
+                    signer,
+                    schedules[role],
+                    ledger,
+                    self._journal,
+                    sender_metrics,
+                    poll_s,
+                    urgent,
+                )
+                for (chain, role), signer in signers.items()
+            }
+
+        self._keys, self._workers_for = keys, workers_for
+        self._workers = workers_for(self._capabilities.signers)
+        self._for_orders: Self | None = None
+        self._has_orders = trio.Event()
 
     def limited_to(self, mode: Mode) -> Self:
         """Return this executor limited to a lower mode, with the same ledger and no keys."""
@@ -108,7 +115,29 @@ class Executor:
             return self
         lower = copy(self)
         lower.mode, lower._capabilities, lower._workers = mode, capabilities_for(mode, {}), {}
+        lower._keys = {}
         return lower
+
+    def for_signed_orders(self) -> Self:
+        """Return the executor for orders that an owner has signed for this keeper's guard.
+
+        In shadow mode it sends from the settlement account, while this one still sends nothing. In
+        the other modes it is this one.
+        """
+        if self.mode is not Mode.SHADOW:
+            return self
+        if self._for_orders is None:
+            keys = {at: key for at, key in self._keys.items() if at[1] is SenderRole.SETTLEMENT}
+            live = copy(self)
+            live.mode, live._capabilities = Mode.LIVE, capabilities_for(Mode.LIVE, keys)
+            live._workers = self._workers_for(live._capabilities.signers)
+            self._for_orders = live
+            self._has_orders.set()
+        return self._for_orders
+
+    def _sending(self) -> Mapping[Account, SenderWorker]:
+        """Return the senders of this executor, or of the one for signed orders."""
+        return (self._for_orders or self)._workers
 
     def address(self, chain: ChainId, role: SenderRole) -> bytes | None:
         """Return the account of a sender, in live mode."""
@@ -122,7 +151,7 @@ class Executor:
 
     def _signers(self) -> set[Sender]:
         """Return the signers; one account can sign on several chains."""
-        return {worker.signer for worker in self._workers.values()}
+        return {worker.signer for worker in self._sending().values()}
 
     def signer_errors(self) -> dict[bytes, str]:
         """Return the accounts that cannot sign now, and why."""
@@ -134,7 +163,7 @@ class Executor:
         """Return the obstacle of each open task that is not on its way into a block, by its key."""
         return {
             key: obstacle
-            for worker in self._workers.values()
+            for worker in self._sending().values()
             for key, obstacle in worker.progress.obstacles.items()
         }
 
@@ -151,7 +180,7 @@ class Executor:
         """Return the chains on which a sender's transactions have long been unmined, and why."""
         return {
             chain: cause
-            for (chain, _), worker in self._workers.items()
+            for (chain, _), worker in self._sending().items()
             if (cause := worker.progress.stall or worker.preparer.stall)
         }
 
@@ -159,14 +188,16 @@ class Executor:
         """Resume the open tasks, and execute new ones until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._journal.run)
+            if self.mode is Mode.SHADOW:
+                await self._has_orders.wait()
             for signer in self._signers():
                 nursery.start_soon(signer.run)
-            for worker in self._workers.values():
+            for worker in self._sending().values():
                 nursery.start_soon(worker.run)
 
     def poke(self, chain: ChainId) -> None:
         """Wake the senders of a chain, so that they do not wait for their next poll."""
-        for (worker_chain, _), worker in self._workers.items():
+        for (worker_chain, _), worker in self._sending().items():
             if worker_chain == chain:
                 worker.wake.set()
 

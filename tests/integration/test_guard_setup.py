@@ -186,7 +186,9 @@ async def test_orders_are_printed_signed_copied_replaced_and_cancelled(
         copy = tmp_path / "orders.json"
         copy.write_text(await keeper("guard", "export", owner), encoding="utf-16")
         take = ("guard", "add", owner, "--orders", copy, "--home")
-        assert "lacks gas" in await fresh(*take, tmp_path / "standby")
+        refusal = await fresh(*take, tmp_path / "standby")
+        assert refusal.startswith("error: the orders are stored, but the account is not protected")
+        assert "lacks gas" in refusal
         assert stored(tmp_path / "standby") == first
         expired = tmp_path / "expired.json"
         expired.write_text(copy.read_text("utf-16").replace(str(first[0].terms.until), "86400"))

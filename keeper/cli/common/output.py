@@ -24,7 +24,8 @@ Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin acc
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 MODE_HELP = (
     "off only follows the chains; shadow decides on live data, simulates liquidations on lending"
-    " markets and sends nothing; dry also simulates all other transactions; live sends them."
+    " markets, and sends only the rescues under orders that an owner signed for its guard; dry"
+    " simulates all transactions and sends none; live sends them."
 )
 
 

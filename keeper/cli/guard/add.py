@@ -205,6 +205,9 @@ async def add(
     owner's wallet. With --funds, --sell or --stop-loss alone, the command prints what to sign and
     to send; the value `none` withdraws such a choice. The keeper stores all choices. Without new
     ones, the command signs and cancels only what today's loans and funds call for.
+
+    The guard executes signed orders in shadow and live mode. If it could not use them, the
+    command fails.
     """
 
     def is_given(name: str) -> bool:
@@ -276,7 +279,11 @@ async def add(
         await validate_plan(guard, plan)
         fitted = {planner.account.key: planner.account for planner in plan.planners}
         accounts = [fitted.get(one.key, one) for one in accounts]
-    own = []
+    # A run that only cancels orders must work in every mode.
+    sets_up = bool(copied or (plan and (plan.orders or (plan.kept and not plan.differences))))
+    if sets_up:
+        guard.validate_sends_orders(accounts)
+    own, failing = [], list[str]()
     if keeper_funds:
         keeper_facts = await read_facts(guard, accounts, guard.address, keeper_funds)
         own = plan_keeper_orders(keeper_facts, keeper_funds, slippage)
@@ -292,7 +299,7 @@ async def add(
     if plan and not await grant_orders(guard, plan, wallet):
         return
     if signs or keeper_funds or copied:
-        reports = await _final_reports(guard, guarded, reports)
+        reports, failing = await _final_reports(guard, guarded, reports)
     elif facts:
         first_step = sum(name != "to do" for name, _ in reports[-1])
         reports[-1][first_step:first_step] = await _offer(guard, plan_orders(intent, facts))
@@ -300,18 +307,23 @@ async def add(
         forget_draft(draft_file(guard, signer), venues)
         choices_file(guard, signer).unlink(missing_ok=True)
     report.print_reports(reports, as_json=as_json)
+    if failing and sets_up:
+        raise ConfigError(
+            f"the orders are stored, but the account is not protected: {'; '.join(failing)}",
+            remedy="follow the steps under `to do`",
+        )
 
 
 async def _final_reports(
     guard: GuardContext, accounts: Sequence[GuardedAccount], earlier: Sequence[report.Rows]
-) -> list[report.Rows]:
+) -> tuple[list[report.Rows], list[str]]:
     try:
-        return await report.explain_accounts(guard, accounts)
+        return await report.explain_set_up(guard, accounts)
     except LocalError as error:  # repeating the command could replace the new orders
         text = f"warning: the orders are stored, but their state is not known: {error.what}"
         console(err=True).print(printable(text), markup=False)
         command = f"keeper guard explain {to_checksum_address(accounts[0].owner)}"
-        return [[rows[0], ("to do", f"Check the orders: {command}")] for rows in earlier]
+        return [[rows[0], ("to do", f"Check the orders: {command}")] for rows in earlier], []
 
 
 async def _offer(guard: GuardContext, plan: OrderPlan) -> report.Rows:

@@ -131,6 +131,7 @@ async def order(
         )
     guard = GuardContext(home, whole_session_of)
     account, previous = _account(guard, address, venue)
+    guard.validate_sends_orders([account])
     pool, position = guard.pool(account.venue), await guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     # SETTLEMENT is the role of the guard account, which alone may execute the order.
@@ -275,6 +276,7 @@ def _accept(
             else "see docs/how-to/unwind-orders.md",
         )
     with guard.open_database() as store:
+        store.permit(account.key)
         store.save_order(account, quote.signed)
     out, unwind_order = console(), quote.signed.order
     out.print(f"the order is valid until {expiry_text(unwind_order.until)}")

@@ -67,13 +67,26 @@ def print_reports(reports: Sequence[Rows], *, as_json: bool) -> None:
 
 async def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAccount]) -> list[Rows]:
     """Read stored accounts, and return their reports."""
+    return (await explain_set_up(context, accounts))[0]
+
+
+async def explain_set_up(
+    context: GuardContext, accounts: Sequence[GuardedAccount]
+) -> tuple[list[Rows], list[str]]:
+    """Return the accounts' reports, and why a running guard could not act for some of them."""
     settings = context.settings
     reported = ask_if_running(settings) if is_running(settings.home) else None
 
-    async def explain(guard: Guard) -> list[Rows]:
+    async def explain(guard: Guard) -> tuple[list[Rows], list[str]]:
         await review_once(context, guard, accounts)
         statuses = [as_reported(read_status(guard, account), reported) for account in accounts]
-        return [explanation_in(context, guard, status) for status in statuses]
+        failing = [
+            f"at {status.venue_name}, {status.protection.reason}"
+            for status in statuses
+            if status.protection.state is ProtectionState.UNPROTECTED
+            and status.protection.is_failing
+        ]
+        return [explanation_in(context, guard, status) for status in statuses], failing
 
     return await context.inspect(explain)
 
@@ -238,8 +251,8 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
         and status.advice
         and status.protection.basic.state is ProtectionState.PROTECTED
     ):
-        remedies.append(remedy_of(status, address, live=True))
-    if not guard.live:
+        remedies.append(remedy_of(status, address, live=not status.orders_only))
+    if not (guard.live or status.orders_only):
         remedies.append(remedy_of(status, address, live=False))
     remedies += [step for concern in status.protection.concerns for step in concern.remedies]
     steps += [f"{remedy.text} {remedy.command}".rstrip() for remedy in dict.fromkeys(remedies)]

@@ -23,6 +23,7 @@ from keeper.guard.loans.lending import LendingChain, LendingServices
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.market import LendingMarket
+from keeper.guard.permits import order_key
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.own_bridge import OwnBridge
 from keeper.guard.sources.own_funds import OwnFunds
@@ -69,7 +70,8 @@ class LendingVenues:
         fetch: Fetch = fetch_json,
         for_fee: bool = False,
     ) -> None:
-        self._market_of, self._store = market_of, store
+        self._market_of, self._store, self._executor = market_of, store, executor
+        self._permits: frozenset[bytes] = frozenset()
         self.funding_address: str = to_checksum_address(account)
         reservations = None if for_fee else executor.reservations
         self.balances = Balances(chains, account, clock, executor.gas, reservations)
@@ -77,7 +79,7 @@ class LendingVenues:
         role = SenderRole.URGENT if for_fee else SenderRole.SETTLEMENT
         attestations = AttestationStore(store.database)
         self.tracker = RescueTracker(
-            executor, self.balances, self.routes, fetch, role, attestations
+            executor, self.balances, self.routes, fetch, role, attestations, self._is_permitted
         )
         self._shared = SourceServices(self.balances, self.routes, self.tracker, for_fee)
         self._sources = [] if for_fee else [source(self._shared) for source in SOURCES]
@@ -95,10 +97,17 @@ class LendingVenues:
             if self._version is not None:  # a command may have moved funds on any chain
                 self.balances.poll_faster()
             self._load_signed_orders()
+            self._permits = self._store.permits()
+            if self._permits:  # a signer that fails is then reported before a rescue needs it
+                self._executor.for_signed_orders()
             for source in self._sources:
                 source.load(self._store)
             self._version = version
         return self._sources
+
+    def _is_permitted(self, rescue: Rescue) -> bool:
+        self.sources()
+        return order_key(rescue.account, rescue) in self._permits
 
     def _load_signed_orders(self) -> None:
         signed, now_s = self._store.signed_orders(), self.balances.clock.unix()

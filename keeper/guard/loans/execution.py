@@ -9,7 +9,7 @@ rescue is simply executed again. Only a transfer has a `crossing` and a `departu
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -63,9 +63,10 @@ class RescueTracker:
         fetch: Fetch,
         role: SenderRole = SenderRole.SETTLEMENT,
         attestations: AttestationStore | None = None,
+        is_permitted: Callable[[Rescue], bool] = lambda _: False,
     ) -> None:
         self._executor, self._balances, self._clock = executor, balances, balances.clock
-        self.tasks = tasks = RescueTasks(executor, balances, role)
+        self.tasks = tasks = RescueTasks(executor, balances, role, is_permitted)
         self.transfers = RescueTransfers(executor, tasks, balances, routes, fetch, attestations)
         self._refusals: dict[bytes, str] = {}
         self._send_errors: dict[bytes, str] = {}
@@ -119,7 +120,7 @@ class RescueTracker:
         is_sent = rescue.departure or rescue.foreign
         is_new = not is_sent and await self.tasks.ledger_entry(rescue) is None
         state = self.transfers.state_of(rescue) if rescue.crossing is not None else None
-        if is_new and self._executor.mode is Mode.LIVE:
+        if is_new and self.tasks.executor_for(rescue).mode is Mode.LIVE:
             if state is not None:
                 state.sent_by_this_process = self.tasks.age_s(rescue) < SLOW_POLL_S
             try:
@@ -142,7 +143,8 @@ class RescueTracker:
         if exhausted := self._exhausted.get((rescue.chain, rescue.source)):
             need = self._balances.gas_need(rescue.chain, 2 * exhausted, rescue.sends[-1].value)
             requests[-1] = replace(requests[-1], min_gas=need.affordable(rescue.fee_cap))
-        outcomes = await self._executor.submit_together(requests, wait_for_finality=False)
+        executor = self.tasks.executor_for(rescue)
+        outcomes = await executor.submit_together(requests, wait_for_finality=False)
         if rescue.number and not outcomes[-1].succeeded:
             await self.read_origin(rescue.chain)
         refused = [outcome for outcome in outcomes if outcome.status is Status.REFUSED]

@@ -4,7 +4,7 @@ A rescue's `sends` are its transactions, of which the last moves the money, and 
 idempotency key of one of them or of a later delivery. A task is the executor's record of one key.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
@@ -23,12 +23,25 @@ MINED = (TaskState.MINED, TaskState.FINAL)
 
 
 class RescueTasks:
-    """The executor's tasks for rescues. `role` is the account that sends them."""
+    """The executor's tasks for rescues. `role` is the account that sends them.
 
-    def __init__(self, executor: Executor, balances: Balances, role: SenderRole) -> None:
+    `is_permitted` returns whether a rescue uses an order that the guard executes in shadow mode.
+    """
+
+    def __init__(
+        self,
+        executor: Executor,
+        balances: Balances,
+        role: SenderRole,
+        is_permitted: Callable[[Rescue], bool],
+    ) -> None:
         self._executor, self._balances, self._role = executor, balances, role
-        self._clock = balances.clock
+        self._clock, self._is_permitted = balances.clock, is_permitted
         self._began: dict[bytes, StoredTime] = {}
+
+    def executor_for(self, rescue: Rescue) -> Executor:
+        """Return the executor that gets a rescue's transactions."""
+        return self._executor.for_signed_orders() if self._is_permitted(rescue) else self._executor
 
     def request(
         self, rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None

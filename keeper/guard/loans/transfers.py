@@ -162,7 +162,7 @@ class RescueTransfers:
         is_left = state.stage is Stage.READY and self._clock.age_s(state.unattested_at) >= STANDBY_S
         # After a restart, the delivery waits one step, so that a reading can show an earlier one.
         ready = (
-            self._executor.mode is Mode.LIVE
+            self._tasks.executor_for(rescue).mode is Mode.LIVE
             and (state.sent_by_this_process or state.tracked.attested is not None)
             and (is_left or not rescue.foreign)
             and await self._needs_delivery(rescue, state)
@@ -204,7 +204,7 @@ class RescueTransfers:
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
         )
         request = self._tasks.request(delivery, attempt, call, CallKind.BRIDGE_DELIVERY)
-        outcome = await self._executor.submit(request, wait_for_finality=False)
+        outcome = await self._tasks.executor_for(rescue).submit(request, wait_for_finality=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
         return None if outcome.succeeded else outcome.detail
 

@@ -23,6 +23,7 @@ from keeper.guard.inspection import inspect
 from keeper.guard.loans.lending import LendingChain
 from keeper.guard.loans.protocols import BUILT_IN, lending_protocol
 from keeper.guard.margin.directory import exchange_section
+from keeper.guard.margin.store import MarginStore
 from keeper.guard.market import LendingProtocol, read_position
 from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
@@ -69,6 +70,24 @@ class GuardContext:
     def address(self) -> bytes:
         """The guard's account, which executes orders and holds the keeper's own funds."""
         return account_addresses(self.settings)[SenderRole.SETTLEMENT]
+
+    def validate_sends_orders(self, accounts: Sequence[GuardedAccount]) -> None:
+        """Raise `ConfigError` if the keeper would not execute orders signed for these accounts."""
+        mode = self.settings.node.mode
+        if mode in ("off", "dry"):
+            raise ConfigError(
+                f"the keeper is in {mode} mode, in which it executes no order",
+                where=self.where,
+                remedy="run `keeper mode shadow` or `keeper mode live`, and repeat this",
+            )
+        with self.open_database() as store:
+            legs = {leg.account for one in MarginStore(store.database).groups() for leg in one.legs}
+        if mode == "shadow" and any(account.key in legs for account in accounts):
+            raise ConfigError(
+                "the account is a leg of a hedged position, which only live mode guards",
+                where=self.where,
+                remedy="run `keeper mode live`, and repeat this",
+            )
 
     def is_exchange(self, venue: str) -> bool:
         """Return whether a venue has margin accounts and not loans."""

@@ -186,6 +186,7 @@ def save_copies(
         store.save_signed(account, *orders)
     except ValueError as error:
         raise ConfigError(str(error), where="--orders") from error
+    store.permit(*(digest(signed.order) for signed in orders))
     # Without choices of its own, the account takes those that the copies show.
     chosen = LoanIntent(daily_limit=account.settings.daily_limit)
     intent = stored_intent(store, account.owner).with_loans({account.venue: chosen})

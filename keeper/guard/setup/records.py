@@ -31,6 +31,7 @@ def save_accounts(store: GuardStore, intent: Intent, accounts: Sequence[GuardedA
 def save_choices(store: GuardStore, plan: OrderPlan, report: Callable[[str], None]) -> None:
     """Store the intent of a plan whose orders are signed, and stop using an earlier payer's."""
     intent, facts = plan.intent, plan.facts
+    store.permit(*(digest(planned.order) for planned in plan.kept))
     loans = {}
     for loan in facts.loans:
         chosen = intent.of(venue := loan.account.venue)

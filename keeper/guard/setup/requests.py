@@ -46,7 +46,7 @@ from keeper.guard.orders.model import (
     SignedProtectOrder,
     Source,
 )
-from keeper.guard.orders.typed_data import typed_data
+from keeper.guard.orders.typed_data import digest, typed_data
 from keeper.guard.setup.facts import is_sale
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.text import order_title, token_text
@@ -229,6 +229,7 @@ class OwnerRequests:
 
     def _save(self, planned: Sequence[PlannedOrder], signature: bytes = b"") -> None:
         for one in planned:
+            self._store.permit(digest(one.order))
             self._store.save_signed(one.account, SignedProtectOrder(one.order, signature))
 
     def signature(self, planned: Sequence[PlannedOrder]) -> WalletRequest:

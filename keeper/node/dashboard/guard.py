@@ -236,7 +236,7 @@ class GuardDashboard:
             yield from lending.conditions()
         error = guard.journal.writes.failure
         yield check("unwritten", "guard.db", error and f"rescues are not stored: {error}")
-        for need in self._gas_needs() if guard.live else ():
+        for need in self._gas_needs() if guard.sends else ():
             subject = f"{address[:6]}… on {chain_name(need.chain)}"
             found = ok("gas", subject)
             if need.is_short:  # each account's condition says whether this prevents its rescue

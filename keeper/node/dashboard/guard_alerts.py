@@ -1,7 +1,7 @@
 """Turn the protection state of each guarded account into conditions, without I/O or a clock.
 
 An account has one condition for its protection from a liquidation, and one for each kind of its
-concerns. None of them replaces another. `live` is whether the keeper may send transactions.
+concerns. None of them replaces another. `live` is whether the keeper is in live mode.
 """
 
 from collections import Counter
@@ -50,7 +50,8 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
         return Remedy(
             "Repay debt or add margin yourself if you can. For details:", "keeper guard history"
         )
-    if not live:
+    needs_own_funds = protection.shortage is Shortage.FUNDS and not status.orders
+    if not live and (needs_own_funds or not status.orders_only):
         return Remedy("Let the keeper send transactions:", "keeper mode live")
     if step := _unblocking_step(status):
         return step
@@ -119,11 +120,12 @@ def _alert_kind(status: AccountStatus, *, live: bool) -> str:
     if state in _PENDING_STATES:
         return {ProtectionState.UNKNOWN: "unread"}.get(state, state.value)
     assert planned is not None
+    sends = live or status.orders_only
     used_up = planned.budget.left < USD
-    if live and protection.shortage is Shortage.LIMIT and (used_up or protection.endangered):
+    if sends and protection.shortage is Shortage.LIMIT and (used_up or protection.endangered):
         return "limit"
     if protection.endangered:
-        return "funds" if live and protection.shortage is Shortage.FUNDS else "floor"
+        return "funds" if sends and protection.shortage is Shortage.FUNDS else "floor"
     return state.value
 
 

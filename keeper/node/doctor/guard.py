@@ -1,7 +1,7 @@
 """`keeper doctor`: report the protection of every guarded account.
 
 The guard protects the owner's positions from liquidation. It sends from the account of the role
-`SETTLEMENT`, and only in live mode.
+`SETTLEMENT`, in live mode or under signed orders.
 """
 
 from keeper.common.condition import Remedy
@@ -82,7 +82,7 @@ async def _key_findings(guard: Guard) -> list[Finding]:
 def grade_account(
     status: AccountStatus, funding_address: str, *, live: bool, running: bool
 ) -> Finding:
-    """Grade one account. A keeper that is not live or not started yet gets only a warning."""
+    """Grade one account. A keeper that only observes or is not started yet gets only a warning."""
     state = status.protection.state
     protection = status.protection if running else while_stopped(status.protection)
     name = f"{short(status.account.owner)} at {status.venue_name}"
@@ -96,7 +96,8 @@ def grade_account(
         steps.insert(0, remedy_of(status, funding_address, live=live))
     remedy = "\n".join(f"{step.text} {step.command}".rstrip() for step in dict.fromkeys(steps))
     tolerable = state is ProtectionState.PROTECTED or state in _TOLERABLE
-    tolerable |= not live and state is ProtectionState.UNPROTECTED
+    only_observes = not (live or status.orders_only or protection.is_withheld)
+    tolerable |= only_observes and state is ProtectionState.UNPROTECTED
     return (warning if tolerable else failure)("guard", text, remedy)
 
 

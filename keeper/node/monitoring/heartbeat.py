@@ -81,7 +81,7 @@ async def announce_stop(settings: Notify, guard: Guard, name: Callable[[], str])
     try:
         await trio.sleep_forever()
     finally:
-        if settings.urls and guard.live and guard.accounts and not is_reloading():
+        if settings.urls and guard.sends and not is_reloading():
             title = f"{name()}: The guard has stopped"
             accounts = count(len(guard.accounts), "account is", "accounts are")
             body = f"{accounts} unprotected until the keeper runs again."

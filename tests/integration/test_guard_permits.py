@@ -1,0 +1,129 @@
+"""A signature lets a keeper in shadow mode execute that order, and nothing else."""
+
+from contextlib import asynccontextmanager, closing
+
+import pytest
+import trio
+
+from keeper.common.condition import State
+from keeper.common.store import Store
+from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
+from keeper.guard.orders.typed_data import digest
+from keeper.guard.protection import ProtectionState
+from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
+from keeper.guard.setup.context import GuardContext
+from keeper.guard.store import GuardStore
+from keeper.node.dashboard.guard_alerts import AccountConditions
+from keeper.transactions.request import Mode
+from tests.integration.test_guard_orders import ETHER_LIMITS, FALLEN, OWNER, loaned
+from tests.integration.test_guard_setup import (
+    ONLY_THE_KEEPER_IS_MISSING,
+    borrower,
+    stored,
+    while_mining,
+)
+from tests.support.base_arbitrum_chains import BASE
+from tests.support.guard_chains import closed, guard_of, mine, until
+from tests.support.lending import ETHER, USD
+from tests.support.order_setup import keeper
+from tests.support.order_terms import raw
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+
+
+@asynccontextmanager
+async def guard_with_all_funds(it, mode, *, has_permit):
+    """Yield a guard and its executor. It has the owner's order, and the keeper's USDC and WETH."""
+    env, book = it.env, GuardStore(store := Store(":memory:"))
+    account = GuardedAccount(raw(it.owner), "aave", GuardSettings(0, AUTO, 10**12))
+    signed = await it.approved(it.order(Funds(Source.TOKEN, env.usdc.raw)))
+    own = it.order(Funds(Source.TOKEN, env.weth.raw), owner=it.keeper, limits=ETHER_LIMITS)
+    await env.usdc.tx("mint", it.keeper, 20_000 * USD)
+    await env.weth.tx("mint", it.keeper, 5 * ETHER)
+    book.save_account(account)
+    book.save_signed(account, signed, SignedProtectOrder(own))
+    if has_permit:
+        book.permit(digest(signed.order))
+    guard, executor, chains = guard_of(env, {}, (), book, store, mode)
+    try:
+        with closing(guard):
+            yield guard, executor
+    finally:
+        await closed(chains)
+
+
+@asynccontextmanager
+async def in_a_crash(it, guard, executor):
+    await it.env.fall(FALLEN)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(mine, it.harness.anvil)
+        nursery.start_soon(executor.run)
+        nursery.start_soon(guard.run)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def test_shadow_mode_executes_the_signed_order_and_spares_the_keepers_funds(anvil_binary):
+    async with (
+        loaned(anvil_binary) as it,
+        guard_with_all_funds(it, Mode.SHADOW, has_permit=True) as (guard, executor),
+    ):
+        usdc = it.env.usdc
+        await usdc.tx("transfer", it.harness.deployer, 11_500 * USD, sender=it.owner)
+        async with in_a_crash(it, guard, executor):
+            (rescue,) = await until(guard.store, 1)
+            assert rescue.state is RescueState.DONE
+            assert await usdc.call("balanceOf", it.owner) < USD
+            await guard.inspect()
+            (status,) = guard.statuses()
+            assert {source.order for source in status.planned.sources} == {rescue.order}
+            assert not status.decision.actions
+        assert await usdc.call("balanceOf", it.keeper) == 20_000 * USD + rescue.earned
+        assert await it.env.weth.call("balanceOf", it.keeper) == 5 * ETHER
+        assert executor.mode is Mode.SHADOW
+
+
+@pytest.mark.parametrize(
+    ("mode", "has_permit"), [(Mode.OFF, True), (Mode.DRY, True), (Mode.SHADOW, False)]
+)
+async def test_a_keeper_that_may_not_use_its_orders_sends_nothing_and_is_not_ready(
+    anvil_binary, mode, has_permit
+):
+    """An order without a permit is one that an earlier release has stored."""
+    async with (
+        loaned(anvil_binary) as it,
+        guard_with_all_funds(it, mode, has_permit=has_permit) as (guard, executor),
+    ):
+        await guard.inspect()
+        (status,) = guard.statuses()
+        assert status.protection.state is ProtectionState.UNPROTECTED
+        conditions = AccountConditions().step(0, [status], "", live=False)
+        (alert,) = (one for one in conditions if one.state is State.BAD)
+        assert (alert.kind, alert.tolerated) == ("unprotected", False)
+        assert [step.command for step in alert.remedies] == ["keeper mode live"]
+
+        async with in_a_crash(it, guard, executor):
+            assert {one.state for one in await until(guard.store, 1)} == {RescueState.RECORDED}
+        assert await it.harness.w3.eth.get_transaction_count(it.keeper) == 0
+
+
+async def test_signing_ends_protected_or_fails(anvil_binary, tmp_path, monkeypatch):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        owner, home = stage.harnesses[BASE].accounts[OWNER], tmp_path / "home"
+        await stage.aave.borrow(owner, stage.weth, 10 * ETHER, stage.usdc[BASE], 12_000 * USD)
+        add = ("guard", "add", owner, "--venue", "aave_v3@base", "--key", tmp_path / "key")
+        for mode in ("off", "dry"):
+            await keeper("mode", mode)
+            assert f"error: the keeper is in {mode} mode" in await keeper(*add)
+        assert not stored(home)
+
+        assert "still executes" not in await keeper("mode", "shadow")
+        report = await while_mining(stage, keeper, *add)
+        assert ONLY_THE_KEEPER_IS_MISSING.search(report)
+        assert "keeper mode live" not in report
+        assert "still executes signed orders" in await keeper("mode", "shadow")
+
+        with GuardContext(home).open_database() as store, store.database.durable() as connection:
+            connection.execute("DELETE FROM guard_permit")  # as release 0.7.0 stored the orders
+        assert "keeper mode live" in await while_mining(stage, keeper, "guard", "explain", owner)
+        assert ONLY_THE_KEEPER_IS_MISSING.search(await while_mining(stage, keeper, *add))
