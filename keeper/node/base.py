@@ -71,6 +71,7 @@ class BaseNode(ABC):
     """
 
     executor: Executor
+    _searches_loans = True
     recorder: Recorder
     dashboard: NodeDashboard
     venues: VenueManager
@@ -190,7 +191,7 @@ class BaseNode(ABC):
 
         watch = IntentWatch(self.config.home, self.guard, self._guard_chains)
         self._guard_dashboard.intents = watch
-        await watch.run(searches=self.config.guard.search_loans)
+        await watch.run(searches=self._searches_loans)
 
     async def _serve_published_orders(self) -> None:
         """Execute other people's published orders, if the settings ask for it."""

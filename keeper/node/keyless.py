@@ -25,6 +25,9 @@ class _KeylessSender(Sender):
 class KeylessNode(StandaloneNode):
     """The node of `keeper run` on the given chains. `account` is the address of its guard."""
 
+    _searches_loans = False
+    """On a fork, a search would cost the user's endpoint one request for each market."""
+
     def __init__(self, config: Config, account: bytes, chains: Mapping[ChainId, EvmChain]) -> None:
         self._given_chains, self._account = chains, account
         # This section only names the account, because `_senders` replaces its signing service.

@@ -342,6 +342,8 @@ def read(home: Path, raw: dict[str, Any]) -> Config:
     """
     if "home" in raw:
         raise msgspec.ValidationError("Object contains unknown field `home`")
+    if isinstance(guard := raw.get("guard"), dict):  # files up to release 0.7 can have this key
+        raw = raw | {"guard": {key: guard[key] for key in guard if key != "search_loans"}}
     return convert(raw | {"home": home}, Config, _hook)
 
 

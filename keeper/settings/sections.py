@@ -311,15 +311,8 @@ class SignerSection(Section, frozen=True):
 
 
 class GuardSection(Section, frozen=True):
-    """The search for loans, and protection orders that other people have published on chain."""
+    """Protection orders that other people have published on chain."""
 
-    search_loans: Annotated[
-        bool,
-        msgspec.Meta(
-            description="Search for new loans of the guarded addresses, and compare their orders "
-            "with their loans. The search sends the addresses to Morpho's API."
-        ),
-    ] = True
     serve_published: Annotated[
         bool,
         msgspec.Meta(

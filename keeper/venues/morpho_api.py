@@ -1,69 +1,68 @@
-"""Find an owner's markets and vaults through Morpho's API. Amounts are read from the chain."""
+"""Fetch the public lists of Morpho's markets and vaults, because no contract has them.
+
+A request names only a chain. What an owner holds in a market or a vault is read from the chain.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from keeper.common.errors import RemoteFault
-from keeper.common.hex_input import read_address
+from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
 from keeper.web.remote import Remote
-from keeper.web.transport import HttpResponse
 
 MORPHO_API = "https://api.morpho.org/graphql"
-MAX_MARKETS = 200
-_MARKETS_QUERY = """query($user: String!, $chain: Int!, $first: Int!) {
-  marketPositions(first: $first, where: {userAddress_in: [$user], chainId_in: [$chain]}) {
-    items { market { marketId } }
-  }
-}"""
-_VAULTS_QUERY = """query($user: String!, $chain: Int!) {
-  userByAddress(address: $user, chainId: $chain) {
-    vaultPositions { vault { address } }
-    vaultV2Positions { vault { address } }
-  }
-}"""
+PAGE_SIZE, MAX_SKIP = 1_000, 10_000
+"""The most items that the API returns at once, and that it skips."""
+T = TypeVar("T")
 
 
-async def _query(url: str, query: str, variables: dict[str, object]) -> HttpResponse:
-    """Return the response to a query. The API explains some errors in a body with status 4xx."""
-    body = {"query": query, "variables": variables}
-    response = await Remote(url).request("POST", json=body, repeatable=True)
-    if response.status != 200 and response.retry_after_s:
-        raise response.fault()
-    return response
+async def _list(url: str, name: str, where: str, fields: str, parse: Callable[[Any], T]) -> list[T]:
+    """Return all items of a list that match a filter."""
+    found: list[T] = []
+    remote = Remote(url)
+    while True:
+        page = f"first: {PAGE_SIZE}, skip: {len(found)}, where: {{{where}}}"
+        body = {"query": f"{{ {name}({page}) {{ items {{ {fields} }} }} }}"}
+        response = await remote.request("POST", json=body, repeatable=True)
+        if response.status != 200 and response.retry_after_s:
+            raise response.fault()
+        with suppress(AttributeError, LookupError, TypeError, ValueError):
+            items = list(map(parse, response.json()["data"][name]["items"]))
+            found += items
+            if len(items) < PAGE_SIZE:
+                return found
+            if len(found) <= MAX_SKIP:
+                continue
+        detail = f"no complete list of {name} (HTTP {response.status})"
+        remedy = "; name one as VENUE/0xMARKET" if name == "markets" else ""
+        raise RemoteFault(response.origin, Reason.MALFORMED, detail + remedy)
 
 
-async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]:
-    """Ask Morpho's API which markets an owner uses, because the contract cannot list them.
+def _address(item: Any) -> bytes:
+    return read_bytes(item["address"], 20)
+
+
+async def list_markets(url: str, chain: int, *, with_debt: bool = False) -> list[bytes]:
+    """Return the ids of a chain's markets, or only of those in which anyone has borrowed.
 
     Raises:
         RemoteFault: the API gives no complete list.
     """
-    variables = {"user": "0x" + owner.hex(), "chain": chain, "first": MAX_MARKETS}
-    response = await _query(url, _MARKETS_QUERY, variables)
-    try:
-        items = response.json()["data"]["marketPositions"]["items"]
-        market_ids = [bytes.fromhex(item["market"]["marketId"][2:]) for item in items]
-    except (LookupError, TypeError, ValueError):
-        market_ids = None
-    if market_ids is None or len(market_ids) >= MAX_MARKETS:
-        detail = f"no complete list of markets (HTTP {response.status}); name one as VENUE/0xMARKET"
-        raise RemoteFault(response.origin, Reason.MALFORMED, detail)
-    return market_ids
+    where = f"chainId_in: [{chain}]" + ', borrowAssets_gte: "1"' * with_debt
+    ids = await _list(
+        url, "markets", where, "marketId", lambda one: read_bytes(one["marketId"], 32)
+    )
+    return list(dict.fromkeys(ids))
 
 
-async def find_morpho_vaults(url: str, chain: int, owner: bytes) -> list[bytes]:
-    """Ask Morpho's API in which vaults of either version an owner has shares.
+async def list_vaults(url: str, chain: int) -> list[bytes]:
+    """Return the vaults of either version that Morpho's app shows on a chain.
 
     Raises:
-        RemoteFault: the API gives no list.
+        RemoteFault: the API gives no complete list.
     """
-    variables = {"user": "0x" + owner.hex(), "chain": chain}
-    response = await _query(url, _VAULTS_QUERY, variables)
-    try:
-        answer = response.json()
-        if any(error.get("status") == "NOT_FOUND" for error in answer.get("errors", ())):
-            return []  # the owner has never used Morpho on this chain
-        user = answer["data"]["userByAddress"]
-        items = [*user["vaultPositions"], *user["vaultV2Positions"]]
-        return [read_address(item["vault"]["address"]) for item in items]
-    except (AttributeError, LookupError, TypeError, ValueError):
-        detail = f"no list of vaults (HTTP {response.status})"
-        raise RemoteFault(response.origin, Reason.MALFORMED, detail) from None
+    where = f"chainId_in: [{chain}], listed: true"
+    first_version = await _list(url, "vaults", where, "address", _address)
+    return first_version + await _list(url, "vaultV2s", where, "address", _address)

@@ -23,14 +23,17 @@ from keeper.settings import config
 from keeper.venues import morpho_api
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
+from tests.support.aave_borrowers import compiled
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.browser import chromium
 from tests.support.browser_wallet import BrowserWallet, page_request, signer
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho
+from tests.support.morpho_lists import morpho_lists
 from tests.support.order_setup import keeper, printed_json, send_as, with_page
 from tests.support.orders import delegate_to_metamask, deploy_stata
 from tests.support.safe import deploy_safe
+from tests.support.stand_in_tokens import VAULT_V2
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER, PROTECT = 1, calls.contract_address()
@@ -102,8 +105,9 @@ async def test_loans_and_funds_are_found_although_a_chain_is_down(
         await save(vault, usdc, 7_000 * USD, owner)
         await stage.usdc[ARBITRUM].tx("mint", owner, 9_000 * USD)
         # Morpho's API lists the vault, but fails to list the markets, which the events then show.
-        user = {"vaultPositions": [{"vault": {"address": vault.address}}], "vaultV2Positions": []}
-        with serve(lambda *_: (200, {"data": {"userByAddress": user}})) as url:
+        lists = morpho_lists(vaults=[vault.address])
+        del lists["data"]["markets"]
+        with serve(lambda *_: (200, lists)) as url:
             monkeypatch.setattr(morpho_api, "MORPHO_API", url)
             output = await keeper("guard", "add", owner)
             assert "warning: optimism (10) was not searched" in output
@@ -142,6 +146,35 @@ async def test_loans_and_funds_are_found_although_a_chain_is_down(
         assert not stored(tmp_path / "home")
         assert not await morpho.blue.call("isAuthorized", owner, PROTECT)
         assert await vault.call("allowance", owner, PROTECT) == 0
+
+
+async def test_morphos_api_never_learns_the_address(anvil_binary, tmp_path, monkeypatch):
+    async with borrower(anvil_binary, tmp_path, monkeypatch) as stage:
+        harness, usdc = stage.harnesses[BASE], stage.usdc[BASE]
+        owner, blue = harness.accounts[OWNER], section_of("morpho_blue@base")["blue"]
+        morpho = await deploy_morpho(harness, usdc, stage.weth, 10**12, CACHE, at=blue)
+        await morpho.price(ETHER, 2_000 * USD)
+        await morpho.borrow(owner, 5 * ETHER, 4_300 * USD)
+        held, empty = [
+            await harness.deploy(*compiled(VAULT_V2), usdc.address, holder, 5_000 * USD)
+            for holder in (owner, harness.deployer)
+        ]
+        markets, queries = [*(number.to_bytes(32) for number in range(1_200)), morpho.id], []
+
+        def answer(_, body):
+            queries.append(query := str(body).lower())
+            first, skip = map(int, re.search(r"first: (\d+), skip: (\d+)", query).groups())
+            return 200, morpho_lists(markets[skip : skip + first], [empty.address, held.address])
+
+        with (tmp_path / "home" / "keeper.toml").open("a") as settings:
+            settings.write("\n[guard]\nsearch_loans = false\n")  # as release 0.7.0 advised
+        with serve(answer) as url:
+            monkeypatch.setattr(morpho_api, "MORPHO_API", url)
+            output = await keeper("guard", "add", owner)
+        assert f"/0x{morpho.id.hex()}" in output
+        assert re.findall(r"USDC in the vault .* on Base: (\S+)", output) == ["$5,000."]
+        assert len(queries) == 4, "two pages of markets, and two kinds of vaults"
+        assert not any(owner[2:].lower() in query for query in queries)
 
 
 async def test_orders_are_printed_signed_copied_replaced_and_cancelled(

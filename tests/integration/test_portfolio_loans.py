@@ -8,6 +8,7 @@ from keeper.guard.portfolio import PortfolioOptions, fetch_portfolio
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, ETHER, USD, lending
 from tests.support.morpho import deploy_morpho
+from tests.support.morpho_lists import morpho_lists
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
@@ -30,10 +31,9 @@ async def test_loans_agree_with_the_contracts(anvil_binary, monkeypatch):
             },
             "blue": {"kind": "morpho_blue", "blue": morpho.blue.address, **common},
         }
-        items = [{"market": {"marketId": "0x" + morpho.id.hex()}}]
         reads, read = [], market.read
         monkeypatch.setattr(market, "read", lambda *row: reads.append(1) or read(*row))
-        with serve(lambda *_: (200, {"data": {"marketPositions": {"items": items}}})) as url:
+        with serve(lambda *_: (200, morpho_lists([bytes(32), morpho.id]))) as url:
             options = PortfolioOptions(
                 list(sections), {"blue": url}, {anvil.chain: [anvil.url]}, sections=sections
             )

@@ -15,13 +15,11 @@ from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.browser import Browser
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho
+from tests.support.morpho_lists import morpho_lists
 from tests.support.order_setup import keeper
 
 OWNER, PHONE = 1, 390
 AAVE, MORPHO = ".loan:nth-child(1)", ".loan:nth-child(2)"
-_NO_VAULTS: dict[str, object] = {
-    "data": {"userByAddress": {"vaultPositions": [], "vaultV2Positions": []}}
-}
 
 
 @asynccontextmanager
@@ -40,7 +38,7 @@ async def two_loans(anvil_binary: Path, home: Path) -> AsyncIterator[tuple[Stage
             await usdc.tx("transfer", harness.deployer, borrowed - 8_000 * USD, sender=owner)
         await stage.usdc[ARBITRUM].tx("mint", owner, 120_000 * USD)
         with (
-            serve(lambda *_: (200, _NO_VAULTS)) as url,
+            serve(lambda *_: (200, morpho_lists([morpho.id]))) as url,
             patch.object(morpho_api, "MORPHO_API", url),
             patch.dict(os.environ, variables),
         ):
@@ -48,8 +46,6 @@ async def two_loans(anvil_binary: Path, home: Path) -> AsyncIterator[tuple[Stage
             options = "--standalone", "--quick-keys", "--mode=live", "--http-port", free_port()
             await keeper("init", *options, *rpc)
             stage.localize(home)
-            with (home / "keeper.toml").open("a") as settings:  # a keeper would ask the real API
-                settings.write("\n[guard]\nsearch_loans = false\n")
             yield stage, owner
 
 

@@ -21,7 +21,7 @@ from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans import repay_helper
 from keeper.guard.market import LendingProtocol, Survey, read_outputs
 from keeper.guard.position import Position, TokenPosition
-from keeper.venues.morpho_api import MORPHO_API, find_morpho_markets
+from keeper.venues.morpho_api import MORPHO_API, list_markets
 from keeper.venues.morpho_blue import calls
 from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC, REPAY_TOPIC, touched
 from keeper.venues.morpho_blue.section import MorphoSpec
@@ -218,8 +218,8 @@ async def _tokens(spec: MorphoSpec, chain: Chain, market_ids: Sequence[bytes]) -
 async def _survey(
     spec: MorphoSpec, chain: Chain, owner: bytes, named: Sequence[bytes], url: str
 ) -> Survey:
-    """Morpho's API also lists the markets that an owner has left or only lends to."""
-    listed = named or await find_morpho_markets(url or MORPHO_API, chain.id, owner)
+    """Read an owner's position in the named markets, or else in all that Morpho's API lists."""
+    listed = named or await list_markets(url or MORPHO_API, chain.id)
     reads = [calls.position_read(spec.blue, market_id, owner) for market_id in listed]
     outputs = await read_outputs(chain, reads) if reads else []
     if not all(outputs):

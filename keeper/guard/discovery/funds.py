@@ -1,7 +1,7 @@
 """Find what an owner holds: tokens, deposits at Aave (aTokens) and ERC-4626 shares.
 
-No contract lists an owner's vaults. They come from Morpho's API, from the `Deposit` events of the
-owner's own transactions if an endpoint allows that query, and from the user.
+No contract lists an owner's vaults. They come from Morpho's public list, from the `Deposit` events
+of the owner's own transactions if an endpoint allows that query, and from the user.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -147,7 +147,8 @@ async def find_funds(
 
         found.is_contract[chain.id] = await step(is_contract_wallet, owner)
         tokens, deposits, pools = [*known.tokens(chain.id).values(), *named[chain.id]], [], []
-        listed = [vault for place, vault in earlier if place == chain.id]
+        ordered = [vault for place, vault in earlier if place == chain.id]
+        listed: list[bytes] = []
         for name, row in (await step(venues_on, sections)).items():
             if row.get("kind") == "aave_v3":
                 with noting(found.failures, name):
@@ -158,9 +159,8 @@ async def find_funds(
                     pools.append(pool)
             elif row.get("kind") == "morpho_blue" and known_name(row):
                 with noting(found.failures, f"Morpho's vaults on {known.chain_name(chain.id)}"):
-                    url = morpho_api.MORPHO_API
-                    find = partial(morpho_api.find_morpho_vaults, url, chain.id, owner)
-                    listed += await session.step(find)
+                    fetch = partial(morpho_api.list_vaults, morpho_api.MORPHO_API, chain.id)
+                    listed += await session.step(fetch)
         with noting(found.failures, part := f"other vaults on {known.chain_name(chain.id)}"):
             logs = await logs_about(session, chain, _DEPOSIT_TOPIC, owner) if in_events else ()
             for log in list({log.address: log for log in logs}.values())[-MAX_DEPOSITS:]:
@@ -168,10 +168,10 @@ async def find_funds(
                     if await step(_is_own, log, owner):
                         tokens.append(log.address)
         a_tokens = {deposit.token for deposit in deposits}
-        others = [token for token in dict.fromkeys(tokens + listed) if token not in a_tokens]
+        others = [one for one in dict.fromkeys(tokens + ordered + listed) if one not in a_tokens]
         held = deposits + [
             replace(funds, may_be_gift=funds.token not in tokens)
-            for funds in await step(_balances, others, owner)
+            for funds in await step(_balances, others, owner, {*listed} - {*tokens, *ordered})
         ]
         found.funds += await step(_described, held, pools, dollars)
 
@@ -215,11 +215,15 @@ async def _is_own(chain: EvmChain, deposit: Log, owner: bytes) -> bool:
     return codec.to_hex(owner) in (str(sent.get(key)).lower() for key in ("from", "to"))
 
 
-async def _balances(chain: EvmChain, tokens: Sequence[bytes], owner: bytes) -> list[OwnerFunds]:
+async def _balances(
+    chain: EvmChain, tokens: Sequence[bytes], owner: bytes, only_if_held: Collection[bytes]
+) -> list[OwnerFunds]:
     """Return the owner's balances of tokens, each of which may be a vault."""
     outputs = await read_outputs(chain, [balance_read(token, owner) for token in tokens])
     balances = {
-        token: first_word(output) for token, output in zip(tokens, outputs, strict=True) if output
+        token: first_word(output)
+        for token, output in zip(tokens, outputs, strict=True)
+        if output and (any(output) or token not in only_if_held)
     }
     reads = [
         Call(token, data)

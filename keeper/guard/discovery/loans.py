@@ -6,8 +6,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from keeper.bridges.known import chain_name
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.reads import read
 from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.guard.discovery.search import (
     Section,
@@ -22,7 +25,7 @@ from keeper.guard.market import LendingMarket, LendingProtocol, read_outputs
 from keeper.guard.position import REPAID_PPM, Position
 from keeper.transactions.session import Session
 from keeper.venues import morpho_api
-from keeper.venues.morpho_blue.calls import BORROW_TOPIC
+from keeper.venues.morpho_blue.calls import BORROW_TOPIC, decode_position, position_read
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import venues_of
 
@@ -51,11 +54,11 @@ class SearchCache:
     venues: dict[ChainId, tuple[dict[str, Section], int]] = field(default_factory=dict)
     markets: dict[str, LendingMarket] = field(default_factory=dict)
 
-    async def read_again(self, venue: str, loan: Position, now_s: int) -> Position:
+    async def read_again(self, venue: str, loan: Position) -> Position:
         """Return a found loan's present state, usually with one call; the old one if that fails."""
         with noting({}, venue):  # the next search reports a lasting failure
             loaded_s = self.venues[loan.chain][1]
-            (position,) = await _positions(self.markets[venue], [loan.owner], loaded_s, now_s)
+            (position,) = await _positions(self.markets[venue], [loan.owner], loaded_s)
             if not isinstance(position, str):
                 return position
         return loan
@@ -79,7 +82,7 @@ async def find_loans(
     """
     found, known = FoundLoans(), cache or SearchCache()
 
-    async def search_venue(chain: EvmChain, name: str, row: Section, now_s: int) -> None:
+    async def search_venue(chain: EvmChain, name: str, row: Section) -> None:
         protocol = lending_protocol(str(row.get("kind")))
         if protocol is None:
             return
@@ -92,8 +95,8 @@ async def find_loans(
                 continue
             with noting(found.failures, venue):
                 market = known.markets.setdefault(venue, protocol.open(spec, chain, market_id))
-                read = partial(_positions, market, asked, known.venues[chain.id][1], now_s)
-                for position in await session.step(read, chain=chain.id):
+                step = partial(_positions, market, asked, known.venues[chain.id][1])
+                for position in await session.step(step, chain=chain.id):
                     if isinstance(position, str):
                         found.failures[venue] = position
                     elif position.debts:
@@ -102,13 +105,13 @@ async def find_loans(
                         found.failures[venue] = "a loan owes a token that was not listed"
 
     async def search(chain: EvmChain) -> None:
-        head = await session.step(chain.head, chain=chain.id)  # a chain that is down is named once
         if chain.id not in known.venues:
+            head = await session.step(chain.head, chain=chain.id)
             venues = await session.read(chain.id, partial(venues_on, sections=sections))
             known.venues[chain.id] = venues, head.timestamp
         for name, row in known.venues[chain.id][0].items():
             with noting(found.failures, name):
-                await search_venue(chain, name, row, head.timestamp)
+                await search_venue(chain, name, row)
 
     await on_each_chain(session.chains(), search, found.failures)
     found.loans = dict(sorted(found.loans.items(), key=lambda loan: (-loan[1].debt, loan[0])))
@@ -116,13 +119,14 @@ async def find_loans(
 
 
 async def _positions(
-    market: LendingMarket, owners: Sequence[bytes], loaded_s: int, now_s: int
+    market: LendingMarket, owners: Sequence[bytes], loaded_s: int
 ) -> list[Position | str]:
     """Read positions. With a constant `loaded_s`, a market reloads only what has changed."""
     await market.refresh(owners, loaded_s)
     while True:
-        outputs = await read_outputs(market.chain, market.reads(owners))
-        positions = market.positions(owners, outputs, now_s)
+        state = await read(market.chain, market.reads(owners))
+        outputs = [result.output if result.ok else b"" for result in state.results]
+        positions = market.positions(owners, outputs, state.timestamp)
         if not await market.refresh(owners, loaded_s):
             return positions
 
@@ -138,21 +142,37 @@ async def _market_ids(
     """Return (owner, market id) of the markets in which an owner may have a loan."""
     if not protocol.has_markets:
         return [(owner, b"") for owner in owners]
-    used: list[tuple[bytes, bytes]] = []
     if isinstance(spec, MorphoSpec):
-        # Most endpoints refuse a query over all blocks, so Morpho's API comes first.
-        if known_name(row):
-            with suppress(RemoteFault):
-                for owner in owners:
-                    url = morpho_api.MORPHO_API
-                    find = partial(morpho_api.find_morpho_markets, url, chain.id, owner)
-                    used += [(owner, one) for one in await session.step(find, waits=False)]
-                return used
-        logs = await logs_about(session, chain, BORROW_TOPIC, *owners, contract=spec.blue)
-        return [(log.topics[2][12:], log.topics[1]) for log in logs]
+        return await _morpho_markets(session, chain, row, spec, owners)
+    used: list[tuple[bytes, bytes]] = []
     if protocol.survey is None:
         raise ValueError("its plug-in cannot list an owner's markets")
     for owner in owners:
         survey = partial(protocol.survey, spec, chain, owner, (), "")
         used += [(owner, one) for one in (await session.step(survey, chain=chain.id)).market_ids]
     return used
+
+
+async def _morpho_markets(
+    session: Session, chain: EvmChain, row: Section, spec: MorphoSpec, owners: Sequence[bytes]
+) -> list[tuple[bytes, bytes]]:
+    """Read the owners' debts in all markets. Without a list of them, search `Borrow` events."""
+    listed = None
+    if known_name(row):  # most endpoints refuse a query over all blocks, so the list comes first
+        fetch = partial(morpho_api.list_markets, morpho_api.MORPHO_API, chain.id, with_debt=True)
+        with suppress(RemoteFault):
+            listed = await session.step(fetch, waits=False)
+    if listed is None:
+        logs = await logs_about(session, chain, BORROW_TOPIC, *owners, contract=spec.blue)
+        return [(log.topics[2][12:], log.topics[1]) for log in logs]
+    asked = [(owner, market_id) for market_id in listed for owner in owners]
+    reads = [position_read(spec.blue, market_id, owner) for owner, market_id in asked]
+
+    async def read_debts() -> list[tuple[bytes, bytes]]:
+        outputs = await read_outputs(chain, reads)
+        if not all(outputs):
+            cause = "a position at Morpho Blue was not returned"
+            raise RemoteFault(chain_name(chain.id), Reason.MALFORMED, cause)
+        return [one for one, row in zip(asked, outputs, strict=True) if decode_position(row).shares]
+
+    return await session.step(read_debts, chain=chain.id) if reads else []

@@ -158,7 +158,7 @@ async def review_once(
         statuses = [one for one in guard.statuses() if one.account.owner == owner]
         intent = stored_intent(guard.store, owner)
         guard.advice.update(by_account(intent, statuses, {}, {}))
-        if not (context.settings.guard.search_loans and any(map(_may_differ, statuses))):
+        if not any(map(_may_differ, statuses)):
             continue
         new: Loans = {}
         if any(map(is_repaid, statuses)):

@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 
 import trio
@@ -209,7 +208,7 @@ class IntentWatch:
             return
         for address in list(self._addresses.values()):
             if before := address.new:
-                read = partial(self._cache.read_again, now_s=CLOCK.unix_s())
+                read = self._cache.read_again
                 loans = {name: await read(name, loan) for name, loan in before.items()}
                 if address.new is before:
                     address.new = {name: one for name, one in loans.items() if not one.is_repaid}

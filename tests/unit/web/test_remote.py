@@ -20,7 +20,7 @@ from keeper.devnet.exchanges.ledger import API_KEY
 from keeper.transactions.web3signer import RemoteSigner
 from keeper.venues.exchanges import open_exchange
 from keeper.venues.hyperliquid.client import HyperliquidClient
-from keeper.venues.morpho_api import find_morpho_markets
+from keeper.venues.morpho_api import list_markets
 from keeper.venues.network_accounts import read_network
 from keeper.venues.public_api import PublicApi
 from keeper.venues.routes.zerox import ZeroExRoute, ZeroExSettings
@@ -82,7 +82,7 @@ CLIENTS = {
     "exchange read": lambda url: bybit(url).call("publicGetV5MarketTime"),
     "exchange order": lambda url: bybit(url).call("privatePostV5OrderCreate", {"qty": "1"}),
     "gmx, lighter": lambda url: PublicApi("gmx", url).get("/"),
-    "morpho": lambda url: find_morpho_markets(url, 1, bytes(20)),
+    "morpho": lambda url: list_markets(url, 1),
     "network": lambda url: read_network(url, "network", bytes(20)),
     "bridges": lambda url: fetch_json("GET", f"{url}/fees"),
     "0x": lambda url: ZeroExRoute(ZeroExSettings(url=url), 1, b"a", b"b").swaps(1, b"c", b"d"),

@@ -46,7 +46,6 @@ def copied_settings(
     return {
         "node": {"mode": "live"},
         "http": {"port": free_port()},
-        "guard": {"search_loans": False},
         "chains": {str(chain): {"rpc": [NOWHERE]} for chain in chains},
         "venues": venues,
         "bridges": bridges,

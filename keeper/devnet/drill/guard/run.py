@@ -148,7 +148,9 @@ async def _rehearse(
     warnings = [f"the rehearsal leaves out {part}" for part in omitted]
     if plan is None:
         warnings.append("only guarded loans and signed orders are used; --planned adds the others")
-    if settings.node.mode != "live":
+    if settings.node.mode == "shadow":
+        warnings.append("your keeper uses only signed orders until you run `keeper mode live`")
+    elif settings.node.mode != "live":
         warnings.append("your keeper sends nothing until you run `keeper mode live`")
     return _report(play, market, planned, warnings)
 

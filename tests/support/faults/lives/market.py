@@ -9,7 +9,6 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from math import isqrt
-from typing import Any
 from unittest.mock import patch
 
 from keeper.devnet.contract_harness import MAX_UINT
@@ -28,6 +27,7 @@ from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, E8, ETHER, USD
 from tests.support.morpho import PARAMS, deploy_morpho
+from tests.support.morpho_lists import morpho_lists
 from tests.support.orders import deploy_protect, deploy_stata
 from tests.support.price_oracles import morpho_oracle
 
@@ -62,7 +62,7 @@ class BorrowersMarket(Story):
         stage = self._stage = await stack.enter_async_context(staged(pinned_anvil(), mined=False))
         harness, tokens = stage.harnesses[BASE], (stage.weth, stage.usdc[BASE])
         self.owner, self.key = harness.accounts[OWNER], harness.anvil.key(OWNER)
-        self._admin, self.price, self._has_used_morpho = harness.deployer, float(CALM_PRICE), False
+        self._admin, self.price = harness.deployer, float(CALM_PRICE)
         self._morpho = await deploy_morpho(
             harness, tokens[1], stage.weth, 10**9 * USD, CACHE,
             await morpho_oracle(harness, stage.feed), section_of("morpho_blue@base")["blue"],
@@ -115,9 +115,7 @@ class BorrowersMarket(Story):
         raise NotImplementedError
 
     def _morpho_api(self, request: HttpRequest) -> HttpReply:
-        items = [{"market": {"marketId": "0x" + self._morpho.id.hex()}}] * self._has_used_morpho
-        vaults: dict[str, Any] = {"vaultPositions": [], "vaultV2Positions": []}
-        return json_reply({"data": {"marketPositions": {"items": items}, "userByAddress": vaults}})
+        return json_reply(morpho_lists([self._morpho.id]))
 
     # Transactions, which the next block includes in this order
 
@@ -151,7 +149,6 @@ class BorrowersMarket(Story):
         else:
             borrow = f"borrow({_MARKET},uint256,uint256,address,address)"
             send(self.owner, self._blue, borrow, self._params, units, 0, owner, raw(self._admin))
-            self._has_used_morpho = True
 
     def repay(self, venue: str, share: float) -> None:
         """Repay a share of a debt, up to all of it."""

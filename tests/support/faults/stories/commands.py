@@ -43,6 +43,7 @@ from tests.support.faults.transport import json_reply
 from tests.support.faults.world import World
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho
+from tests.support.morpho_lists import morpho_lists
 from tests.support.stand_in_binance import StandInBinance
 from tests.support.stand_in_bybit import StandInBybit
 
@@ -159,8 +160,8 @@ class Commands(Story):
         rpc = f"--rpc=base={world.add_endpoint('aave', base)}"
         await self._add(world, "aave_v3@base", (12_000, 10, -8_000 * rate), borrower, rpc)
 
-        markets = {"marketPositions": {"items": [{"market": {"marketId": f"0x{morpho.id.hex()}"}}]}}
-        url = world.add_service(Service("morpho-api", lambda _: json_reply({"data": markets})))
+        markets = morpho_lists([morpho.id])
+        url = world.add_service(Service("morpho-api", lambda _: json_reply(markets)))
         options = f"--url=morpho={url}", f"--rpc=base={world.add_endpoint('morpho', base)}"
         # The market's yearly rate equals its utilization.
         await self._add(world, "morpho_blue@base", (92_000, 10, -800), lender, *options)

@@ -17,6 +17,7 @@ from tests.support.faults.stories.owner_commands import OwnerCommands, Step
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho
+from tests.support.morpho_lists import morpho_lists
 from tests.support.orders import deploy_stata
 from tests.support.stand_in_tokens import VAULT_V2
 
@@ -25,7 +26,7 @@ _FUNDS = ("on Base: $7,000", "on Base: $5,000", "USDC on Arbitrum One: $9,000")
 
 
 def _query_kind(request: HttpRequest) -> str:
-    return "markets" if b"marketPositions" in request.body else "vaults"
+    return "markets" if b"markets(" in request.body else "vaults"
 
 
 class OrderSearch(OwnerCommands):
@@ -58,14 +59,9 @@ class OrderSearch(OwnerCommands):
         stack.enter_context(patch.object(morpho_api, "MORPHO_API", api))
 
     def _morpho_api(self, request: HttpRequest) -> HttpReply:
-        if _query_kind(request) == "vaults":
-            vaults = [{"vault": {"address": self._listed}}]
-            user = {"vaultPositions": [], "vaultV2Positions": vaults}
-            return json_reply({"data": {"userByAddress": user}})
-        if not self.lists_markets:
+        if _query_kind(request) == "markets" and not self.lists_markets:
             return json_reply({}, 503)
-        items = [{"market": {"marketId": self.market}}]
-        return json_reply({"data": {"marketPositions": {"items": items}}})
+        return json_reply(morpho_lists([bytes.fromhex(self.market[2:])], [self._listed]))
 
     async def steps(self) -> Sequence[Step]:
         """Guard the loans, and list the funds."""
