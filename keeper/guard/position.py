@@ -80,7 +80,7 @@ class Position:
     Args:
         owner: its address.
         chain: where the market is.
-        health_ppm: the health factor that the market reports.
+        health_ppm: the health factor, which is 1 where the loan can first be liquidated.
         debts, collaterals: largest first.
         penalty_ppm: the liquidation penalty, as a fraction of the repaid debt.
         withdraw_first: symbols of collateral with a loan-to-value of zero. While such collateral is
@@ -90,6 +90,9 @@ class Position:
         is_reloading: `debts` and `collaterals` may be those of an earlier block. The next reading
             loads them again.
         block: the number of the block that was read, or 0 if it is unknown.
+        chain_scale_ppm: the health factor that contracts compute, divided by `health_ppm`. It is
+            above 1 for a loan that can be pre-liquidated.
+        warning: why the loan may be nearer to a liquidation than it seems, or an empty string.
     """
 
     owner: bytes
@@ -103,6 +106,8 @@ class Position:
     fixed_rule: TriggerRule | None = None
     is_reloading: bool = False
     block: int = field(default=0, compare=False)
+    chain_scale_ppm: int = PPM
+    warning: str = ""
     debt: int = field(init=False)
     rule: TriggerRule = field(init=False)
     _move: list[LiquidatingMove | None] = field(
@@ -134,6 +139,14 @@ class Position:
             for debt in self.debts
         )
         return (100 * secured + self.debt // 2) // self.debt
+
+    def on_chain(self, health_ppm: int) -> int:
+        """Convert a health factor to a bound for an order or a contract call, rounding up."""
+        return ppm_ceil(health_ppm, self.chain_scale_ppm) if health_ppm < NO_DEBT else health_ppm
+
+    def from_chain(self, bound_ppm: int) -> int:
+        """Convert an order's bound to a health factor, rounding down; `NO_DEBT` for no bound."""
+        return bound_ppm * PPM // self.chain_scale_ppm if bound_ppm < NO_DEBT else NO_DEBT
 
     @property
     def is_repaid(self) -> bool:

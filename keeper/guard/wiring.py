@@ -31,10 +31,15 @@ class Markets:
     """Opens the lending market of a `[venues.NAME]` section: NAME, or NAME/0xID if it has many.
 
     Only sections with a guarded account are parsed, so a broken venue plug-in has no effect here.
+    With `for_others`, the loans are served under terms that contracts check, so their health
+    factors ignore pre-liquidations.
     """
 
-    def __init__(self, config: Config, chains: Mapping[ChainId, Chain]) -> None:
+    def __init__(
+        self, config: Config, chains: Mapping[ChainId, Chain], *, for_others: bool = False
+    ) -> None:
         self._config, self._chains = config, chains
+        self._ignored = {"pre_liquidations"} if for_others else set()
         self._markets: dict[str, LendingMarket] = {}
 
     def get(self, name: str) -> LendingMarket:
@@ -80,7 +85,8 @@ class Markets:
     def _open(self, name: str) -> LendingMarket:
         section, _, market_id = name.partition("/")
         config_path = str(self._config.home / "keeper.toml")
-        (spec,) = venues_of({section: self._section(section)}, config_path)
+        row = {key: one for key, one in self._section(section).items() if key not in self._ignored}
+        (spec,) = venues_of({section: row}, config_path)
         if spec.chain not in self._chains:
             raise ValueError(f"the running keeper has no endpoint of chain {spec.chain}")
         protocol = lending_protocol(self._section(section)["kind"])

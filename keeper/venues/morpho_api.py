@@ -1,6 +1,6 @@
 """Fetch the public lists of Morpho's markets and vaults, because no contract has them.
 
-A request names only a chain. What an owner holds in a market or a vault is read from the chain.
+A request names no owner. What an owner holds in a market or a vault is read from the chain.
 """
 
 from collections.abc import Callable
@@ -36,7 +36,7 @@ async def _list(url: str, name: str, where: str, fields: str, parse: Callable[[A
             if len(found) <= MAX_SKIP:
                 continue
         detail = f"no complete list of {name} (HTTP {response.status})"
-        remedy = "; name one as VENUE/0xMARKET" if name == "markets" else ""
+        remedy = "; name one as VENUE/0xMARKET" if fields == "marketId" else ""
         raise RemoteFault(response.origin, Reason.MALFORMED, detail + remedy)
 
 
@@ -66,3 +66,18 @@ async def list_vaults(url: str, chain: int) -> list[bytes]:
     where = f"chainId_in: [{chain}], listed: true"
     first_version = await _list(url, "vaults", where, "address", _address)
     return first_version + await _list(url, "vaultV2s", where, "address", _address)
+
+
+async def list_pre_liquidations(url: str, chain: int, market_id: bytes) -> list[bytes]:
+    """Return the PreLiquidation contracts of a market.
+
+    Raises:
+        RemoteFault: the API gives no list.
+    """
+
+    def contracts(market: Any) -> list[bytes]:
+        return list(map(_address, (market["preLiquidations"] or {}).get("items") or ()))
+
+    where = f'chainId_in: [{chain}], uniqueKey_in: ["0x{market_id.hex()}"]'
+    markets = await _list(url, "markets", where, "preLiquidations { items { address } }", contracts)
+    return [contract for market in markets for contract in market]

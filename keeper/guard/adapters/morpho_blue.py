@@ -3,6 +3,7 @@
 Each position has one debt and one collateral. Dollar prices come from the oracle in the venue's
 settings, or from Uniswap for a loan token that this oracle does not list.
 Morpho rejects a repayment above the debt, so a whole debt is repaid by its shares.
+The limit of a pre-liquidation that the owner has authorized is the position's threshold.
 Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
 
 A `BridgeCall` is any unsigned transaction. With `below_ppm`, a helper contract repays only while
@@ -10,14 +11,17 @@ the health factor is below that value. `NO_DEBT` is the huge health factor of a 
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from decimal import Decimal
+from itertools import islice
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import BlockRef, Call, Chain, Log
 from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT
+from keeper.common.units import PPM, ceil_div
+from keeper.guard.adapters.morpho_pre_liquidations import PreLiquidations
+from keeper.guard.formatting import NO_DEBT, percent
 from keeper.guard.loans import repay_helper
 from keeper.guard.market import LendingProtocol, Survey, read_outputs
 from keeper.guard.position import Position, TokenPosition
@@ -54,7 +58,8 @@ class MorphoMarket:
         self._params: calls.MorphoMarketParams | None = None
         self._totals = b""
         """The market's totals at the previous reading, from which the interest rate is read."""
-        self._shares: dict[bytes, int] = {}
+        self._latest: dict[bytes, Position] = {}
+        self._pre_liquidations = PreLiquidations(chain, spec, market_id)
         self._loan_is_unlisted = False
         self._swap_price, self._swap_price_s = 0, -SWAP_PRICE_S
         """The loan token's price from Uniswap, for a token that the oracle does not list."""
@@ -65,7 +70,11 @@ class MorphoMarket:
         return self._params
 
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
-        """Load the market's parameters, which never change, and the price of an unlisted loan."""
+        """Load the market's parameters, its pre-liquidations, and the price of an unlisted loan."""
+        is_loaded = await self._load_market(now_s)
+        return await self._pre_liquidations.refresh(owners, now_s) or is_loaded
+
+    async def _load_market(self, now_s: int) -> bool:
         if self._loan_is_unlisted and abs(now_s - self._swap_price_s) >= SWAP_PRICE_S:
             spec, loan, at = self._spec, self._market.loan, (await self.chain.head()).ref
             via = spec.dollar, spec.coin  # a stablecoin and the wrapped native token
@@ -100,6 +109,7 @@ class MorphoMarket:
             price_read(self._spec.oracle, self._market.loan),
             price_read(self._spec.oracle, self._spec.coin),
             *(calls.position_read(self.contract, self._id, owner) for owner in owners),
+            *self._pre_liquidations.reads(owners),
         ]
 
     def positions(
@@ -130,9 +140,11 @@ class MorphoMarket:
         )
         collateral_usd = pool.price * 10**decimals * usd // (calls.PRICE_SCALE * 10**loan_decimals)
         positions: list[Position | str] = []
-        for owner, output in zip(owners, outputs[_SHARED_READS:], strict=True):
+        rows = iter(outputs[_SHARED_READS:])
+        held = list(islice(rows, len(owners)))
+        limits = self._pre_liquidations.limits(owners, rows, market.lltv, pool.price)
+        for owner, output, limit in zip(owners, held, limits, strict=True):
             raw = calls.decode_position(output)
-            self._shares[owner] = raw.shares
             owed = pool.owed(raw.shares)
             debt = TokenPosition(
                 market.loan, metadata.symbol(market.loan), loan_decimals, owed, usd,
@@ -142,14 +154,16 @@ class MorphoMarket:
                 market.collateral, metadata.symbol(market.collateral), decimals, raw.collateral,
                 collateral_usd, market.lltv * PPM // calls.WAD,
             )  # fmt: skip
-            positions.append(
-                Position(
-                    owner, self.chain.id, min(NO_DEBT, raw.health_ppm(market, pool)),
-                    (debt,) if owed else (), (collateral,) if raw.collateral else (),
-                    penalty_ppm=market.bonus_ppm,
-                    protocol=f"Morpho {collateral.symbol}/{debt.symbol}",
-                )
+            position = Position(
+                owner, self.chain.id, min(NO_DEBT, raw.health_ppm(market, pool)),
+                (debt,) if owed else (), (collateral,) if raw.collateral else (),
+                penalty_ppm=market.bonus_ppm, protocol=f"Morpho {collateral.symbol}/{debt.symbol}",
+                warning=self._pre_liquidations.failure,
             )  # fmt: skip
+            if owed and limit < market.lltv:
+                position = _with_limit(position, limit, market.lltv)
+            positions.append(position)
+            self._latest[owner] = position
         return positions
 
     def repay(
@@ -158,10 +172,11 @@ class MorphoMarket:
         """Return the call that repays a debt, by its shares if `units` covers all of it."""
         params = self._market.params
         if below_ppm is not None:
+            bound = self._latest[owner].on_chain(below_ppm)
             return repay_helper.repay_morpho(
-                self.chain.id, self.contract, params, owner, units, below_ppm
+                self.chain.id, self.contract, params, owner, units, bound
             )
-        amounts = (0, self._shares[owner]) if units >= debt.amount else (units, 0)
+        amounts = (0, debt.shares) if units >= debt.amount else (units, 0)
         data = calldata(_REPAY, params, *amounts, owner, b"")
         return BridgeCall(self.chain.id, self.contract, data)
 
@@ -203,6 +218,19 @@ class MorphoMarket:
         """Return the shares of a debt at a block, or raise `RemoteFault`."""
         read = calls.position_read(self.contract, self._id, owner)
         return calls.decode_position(await self.chain.call(read.to, read.data, block)).shares
+
+
+def _with_limit(loan: Position, limit: int, lltv: int) -> Position:
+    """Return a loan whose threshold is a lower LTV limit than its market's. Both are in wad."""
+    threshold_ppm = max(limit * PPM // calls.WAD, 1)
+    return replace(
+        loan,
+        health_ppm=loan.health_ppm * limit // lltv if loan.health_ppm < NO_DEBT else NO_DEBT,
+        collaterals=tuple(replace(one, threshold_ppm=threshold_ppm) for one in loan.collaterals),
+        protocol=f"{loan.protocol} with pre-liquidation at {percent(threshold_ppm)}",
+        fixed_rule=loan.rule,  # the market's threshold shows whether the pair is correlated
+        chain_scale_ppm=ceil_div(lltv * PPM, calls.WAD * threshold_ppm // PPM),
+    )
 
 
 async def _tokens(spec: MorphoSpec, chain: Chain, market_ids: Sequence[bytes]) -> list[bytes]:

@@ -1,7 +1,8 @@
 """The venues, the time limit and the log query that the searches for loans and for funds share."""
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import trio
@@ -58,8 +59,8 @@ async def code_at(chain: EvmChain, address: bytes) -> bytes:
         return codec.data(answer)
 
 
-async def logs_about(
-    session: Session, chain: EvmChain, event: bytes, *owners: bytes, contract: bytes = b""
+async def all_logs_about(
+    chain: EvmChain, event: bytes, owners: Sequence[bytes], contract: bytes, first: str = "0x0"
 ) -> tuple[Log, ...]:
     """Return all logs of an event whose second indexed argument is an owner, in one query.
 
@@ -69,21 +70,25 @@ async def logs_about(
     words = [codec.to_hex(bytes(12) + owner) for owner in owners]
     topics = [codec.to_hex(event), None, words if len(words) > 1 else words[0]]
     address = {"address": codec.to_hex(contract)} if contract else {}
+    blocks = {"fromBlock": first, "toBlock": "latest", "topics": topics}
+    answer = await chain.endpoints.call("eth_getLogs", [blocks | address])
+    with _malformed(chain):
+        return codec.logs(chain.id, answer)
 
-    async def query(first: str) -> tuple[Log, ...]:
-        blocks = {"fromBlock": first, "toBlock": "latest", "topics": topics}
-        answer = await chain.endpoints.call("eth_getLogs", [blocks | address])
-        with _malformed(chain):
-            return codec.logs(chain.id, answer)
 
+async def logs_about(
+    session: Session, chain: EvmChain, event: bytes, *owners: bytes, contract: bytes = b""
+) -> tuple[Log, ...]:
+    """Return `all_logs_about`, after waiting for the end of an outage."""
+    query = partial(all_logs_about, chain, event, owners, contract)
     try:
-        return await query("0x0")
+        return await query()
     except RemoteFault as fault:
         if not may_pass(fault):
             raise
     # An endpoint may never serve all blocks, so only a failure for one block is worth a wait.
     await session.read(chain.id, lambda _: query("latest"))
-    return await query("0x0")
+    return await query()
 
 
 @contextmanager

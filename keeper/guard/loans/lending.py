@@ -172,8 +172,9 @@ class LendingChain:
                 tuple(offer.terms for offer in own),
                 gas=(here, *(replace(need, loans=served[need.chain]) for need in origins[key])),
                 orders=tuple(offer.order for offer in own if offer.order),
-                warnings=tuple(
-                    one.cause for one in bad if one.subject == short(loan.account.owner)
+                warnings=(
+                    *(one.cause for one in bad if one.subject == short(loan.account.owner)),
+                    *filter(None, [loan.position.warning]),
                 ),
             )
         return readings

@@ -18,7 +18,8 @@ def condition_text(order: Order, position: Position | None) -> str:
     if isinstance(order, BridgeOrder):
         return "allowed at any time"
     if not order.stop_price:
-        return f"allowed below a health factor of {ratio(order.below_ppm)}"
+        below_ppm = position.from_chain(order.below_ppm) if position else order.below_ppm
+        return f"allowed below a health factor of {ratio(below_ppm)}"
     sold = position and find_token(position.collaterals, order.terms.funds.asset)
     debt = position and find_token(position.debts, order.token)
     if not (sold and debt):

@@ -87,7 +87,8 @@ async def read_loans(
     kind, protocol = section["kind"], lending_protocol(section["kind"])
     if protocol is None:
         raise ValueError(f"a venue of kind {kind} has no loans")
-    row = _OPTIONAL_KEYS.get(kind, {}) | {key: section[key] for key in section.keys() - {"routes"}}
+    used = section.keys() - {"routes", "pre_liquidations"}  # only the guard needs these
+    row = _OPTIONAL_KEYS.get(kind, {}) | {key: section[key] for key in used}
     spec = kind_of(kind).parse(chain.id, row)
     named = [read_bytes(market_id, 32) for market_id in section.get("market_ids", ())]
     if protocol.survey is not None:

@@ -247,7 +247,8 @@ class FundsComparison:
             return f"allows only {approx_dollars(wanted.funds.asset.value_of(left))} today"
         if isinstance(order, ProtectionOrder) and planner.position:
             assert isinstance(wanted.order, ProtectionOrder)
-            trigger, target = planner.position.rule.trigger_and_target(planner.account.settings, 0)
+            levels = planner.position.rule.trigger_and_target(planner.account.settings, 0)
+            trigger, target = map(planner.position.on_chain, levels)
             if order.below_ppm < (wanted.order.below_ppm if adds_bridge else trigger):
                 return f"acts only below {ratio(order.below_ppm)}"
             if order.above_ppm < target:
@@ -346,6 +347,6 @@ def _sale_flaw(signed: OrderFacts, wanted: PlannedOrder, planner: OrderPlanner, 
         return f"does not repay {wanted.token.symbol}"
     if _is_below(signed.total_left, needed):
         return f"covers only {token_text(wanted.funds.asset, signed.total_left)}"
-    if _is_below(order.below_ppm, position.rule.unwind_below_ppm):
+    if _is_below(order.below_ppm, position.on_chain(position.rule.unwind_below_ppm)):
         return f"acts only below {ratio(order.below_ppm)}"
     return lapse

@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 
 from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans.liquidation_price import PricedToken
 from keeper.guard.loans.stop_loss import stop_source
 from keeper.guard.orders.model import (
@@ -142,7 +141,7 @@ def _protection(loan: Position, planned: PlannedOrder, order: ProtectionOrder) -
     supplies = order.action == OrderAction.SUPPLY
     source = replace(
         _source(planned, RescueMethod.REPAY),
-        below_ppm=min(order.below_ppm, NO_DEBT), above_ppm=min(order.above_ppm, NO_DEBT),
+        below_ppm=loan.from_chain(order.below_ppm), above_ppm=loan.from_chain(order.above_ppm),
         cost_ppm=order.slippage_ppm + order.terms.limits.fee_ppm,
         repays=b"" if supplies else token.token, threshold_ppm=token.threshold_ppm * supplies,
     )  # fmt: skip

@@ -375,7 +375,8 @@ class OrderPlanner:
         limits = self._limits(funds.asset, token.units(options.fixed_fee), options.fee_ppm)
         order = ProtectionOrder(
             self._terms(funds, limits, anyone=options.anyone), self.loan, action, token.token,
-            below, _with_room(target), slippage_ppm * (price_pool != ZERO), price_pool,
+            position.on_chain(below), position.on_chain(_with_room(target)),
+            slippage_ppm * (price_pool != ZERO), price_pool,
         )  # fmt: skip
         return PlannedOrder(self.account, order, funds, token, place_of(position))
 
@@ -421,8 +422,8 @@ class OrderPlanner:
         )
         rule = position.rule
         order = ProtectionOrder(
-            terms, loan, OrderAction.REPAY, debt.token, rule.unwind_below_ppm,
-            _with_room(rule.unwind_below_ppm + rule.step_ppm),
+            terms, loan, OrderAction.REPAY, debt.token, position.on_chain(rule.unwind_below_ppm),
+            position.on_chain(_with_room(rule.unwind_below_ppm + rule.step_ppm)),
             self._sale_slippage_ppm(Source.COLLATERAL, sold.token),
             loan.venue if is_aave else ZERO,
         )  # fmt: skip

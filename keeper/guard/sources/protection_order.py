@@ -175,7 +175,8 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         f"order {loan.watched.digest.hex()}",
         f"a sale of the {view.name}" if loan.is_sale else view.name,
         capacity=0, seconds=seconds, order=loan.watched.digest, warning=view.warning,
-        below_ppm=min(order.below_ppm, NO_DEBT), above_ppm=min(order.above_ppm, NO_DEBT),
+        below_ppm=loan.position.from_chain(order.below_ppm),
+        above_ppm=loan.position.from_chain(order.above_ppm),
         funds="" if loan.is_sale else loan.watched.reserve,
     )  # fmt: skip
     if loan.unusable or token is None or asset is None:
@@ -279,7 +280,8 @@ async def _with_calls(loan: LoanOrder, draft: Rescue, now_s: int, deadline: int)
     # did not call for, such as a stop loss, has no such bound.
     below = position.rule.unwind_below_ppm if loan.is_sale else draft.below_ppm
     is_stop = order.stop_price and not loan.doubt
-    below = below if position.health_ppm < below < NO_DEBT and not is_stop else ANY_HEALTH
+    is_bounded = position.health_ppm < below < NO_DEBT and not is_stop
+    below = position.on_chain(below) if is_bounded else ANY_HEALTH
     urgency = urgency_of(position, watched.attempts)
     deadline = min(deadline, now_s + lifetime_s(urgency)) if order.swaps else deadline
     quote = watched.rehearsal.quote if watched.rehearsal else None

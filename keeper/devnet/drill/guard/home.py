@@ -23,7 +23,7 @@ NOWHERE = "http://unused.invalid"
 """Stands where the settings require a URL that nothing requests."""
 _VENUE_KEYS = frozenset({
     "kind", "chain", "pool", "data", "oracle", "coin", "tokens", "sales", "router", "quoter",
-    "morpho", "blue", "dollar",
+    "morpho", "blue", "dollar", "pre_liquidations",
 })  # fmt: skip
 _BRIDGE_KEYS = frozenset({"kind", "asset", "p50_s", "p95_s", "fee_ppm", "fee_fixed", "patience_s"})
 

@@ -83,7 +83,7 @@ class LoanOrder:
     def is_stop_due(self) -> bool:
         """Whether it is a stop loss that should sell now, even if it cannot."""
         is_armed = self.view.total_left > 0 and not self.doubt and self.view.unusable != NO_PRICE
-        is_allowed = self.position.health_ppm < self.order.below_ppm
+        is_allowed = self.position.health_ppm < self.position.from_chain(self.order.below_ppm)
         return is_armed and is_allowed and self.view.price <= self.order.stop_price
 
     @property
@@ -170,7 +170,7 @@ def loan_order(
     actual = position.chain, market.contract, market_id, account.owner
     if (order.terms.chain, loan.venue, loan.market, loan.borrower) != actual:
         unusable = "the order is for another loan"
-    elif order.above_ppm <= PPM:
+    elif position.from_chain(order.above_ppm) <= PPM:
         unusable = "the order cannot lift the health factor above 1"
     elif token is None:
         unusable = view.unusable or "the loan does not have the order's debt or collateral"

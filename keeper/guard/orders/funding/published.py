@@ -152,7 +152,7 @@ class PublishedOrderService:
         self._sender, self._own, self._venues = sender, own, Markets(config, chains).listed()
         self._store = store = GuardStore(Store(config.home / "published.db"))
         store.database.table("published_scan", 1, _TABLE, added=True)
-        markets = Markets(config, chains).get
+        markets = Markets(config, chains, for_others=True).get
         lending = LendingVenues(chains, markets, (), executor, sender, store, for_fee=True)
         self.guard = Guard(store, lending, executor.mode, Metrics(), background=True)
         self._scans: dict[ChainId, _Scan] = {}
@@ -325,7 +325,7 @@ class PublishedOrderService:
 
     async def _read(self, chain: ChainId, candidates: Sequence[PublishedOrder]) -> None:
         """Value some orders of one market. It is opened anew, so that it caches nothing of them."""
-        market = Markets(self._config, self._chains).get(candidates[0].venue)
+        market = Markets(self._config, self._chains, for_others=True).get(candidates[0].venue)
         balances = Balances(self._chains, self._sender, CLOCK, self._executor.gas)
         orders = [WatchedOrder(one.signed, self._sender, OrderRehearsal()) for one in candidates]
         owners = [one.order.terms.owner for one in orders]
@@ -355,7 +355,7 @@ class PublishedOrderService:
                 by_venue[one.venue][one.search] = one
         failure = ""
         for venue, stops in by_venue.items():
-            market = Markets(self._config, self._chains).get(venue)
+            market = Markets(self._config, self._chains, for_others=True).get(venue)
             assert isinstance(market, AaveMarket | MorphoMarket)
             await identify_loans(market, list(stops))
             for search, stop in stops.items():

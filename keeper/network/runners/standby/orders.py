@@ -95,7 +95,9 @@ class KnownOrders:
             if name.startswith("aave_v3@") and row["chain"] in self._watchers
         }
         config = msgspec.structs.replace(self._config, venues=built_in | self._config.venues)
-        markets = Markets(config, {at: watcher.chain for at, watcher in self._watchers.items()})
+        markets = Markets(
+            config, {at: watcher.chain for at, watcher in self._watchers.items()}, for_others=True
+        )
         return {key: markets.get(name) for key, name in markets.listed().items()}
 
     def on_snapshot(self, snapshot: Snapshot) -> None:

@@ -115,7 +115,9 @@ class BorrowersMarket(Story):
         raise NotImplementedError
 
     def _morpho_api(self, request: HttpRequest) -> HttpReply:
-        return json_reply(morpho_lists([self._morpho.id]))
+        # A stand-in for a pre-liquidation is its own factory.
+        contract = section_of("morpho_blue@base")["pre_liquidations"]
+        return json_reply(morpho_lists([self._morpho.id], pre_liquidations=[contract]))
 
     # Transactions, which the next block includes in this order
 
