@@ -247,7 +247,7 @@ class SignedOrderStatus:
 
 @dataclass(frozen=True, slots=True)
 class ForcedFill:
-    """A part of a holding that its venue has closed, as in a liquidation or deleveraging.
+    """A part of a holding that its venue has closed, as in a liquidation or by a stop order.
 
     Args:
         id: unique in its account, and the same in every reading.

@@ -1,7 +1,8 @@
 """What a venue reports about trading in one market: its book, fills, orders and risks. No I/O.
 
 Sizes are in units of the underlying, and prices are per unit of it, as in `MarginHolding`. A signed
-size is positive for a purchase. A fill is *forced* if the venue closed the position by itself.
+size is positive for a purchase. A fill is *forced* if the venue closed the position by itself,
+which includes the execution of a stop order.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -70,6 +71,8 @@ class FillCause(StrEnum):
     """Why a fill happened. `TRADE` is an order of the guard or of the owner."""
 
     TRADE = "trade"
+    TRIGGER = "trigger"
+    """A price triggered an order that the owner had left, such as a stop loss or a take profit."""
     LIQUIDATION = "liquidation"
     DELEVERAGING = "deleveraging"
     DELISTING = "delisting"
@@ -85,6 +88,7 @@ class Fill:
         size: signed.
         time_ms: by the venue's clock.
         client_id: its order's client order id, without `0x`; empty if it has none.
+        order: the venue's id of its order.
     """
 
     id: str
@@ -93,6 +97,7 @@ class Fill:
     time_ms: int
     cause: FillCause = FillCause.TRADE
     client_id: str = ""
+    order: str = ""
 
     @property
     def forced(self) -> bool:

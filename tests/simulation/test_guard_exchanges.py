@@ -515,6 +515,28 @@ async def test_a_side_of_two_exchanges_is_matched_as_a_whole(autojump_clock, env
     assert (binance.size("ETH"), bybit.size("ETH")) == (0, 10)
 
 
+@each_exchange
+@pytest.mark.parametrize("stopped", ["long", "short", "both"])
+async def test_a_stop_order_is_followed_at_once_and_is_no_liquidation(
+    autojump_clock, env, kind, stopped
+):
+    exchange, leg = long_at(env, kind)
+    group = await hedge(env, leg)
+    env.margin.update_groups([structs.replace(group, grace_s=None)])
+    async with env.running() as guard:
+        await trio.sleep(5)
+        if stopped != "short":
+            exchange.stop_out("ETH", 20)
+        if stopped != "long":
+            env.exchange.stop_out(SHORT, "ETH", 20)
+        await trio.sleep(15)
+        assert (exchange.size("ETH"), env.size(SHORT)) == (30, -30)
+        exchange.close("ETH", 10)
+        await trio.sleep(200)
+        assert env.size(SHORT) == -30, "the owner's own trade still waits"
+        assert not guard.liquidations
+
+
 async def test_a_group_whose_sides_were_both_reversed_still_follows(autojump_clock, env):
     exchange, leg = long_at(env, StandInOkx)
     await hedge(env, leg)

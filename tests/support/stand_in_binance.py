@@ -16,7 +16,14 @@ The formats are those of the sample answers in ccxt 4.5.98.
 from decimal import Decimal
 from typing import Any
 
-from keeper.devnet.exchanges.ledger import ZERO, StandInAccount, StandInRequest, require, text
+from keeper.devnet.exchanges.ledger import (
+    ZERO,
+    StandInAccount,
+    StandInRequest,
+    StandInTrade,
+    require,
+    text,
+)
 from keeper.venues.trading import FillCause
 
 _PUBLIC = ("time", "exchangeInfo", "assetIndex", "premiumIndex", "fundingInfo", "price", "depth")
@@ -26,8 +33,18 @@ _FORCED_IDS = {
 }  # fmt: skip
 
 
+def _algo_order(trade: StandInTrade) -> dict[str, str]:
+    return {
+        "clientAlgoId": trade.client_id,
+        "algoStatus": "FINISHED",
+        "actualOrderId": str(trade.id),
+    }
+
+
 class StandInBinance(StandInAccount):
-    """The account of one API key at Binance."""
+    """The account of one API key at Binance. Stop orders older than a week are not listed."""
+
+    has_old_stops = False
 
     kind, band, limit = "binance", Decimal("0.05"), (480, 60)
     errors = {  # noqa: RUF012 a constant
@@ -37,10 +54,10 @@ class StandInBinance(StandInAccount):
         "reduce only": (400, -2022), "position side": (400, -4061), "no order": (400, -2013),
     }  # fmt: skip
 
-    def trade_coins(self, coin: str, size: Decimal) -> None:
+    def trade_coins(self, coin: str, size: Decimal, cause: FillCause = FillCause.TRADE) -> None:
         """Buy or sell coins of the spot wallet at the mark price, as an order of its owner."""
         self.wallet[coin] += size
-        self._record(coin, None, size, self.price(coin))
+        self._record(coin, None, size, self.price(coin), cause)
 
     def _error(self, code: object, rule: str) -> Any:
         return {"code": code, "msg": f"Refused by the rule: {rule}."}
@@ -73,6 +90,9 @@ class StandInBinance(StandInAccount):
 
     def _order_answer(self, request: StandInRequest) -> Any:
         fields, spot = request.fields, request.path.startswith("/api")
+        if "orderId" in fields:
+            is_stop = self.fills[int(fields["orderId"]) - 1].cause is FillCause.TRIGGER
+            return {"type": "STOP_LOSS" if is_stop and spot else "MARKET"}
         name = fields.get("newClientOrderId") or fields.get("origClientOrderId", "")
         if request.method == "POST":
             order = fields["symbol"][:-4], Decimal(fields["quantity"]), Decimal(fields["price"])
@@ -111,6 +131,14 @@ class StandInBinance(StandInAccount):
                     and int(fields["startTime"]) <= time_ms <= int(fields["endTime"])
                 ]
                 return {"total": len(rows)} | ({"rows": rows} if rows else {})
+            case "allAlgoOrders":
+                stops = self._of_market(self.fills, coin, spot=False) * (not self.has_old_stops)
+                return [_algo_order(one) for one in stops if one.cause is FillCause.TRIGGER]
+            case "algoOrder":
+                stops = [one for one in self.fills if one.cause is FillCause.TRIGGER]
+                named = [one for one in stops if one.client_id == fields["clientAlgoId"]]
+                require(bool(named), "no order")
+                return _algo_order(named[0])
             case "userTrades" | "myTrades" | "allOrders" | "forceOrders" | "openOrders":
                 trades = self._of_market(
                     self.resting if name == "openOrders" else self.fills, coin, spot=spot,

@@ -36,7 +36,7 @@ _SIDES = ("", "long", "short")
 HISTORY_LAG_S, WIDEST_BAND = 10, Decimal("0.02")
 _EXECUTIONS = {
     FillCause.TRADE: "Trade", FillCause.LIQUIDATION: "BustTrade",
-    FillCause.DELEVERAGING: "AdlTrade", FillCause.DELISTING: "Delivery",
+    FillCause.DELEVERAGING: "AdlTrade", FillCause.DELISTING: "Delivery", FillCause.TRIGGER: "Trade",
 }  # fmt: skip
 
 
@@ -124,6 +124,7 @@ class StandInBybit(StandInAccount):
                 "execId": str(trade.id), "orderId": str(trade.id), "orderLinkId": trade.client_id,
                 "side": trade.direction.title(), "positionIdx": _SIDES.index(trade.side or ""),
                 "execType": _EXECUTIONS[trade.cause], "execTime": str(trade.time_ms),
+                "stopOrderType": "StopLoss" if trade.cause is FillCause.TRIGGER else "UNKNOWN",
                 "reduceOnly": True, **dict.fromkeys(("execPrice", "price"), text(trade.price)),
                 **dict.fromkeys(("execQty", "closedSize", "leavesQty"), text(abs(trade.size))),
             }

@@ -52,11 +52,9 @@ EXPERIMENTAL = (
     " weeks."
 )
 GRACE_CASES = """\
-The guard cannot tell why you close a part of one leg:
-- A stop order at the exchange counts as your own trade. The other leg stays open until the guard
-  follows, so answer 0 if you use stop orders.
-- A leg that you reopen where the guard cannot read it looks closed. Following would remove your
-  hedge, so answer never if you move legs."""
+The guard follows a stop order at once. If you close a part of one leg by hand, it cannot tell why.
+A leg that you reopen where the guard cannot read it looks closed. Following would remove your
+hedge, so answer never if you move legs."""
 _LEG = re.compile(
     r"(?P<venue>[^:]+):(?P<symbol>[^=]+?)(:(?P<owner>0x[0-9a-fA-F]{40}))?(=(?P<ratio>.+))?"
 )
@@ -316,7 +314,7 @@ async def pair(
         str,
         typer.Option(
             metavar="DURATION",
-            help="How long your own trade is not followed: 0 if you use stop orders, `never` if you"
+            help="How long your own trade is not followed; `never` if you"
             " move legs out of the guard's sight. A terminal asks.",
         ),
     ] = "15m",
@@ -328,10 +326,11 @@ async def pair(
 ) -> None:
     """Declare that long and short legs hedge each other at their current sizes (experimental).
 
-    The guard then reduces both sides as a last resort. If a venue closes a part of one side, it
-    reduces the other to match at once. If you do, it raises an alert and follows after --grace,
-    unless your other holdings offset the change. It never follows coins that left without a trade.
-    Legs that share a leg with an existing group join that group, whose options are replaced.
+    The guard then reduces both sides as a last resort. If a venue or a stop order closes a part of
+    one side, it reduces the other to match at once. If you do, it raises an alert and follows after
+    --grace, unless your other holdings offset the change. It never follows coins that left without
+    a trade. Legs that share a leg with an existing group join that group, whose options are
+    replaced.
     """
     guard, limit = (
         GuardContext(home, session_of),

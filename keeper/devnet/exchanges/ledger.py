@@ -225,6 +225,11 @@ class StandInAccount(StandInBooks, ABC):
         """Close a part of a position at the mark price, as an order of its owner."""
         self._close((coin, side), Decimal(size), self.price(coin))
 
+    def stop_out(self, coin: str, size: Decimal | int, side: str = "") -> None:
+        """Close a part of a position at the mark price, as a stop order of its owner."""
+        name = f"stop{len(self.fills)}"
+        self._close((coin, side), Decimal(size), self.price(coin), FillCause.TRIGGER, name)
+
     def rest(self, coin: str, size: Decimal | int, price: Decimal | int, side: str = "") -> None:
         """Leave a reduce-only order of the owner in the book."""
         signed = -Decimal(size).copy_sign(self.positions[coin, side].size)

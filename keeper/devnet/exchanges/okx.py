@@ -38,7 +38,7 @@ CONTRACT = Decimal("0.1")
 """The coins in one contract."""
 _SUB_TYPES = {
     FillCause.TRADE: 1, FillCause.LIQUIDATION: 106, FillCause.DELEVERAGING: 127,
-    FillCause.DELISTING: 112,
+    FillCause.DELISTING: 112, FillCause.TRIGGER: 1,
 }  # fmt: skip
 """The `subType` of a purchase. That of a sale is one more."""
 
@@ -172,6 +172,9 @@ class StandInOkx(StandInAccount):
                 return [self._balance()]
             case "asset/balances":
                 return [{"ccy": coin, "availBal": text(size)} for coin, size in self.wallet.items()]
+            case "trade/order" if "ordId" in request.fields:
+                is_stop = self.fills[int(request.fields["ordId"]) - 1].cause is FillCause.TRIGGER
+                return [{"state": "filled", "source": "7" * is_stop}]
             case "trade/order":
                 require((name := request.fields["clOrdId"]) in self.orders, "no order")
                 return [{"state": "filled", "accFillSz": text(self.orders[name] / unit)}]

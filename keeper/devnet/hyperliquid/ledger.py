@@ -65,7 +65,7 @@ class ExchangeAccount:
     positions: dict[str, OpenPosition] = field(default_factory=dict)
     updates: list[dict[str, Any]] = field(default_factory=list)
     fills: list[dict[str, Any]] = field(default_factory=list)
-    orders: dict[str, dict[str, Any]] = field(default_factory=dict)
+    orders: dict[str | int, dict[str, Any]] = field(default_factory=dict)
     resting: list[dict[str, Any]] = field(default_factory=list)
     ether: Decimal = ZERO
     volume: Decimal = ZERO
@@ -196,6 +196,14 @@ class ExchangeLedger:
         signed = -Decimal(size).copy_sign(self.traders[user].positions[coin].size)
         self.trade(user, coin, signed, self.markets[coin].mark, dir="Auto-Deleveraging")
 
+    def stop_out(self, user: str, coin: str, size: Decimal | int) -> None:
+        """Close part of a position at the mark price, as a stop order of its owner."""
+        trader = self.traders[user]
+        signed = -Decimal(size).copy_sign(trader.positions[coin].size)
+        self.trade(user, coin, signed, self.markets[coin].mark, oid=(oid := 10**9 + self._updates))
+        order = {"orderType": "Stop Market", "isTrigger": False, "triggerCondition": "Triggered"}
+        trader.orders[oid] = {"status": "order", "order": {"order": order, "status": "filled"}}
+
     def delist(self, coin: str) -> None:
         """Settle every position of a market at the mark price."""
         for user, trader in list(self.traders.items()):
@@ -222,7 +230,7 @@ class ExchangeLedger:
             "side": "B" if size > 0 else "A",
         }
         self.traders[user].fills.append(
-            {**fill, "time": self.now_ms, "tid": self._updates, **fields}
+            {**fill, "time": self.now_ms, "tid": self._updates, "oid": self._updates, **fields}
         )
 
     def set_mark(self, coin: str, price: Decimal | int) -> None:

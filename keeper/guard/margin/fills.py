@@ -234,6 +234,9 @@ class AccountFills:
             for fill in new
         ]  # fmt: skip
         self._add(forced, f"{_PRESUMED}{held.symbol} {loss.since_s:.0f}")
+        new = [fill for fill in new if fill.cause is not FillCause.TRIGGER]
+        if not new:  # the owner's stop order is no liquidation
+            return
         size = abs(sum((fill.size for fill in new), ZERO)).normalize()
         causes = " and ".join(dict.fromkeys(_CAUSES[fill.cause] for fill in new))
         detail = f"{size:f} {held.underlying} was closed at {price_text(new[-1].price)} by {causes}"

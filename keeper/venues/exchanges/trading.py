@@ -5,6 +5,7 @@ Sources: the API references of the exchanges, and the sample answers in ccxt 4.5
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 from typing import Any
@@ -23,6 +24,7 @@ from keeper.venues.trading import (
     TransferOutcome,
     book_of,
 )
+from keeper.venues.triggered_orders import TriggeredOrders
 
 MAX_PAGES = 10
 """A list that is longer than this is an error, because a part of it would mislead."""
@@ -41,6 +43,7 @@ class ExchangeTrading(ABC):
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange, self._client = exchange, exchange.client
+        self._triggered = TriggeredOrders()
 
     @abstractmethod
     async def _levels(self, market: ExchangeMarket) -> tuple[Any, Any]:
@@ -55,6 +58,10 @@ class ExchangeTrading(ABC):
     @abstractmethod
     async def _transfer(self, fields: Mapping[str, Any], sent_ms: int) -> TransferOutcome | None:
         """Return None if the exchange does not list the transfer."""
+
+    async def _is_triggered(self, market: ExchangeMarket, fill: Fill) -> bool:
+        """Look up whether a price triggered a fill's order, if the fill itself cannot show that."""
+        return False
 
     async def _rank(self, market: ExchangeMarket, side: str) -> Decimal | None:
         return self._exchange.ranks.get((market.symbol, side))
@@ -74,8 +81,16 @@ class ExchangeTrading(ABC):
         """Read the fills from a time on, the oldest first."""
         since_ms = max(since_ms, self._client.now_ms() - HISTORY_MS)
         with parsing(self._client.venue):
-            fills = await self._fills(await self._market(holding), holding.side, since_ms)
-        return sorted(fills, key=lambda fill: fill.time_ms)
+            market = await self._market(holding)
+            fills = await self._fills(market, holding.side, since_ms)
+
+        async def is_triggered(fill: Fill) -> bool:
+            with parsing(self._client.venue), suppress(ExchangeRefusal):  # it has no such order
+                return await self._is_triggered(market, fill)
+            return False
+
+        fills.sort(key=lambda fill: fill.time_ms)
+        return await self._triggered.mark(f"{holding.kind} {market.id}", fills, is_triggered)
 
     async def open_orders(self, holding: MarginHolding) -> list[RestingOrder]:
         """Read the resting orders."""
@@ -107,7 +122,10 @@ def _outcome(status: str, done: str, failed: str) -> TransferOutcome:
 
 
 class BinanceTrading(ExchangeTrading):
-    """Binance marks a forced fill only by the client id of its order."""
+    """Binance marks a forced fill only by the client id of its order.
+
+    A stop order for futures is an *algo order*, which names the ordinary order that it has placed.
+    """
 
     _CAUSES = (
         ("autoclose-", FillCause.LIQUIDATION),
@@ -161,10 +179,24 @@ class BinanceTrading(ExchangeTrading):
                 Fill(
                     printable(str(row["id"])), _signed(row["qty"], direction, market),
                     decimal_of(row["price"]) / market.multiple, int(row["time"]),
-                    next(causes, FillCause.TRADE), name,
+                    next(causes, FillCause.TRADE), name, printable(str(row["orderId"])),
                 )
             )  # fmt: skip
         return fills
+
+    async def _is_triggered(self, market: ExchangeMarket, fill: Fill) -> bool:
+        if market.spot:
+            order = await self._own("Order", market, orderId=fill.order)
+            return bool(order["type"].startswith(("STOP_LOSS", "TAKE_PROFIT")))
+        is_portfolio = await self._is_portfolio()
+        rows = await self._own("AlgoAllAlgoOrders" if is_portfolio else "AllAlgoOrders", market)
+        if any(str(row.get("actualOrderId")) == fill.order for row in rows):
+            return True
+        if is_portfolio or not fill.client_id:
+            return False
+        # The list has only the last seven days.
+        row = await self._client.call("fapiPrivateGetAlgoOrder", {"clientAlgoId": fill.client_id})
+        return str(row.get("actualOrderId")) == fill.order
 
     @staticmethod
     def _is_of(row: Mapping[str, Any], side: str) -> bool:
@@ -253,11 +285,13 @@ class BybitTrading(ExchangeTrading):
             if row["execType"] in self._NO_TRADES or (side and of_long != (side == "long")):
                 continue
             cause = self._CAUSES.get(row["execType"]) or self._CAUSES.get(row.get("createType", ""))
+            is_triggered = row.get("stopOrderType") not in (None, "", "UNKNOWN")
+            cause = cause or (FillCause.TRIGGER if is_triggered else FillCause.TRADE)
             fills.append(
                 Fill(
                     printable(row["execId"]), _signed(row["execQty"], row["side"], market),
                     decimal_of(row["execPrice"]) / market.multiple, int(row["execTime"]),
-                    cause or FillCause.TRADE, printable(row["orderLinkId"]),
+                    cause, printable(row["orderLinkId"]),
                 )
             )  # fmt: skip
         return fills
@@ -283,7 +317,7 @@ class BybitTrading(ExchangeTrading):
 
 
 class OkxTrading(ExchangeTrading):
-    """OKX gives the cause of a fill as its `subType`."""
+    """OKX gives the cause of a fill as its `subType`, and an order's trigger as its `source`."""
 
     _CAUSES: Sequence[tuple[range, FillCause]] = (
         (range(100, 108), FillCause.LIQUIDATION),
@@ -291,6 +325,8 @@ class OkxTrading(ExchangeTrading):
         (range(125, 129), FillCause.DELEVERAGING),
     )
     _PAGE, _NO_SUCH_TRANSFER = 100, "58129"
+    _TRIGGERS = "6", "7", "25"
+    """A trigger order, a stop loss or take profit, and a trailing stop."""
 
     async def _pages(
         self, method: str, key: str, market: ExchangeMarket, side: str, **query: Any
@@ -320,10 +356,15 @@ class OkxTrading(ExchangeTrading):
                     (cause for kinds, cause in self._CAUSES if int(row["subType"]) in kinds),
                     FillCause.TRADE,
                 ),
-                printable(row["clOrdId"]),
+                printable(row["clOrdId"]), printable(row["ordId"]),
             )
             for row in reversed(rows)
         ]  # fmt: skip
+
+    async def _is_triggered(self, market: ExchangeMarket, fill: Fill) -> bool:
+        query = {"instId": market.id, "ordId": fill.order}
+        rows = (await self._client.call("privateGetTradeOrder", query))["data"]
+        return any(row.get("source") in self._TRIGGERS for row in rows)
 
     async def _orders(self, market: ExchangeMarket, side: str) -> list[RestingOrder]:
         return [

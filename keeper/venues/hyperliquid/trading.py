@@ -16,6 +16,7 @@ from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.hyperliquid.markets import HyperliquidMarket, dex_of
 from keeper.venues.margin_account import MarginHolding, decimal_of
 from keeper.venues.trading import ClosureRisk, Fill, FillCause, MarketBook, RestingOrder, book_of
+from keeper.venues.triggered_orders import TriggeredOrders
 from keeper.venues.underlyings import traded_asset
 
 MAX_FILLS = 2_000
@@ -46,6 +47,7 @@ class HyperliquidTrading:
         spot_market: Callable[[str], Awaitable[HyperliquidMarket]],
     ) -> None:
         self._client, self._user, self._spot_market = client, user, spot_market
+        self._triggered = TriggeredOrders()
 
     async def _coin(self, holding: MarginHolding) -> str:
         if holding.kind == SPOT:
@@ -81,12 +83,20 @@ class HyperliquidTrading:
                 Fill(
                     printable(f"{row['time']}-{row['tid']}"), *_size_and_price(row, "px", holding),
                     int(row["time"]), cause_of(row, self._user),
-                    printable(row.get("cloid") or "").removeprefix("0x"),
+                    printable(row.get("cloid") or "").removeprefix("0x"), str(int(row["oid"])),
                 )
                 for row in rows
                 if row["coin"] == coin
             ]  # fmt: skip
-        return sorted(fills, key=lambda fill: fill.time_ms)
+        fills.sort(key=lambda fill: fill.time_ms)
+        return await self._triggered.mark(coin, fills, self._is_triggered)
+
+    async def _is_triggered(self, fill: Fill) -> bool:
+        """An order loses `isTrigger` once it is triggered, but keeps its type."""
+        with parsing():
+            answer = await self._own("orderStatus", oid=int(fill.order))
+            order = answer["order"]["order"] if answer["status"] == "order" else {}
+            return bool(order.get("orderType", "").startswith(("Stop", "Take Profit")))
 
     async def open_orders(self, holding: MarginHolding) -> list[RestingOrder]:
         """Read the resting orders."""

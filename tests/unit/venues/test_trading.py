@@ -87,6 +87,42 @@ async def test_fills_have_their_cause_also_for_a_new_process(autojump_clock, sta
     ]  # fmt: skip
 
 
+async def test_the_fill_of_a_stop_order_is_marked(autojump_clock, stand_in):
+    exchange, holding = await opened(stand_in)
+    stand_in.stop_out("ETH", 2)
+    stand_in.close("ETH", 1)
+    expected = [(-2, FillCause.TRIGGER), (-1, FillCause.TRADE)]
+    assert causes(await exchange.trading.fills(holding, 0)) == expected
+
+
+@pytest.mark.parametrize("stand_in", [StandInBinance], indirect=True)
+@pytest.mark.parametrize("flag", ["has_old_stops", "portfolio"])
+async def test_binance_has_other_requests_for_some_stop_orders(autojump_clock, stand_in, flag):
+    setattr(stand_in, flag, True)
+    exchange, holding = await opened(stand_in)
+    stand_in.stop_out("ETH", 2)
+    assert causes(await exchange.trading.fills(holding, 0)) == [(-2, FillCause.TRIGGER)]
+    stand_in.wallet["ETH"] = Decimal(5)
+    stand_in.trade_coins("ETH", Decimal(-3), FillCause.TRIGGER)
+    coins = coin_holding("ETH", Decimal(2), Decimal(1))
+    assert causes(await exchange.trading.fills(coins, 0)) == [(-3, FillCause.TRIGGER)]
+
+
+@pytest.mark.parametrize("stand_in", [StandInOkx], indirect=True)
+async def test_a_failed_look_up_is_repeated_and_delays_no_forced_fill(autojump_clock, stand_in):
+    exchange, holding = await opened(stand_in)
+    stand_in.stop_out("ETH", 2)
+    stand_in.intercept = lambda request: (503, {}, None) if "ordId" in request.fields else None
+    with pytest.raises(RemoteFault):
+        await exchange.trading.fills(holding, 0)
+    stand_in.deleverage("ETH", 3)
+    await trio.sleep(60)
+    assert causes(await exchange.trading.fills(holding, 0))[1] == (-3, FillCause.DELEVERAGING)
+    stand_in.intercept = lambda _: None
+    await trio.sleep(60)
+    assert causes(await exchange.trading.fills(holding, 0))[0] == (-2, FillCause.TRIGGER)
+
+
 async def test_fills_are_read_from_every_page(autojump_clock, stand_in):
     exchange, holding = await opened(stand_in)
     count = 1_010 if stand_in.kind == "binance" else 210
