@@ -178,9 +178,6 @@ TESTED = {
     "unit/cli/audit/test_consensus_commands.py::test_a_missing_or_invalid_pair_is_not_submitted": (
         "audit evidence submit",
     ),
-    "integration/test_new_liquidator.py::test_the_manuals_commands_lead_to_a_first_decision": (
-        "venue deploy-helper",
-    ),
 }
 """The commands that a test below `tests/` runs with their default terms.
 

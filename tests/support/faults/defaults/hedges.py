@@ -16,7 +16,7 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from tests.support.cached_packages import CCXT, installed
 from tests.support.faults import clock
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
-from tests.support.faults.defaults.loans import ADD, GO_LIVE, HELPER, INIT, UNWIND, Borrower
+from tests.support.faults.defaults.loans import ADD, GO_LIVE, INIT, UNWIND, Borrower
 from tests.support.faults.defaults.user import CALM_PRICE, Holdings, SetUp
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.hedges import serve_exchange, serve_hyperliquid
@@ -202,7 +202,7 @@ _SHORT = f"{ADD} --venue hyperliquid"
 _KEY = "guard key hyperliquid --json"
 _LOAN_PAIR = (
     *(INIT, _SHORT, f"{ADD} --venue $VENUE", Hedger.send_reserve, _KEY),
-    *("guard pair $VENUE:ETH hyperliquid:ETH", *GO_LIVE, HELPER),
+    *("guard pair $VENUE:ETH hyperliquid:ETH", *GO_LIVE),
     *(f"{UNWIND} --venue $VENUE --hedge", "run"),
 )
 _EXCHANGE_PAIR = (

@@ -41,6 +41,7 @@ class MorphoLiquidator(Liquidator):
 
 
 _ADD = PAID_INIT, "venue add $VENUE"
+_ADD_MARKET = PAID_INIT, """venue add $VENUE --set 'markets=["$MARKET"]'"""
 _TOKENS = sends(WALLET, "operator", Liquidator.size)
 """Profits arrive in the debt's token, so an operator's account holds some."""
 
@@ -48,5 +49,6 @@ SET_UPS = (
     # docs/tutorials/first-liquidation.md
     SetUp("liquidator", Liquidator, (*_ADD, *GO_LIVE, "run")),
     SetUp("liquidator-tokens", Liquidator, (*_ADD, _TOKENS, *GO_LIVE, "run")),
-    SetUp("liquidator-morpho", MorphoLiquidator, (*_ADD, *GO_LIVE, "run")),
+    # docs/how-to/add-a-venue.md
+    SetUp("liquidator-morpho", MorphoLiquidator, (*_ADD_MARKET, *GO_LIVE, "run")),
 )

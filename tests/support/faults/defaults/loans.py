@@ -9,7 +9,7 @@ import trio
 
 from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
-from tests.support.faults.defaults.user import Holdings, Options, SetUp, Step
+from tests.support.faults.defaults.user import CALM_PRICE, Holdings, Options, SetUp, Step
 from tests.support.faults.lives.free_plan import FreePlanEndpoint
 from tests.support.faults.lives.market import (
     AAVE,
@@ -82,6 +82,7 @@ class Borrower(HomeUser):
             "KEY": str(key),
             "VAULT": market.vault,
             "VENUE": VENUE_NAMES[self.venue],
+            "MARKET": market.morpho_market,
             "STOP": f"{1.125 * self.level:.0f}",
         }
         await self.open_loan()
@@ -154,9 +155,24 @@ def on(home: str) -> Step:
     return move
 
 
-async def fund_server(user: Borrower) -> None:
-    """Send gas to the account that `guard serve` names. No command advises an amount."""
-    user.market.base.send(user.market.owner, await user.account("operator"), wei=ETHER // 10)
+def sends_ether(account: str) -> Step:
+    """Return the step that sends gas on Base, where no command advises an amount."""
+
+    async def send_gas(user: Borrower) -> None:
+        user.market.base.send(user.market.owner, await user.account(account), wei=ETHER // 10)
+
+    return send_gas
+
+
+def gets_weth(account: str = "") -> Step:
+    """Return the step that puts WETH into one of the keeper's accounts, or the owner's wallet."""
+
+    async def mint(user: Borrower) -> None:
+        market, units = user.market, FUNDS * ETHER // CALM_PRICE
+        to = await user.account(account) if account else market.owner
+        market.base.send(market.owner, market.weth, "mint(address,uint256)", raw(to), units)
+
+    return mint
 
 
 INIT = "init --standalone --rpc base=$BASE_RPC --rpc arbitrum=$ARBITRUM_RPC"
@@ -164,13 +180,13 @@ PAID_INIT = "init --standalone --rpc base=$PAID_RPC"
 ADD, SIGN = "guard add $OWNER", "guard add $OWNER --browser"
 UNWIND = "guard order $OWNER --collateral WETH --debt USDC"
 GO_LIVE = HomeUser.send_gas, "mode live"
-HELPER = "guard deploy-helper --venue $VENUE"
 
 SET_UPS = (
     # docs/tutorials/guard-a-position.md and docs/how-to/sign-orders.md
     SetUp("orders", Borrower, (has(WALLET), INIT, SIGN, "run")),
     SetUp("orders-bridge", Borrower, (has(REMOTE), INIT, SIGN, "run")),
     SetUp("orders-vault", Borrower, (has(VAULT), INIT, f"{SIGN} --funds base:$VAULT", "run")),
+    SetUp("orders-collateral", Borrower, (gets_weth(), INIT, SIGN, "run")),
     SetUp("orders-morpho", MorphoBorrower, (has(WALLET), INIT, SIGN, "run")),
     SetUp("orders-key", Borrower, (has(WALLET), INIT, f"{ADD} --key $KEY", "run")),
     SetUp("orders-printed", Borrower, (has(WALLET), INIT, f"{ADD} --print", "run")),
@@ -182,17 +198,17 @@ SET_UPS = (
         Borrower,
         (
             *(has(WALLET), INIT, f"{SIGN} --publish"),
-            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", fund_server, "mode live"),
-            *("run", on("home"), HomeUser.read_accounts),
+            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", sends_ether("operator")),
+            *("mode live", "run", on("home"), HomeUser.read_accounts),
         ),
     ),
     SetUp(
         "second-keeper",
         Borrower,
         (
-            *(has(WALLET), INIT, on("first"), INIT, f"{SIGN} --executor $GUARD"),
-            "guard export $OWNER > $ORDERS",
-            *(on("home"), f"{ADD} --orders $ORDERS", HomeUser.send_gas, "run"),
+            *(has(WALLET), INIT, sends_ether("guard")),
+            *(on("first"), INIT, f"{SIGN} --executor $GUARD", "guard export $OWNER > $ORDERS"),
+            *(on("home"), f"{ADD} --orders $ORDERS", "run"),
         ),
     ),
     # docs/how-to/guard.md
@@ -202,7 +218,12 @@ SET_UPS = (
     SetUp(
         "own-funds-venue", Borrower, (INIT, f"{ADD} --venue $VENUE", sends(WALLET), *GO_LIVE, "run")
     ),
+    SetUp(
+        "own-funds-collateral",
+        Borrower,
+        (INIT, gets_weth("guard"), f"{ADD} --keeper-funds WETH", *GO_LIVE, "run"),
+    ),
     # docs/how-to/unwind-orders.md
-    SetUp("unwind", Borrower, (INIT, ADD, *GO_LIVE, HELPER, f"{UNWIND} --browser", "run")),
-    SetUp("unwind-printed", Borrower, (INIT, ADD, *GO_LIVE, HELPER, UNWIND, "run")),
+    SetUp("unwind", Borrower, (INIT, ADD, HomeUser.send_gas, f"{UNWIND} --browser", "run")),
+    SetUp("unwind-printed", Borrower, (INIT, ADD, HomeUser.send_gas, UNWIND, "run")),
 )

@@ -86,7 +86,7 @@ class User(ABC):
     experts: ClassVar[Sequence[Options]]
     """What experts add to a set-up's commands."""
     keeps_exposure = False
-    """The user wants no change of the net ether, so the price's later move counts for each change."""
+    """The user wants to keep the net ether, so each change of it counts at the last price."""
 
     def __init__(self, story: Any, world: World, command: Any, level: int) -> None:
         self.market, self.world, self.level = story, world, scaled(level)
