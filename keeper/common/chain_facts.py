@@ -72,6 +72,12 @@ MAIN_NETWORK_OF = {11_155_111: 1, 560_048: 1, 11_155_420: 10, 84_532: 8453, 421_
 """The testnets that make blocks as fast as a listed chain."""
 BEACON_CHAINS = frozenset({1, 560_048, 11_155_111})
 """The public chains whose finality the light client can verify: Ethereum, Hoodi and Sepolia."""
+ASSUMED_DOLLARS = {
+    "ETH": 3_000, "BNB": 1_500, "AVAX": 100, "HYPE": 100, "CELO": 3, "MNT": 3, "POL": 1, "S": 1,
+    "XPL": 1, "xDAI": 1,
+}  # fmt: skip
+"""The assumed price of each native token while no market reports one, as on a chain with funds
+only. A price that is far too high makes a rescue seem to cost more than a liquidation."""
 
 
 def crash_fee(chain: int, current_fee: int) -> int:

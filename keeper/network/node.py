@@ -18,13 +18,13 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Chain
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.chain_facts import ASSUMED_DOLLARS
 from keeper.common.condition import Reporter
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import CHAINS
 from keeper.common.json_object import Json
 from keeper.common.units import PRICE_DECIMALS, ChainId, symbol
-from keeper.guard.loans.balances import ASSUMED_DOLLARS
 from keeper.network.components import NodeComponents
 from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher

@@ -1,23 +1,18 @@
-"""Compare a standby order with other ways to protect its loan, and predict the keepers' bids."""
+"""Compare a standby order with other ways to protect its loan."""
 
 from dataclasses import asdict, dataclass
 from typing import Any
 
 from keeper.common.amounts import dollars
-from keeper.common.chain_facts import GWEI, crash_fee
+from keeper.common.chain_facts import GWEI
 from keeper.common.errors import FlowkeeperError
-from keeper.common.formatting import CHAINS, chain_name
-from keeper.common.units import PPM, symbol
-from keeper.contracts.standby import TYPICAL_GAS
-from keeper.guard.loans.balances import ASSUMED_DOLLARS
+from keeper.common.formatting import chain_name
+from keeper.common.units import PPM
 from keeper.guard.setup.plan import OPEN_FEE_PPM, OPEN_FIXED_FEE
 from keeper.trader import StandbyQuote
-from keeper.trader.account.newest import prices
 from keeper.trader.connection.session import Connection
-from policies.api import Act, Duty, Gas, Holding, MarketView, Price, Wide
-from policies.protection import DAY_MS, Protection
+from keeper.trader.standby.forecast import DAYS, BidForecast, forecast_bid, forecast_bids
 
-DAYS = 365
 OWN_CALLS_PER_DAY = 21_000
 """The goals of `scripts/bench guard_cost` for the loan's chain and the funds' chain together."""
 NAMES = {
@@ -51,55 +46,6 @@ class YearlyCosts:
     server_uusd: int
     rpc_uusd: int
     idle_uusd: int
-
-
-@dataclass(frozen=True, slots=True)
-class BidForecast:
-    """The built-in policy's answer to an order at one gas price.
-
-    Args:
-        gas_price_wei: that price.
-        asked_uusd: its lowest premium for a year; 0 if it refuses the terms at any premium.
-        refusal: why it would not bid, or "".
-    """
-
-    gas_price_wei: int
-    asked_uusd: int
-    refusal: str
-
-
-def forecast_bid(
-    quote: StandbyQuote, gas_price: int, native_price: int, vault: bytes = b""
-) -> BidForecast:
-    """Ask the built-in policy, with ample funds and bond. `native_price` is in 10**-8 USD."""
-    terms, asset, plenty = quote.terms, quote.asset, 2**62
-    duty = Duty(
-        b"", terms.loan_chain, asset.asset, terms.funding_chain, Wide(terms.budget),
-        Wide(quote.loan.debt), quote.loan.health_ppm, terms.below_ppm, terms.target_ppm,
-        Wide(terms.minimum), terms.fee_ppm, premium=plenty, penalty=quote.penalty_uusd, start_ms=0,
-        end_ms=DAY_MS, auctioned=True, vault=vault, gas_units=TYPICAL_GAS,
-    )  # fmt: skip
-    view = MarketView(
-        0, 0, 0, prices=(Price(asset.asset, 100 * quote.price_uusd, asset.decimals, 0),),
-        gas=(Gas(terms.loan_chain, gas_price, native_price),), bond_free=quote.penalty_uusd * 4,
-        duties=(duty,),
-        inventory=(Holding(terms.loan_chain, asset.asset, Wide(plenty + terms.budget)),),
-    )  # fmt: skip
-    (bid,), _ = Protection().decide(view, b"")
-    if not isinstance(bid, Act):
-        return BidForecast(gas_price, 0, bid.why)
-    asked, offered = plenty - bid.price, quote.uusd(terms.premium)
-    refusal = f"it asks for {dollars(asked)} a day, and --premium offers {dollars(offered)}"
-    return BidForecast(gas_price, DAYS * asked, refusal if asked > offered else "")
-
-
-def forecast_bids(connection: Connection, quote: StandbyQuote) -> tuple[BidForecast, BidForecast]:
-    """Return the built-in policy's answers at the current gas price, and at a crash's."""
-    chain, vault = quote.terms.loan_chain, quote.terms.token if quote.terms.holds_shares else b""
-    coin, fee = CHAINS[chain][1] if chain in CHAINS else "ETH", connection.head(chain).base_fee
-    native = prices(connection).get(symbol(f"{coin}-USD")) or ASSUMED_DOLLARS[coin] * 10**8
-    now, crash = (forecast_bid(quote, wei, native, vault) for wei in (fee, crash_fee(chain, fee)))
-    return now, crash
 
 
 def bid_warnings(now: BidForecast, crash: BidForecast) -> list[str]:

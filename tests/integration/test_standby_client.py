@@ -157,7 +157,13 @@ def check_commands(world, client):
     assert (quote["cheapest"], quote["bids"]["now"]["refusal"]) == ("repay_now", "")
     assert quote["options_uusd"]["repay_now"] < quote["options_uusd"]["published_order"] == 0
     with patch.dict(FACTS, {LOANS: FACTS[1]}):
-        assert "WOULD NOT RENEW" in keeper(f"quote 1000 --venue {world.venue}")[1]
+        assert "WOULD NOT RENEW" in keeper(f"quote 1000 --premium 0.21 --venue {world.venue}")[1]
+        for budget in (1_000, 10_000):
+            fitted = json.loads(keeper(f"quote {budget} --venue {world.venue} --json")[1])
+            assert fitted["warnings"] == []
+            asked = fitted["bids"]["crash"]["asked_uusd"]
+            assert asked < fitted["yearly"]["highest_premium_uusd"] < 1.4 * asked
+            assert fitted["penalty_uusd"] > 100 * USD, "a miss costs more than a fill's gas"
     assert "WOULD NOT BID" in keeper(f"quote 1000 --fee 0 --venue {world.venue}")[1]
     assert quote["options_uusd"]["standby_order"] == 438 * USD, "only one keeper has a bond"
     shares = keeper(f"quote 1000 --venue {world.venue} --vault {world.vault} --source {LOANS}")[1]

@@ -14,10 +14,11 @@ from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.guard import standby_text
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import gas
-from keeper.network.standby_costs import bid_warnings, compare_options, forecast_bids
+from keeper.network.standby_costs import bid_warnings, compare_options
 from keeper.trader import Client, Release, StandbyQuote
 from keeper.trader.connection.session import USDC
 from keeper.trader.standby import borrower as standby
+from keeper.trader.standby.forecast import forecast_bids
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -63,7 +64,7 @@ def _quote(
         typer.Option(
             metavar=AMOUNT,
             help="The most that a day of duty costs, in TOKEN; by default 0.011% of the budget"
-            " plus $0.10.",
+            " plus $0.10, or more if keepers would ask for that at a crash's gas fee.",
         ),
     ] = "",
     penalty: Annotated[
@@ -71,7 +72,8 @@ def _quote(
         typer.Option(
             metavar=AMOUNT,
             help="Dollars that a miss costs the keeper, at least 1% of the budget. The owner"
-            " gets at most half, within the network's limits. By default 5% of the budget.",
+            " gets at most half, within the network's limits. By default 5% of the budget, and"
+            " more than a rescue's gas in a crash.",
         ),
     ] = "",
     window: Annotated[

@@ -16,7 +16,7 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Chain, Fees, Simulation
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
-from keeper.common.chain_facts import crash_fee
+from keeper.common.chain_facts import ASSUMED_DOLLARS, crash_fee
 from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import CHAINS
@@ -33,12 +33,6 @@ FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
 TIMEOUT_S = 20
 KEPT_S = 900
 """The time for which funds stay reserved for an account that is no longer read."""
-ASSUMED_DOLLARS = {
-    "ETH": 3_000, "BNB": 1_500, "AVAX": 100, "HYPE": 100, "CELO": 3, "MNT": 3, "POL": 1, "S": 1,
-    "XPL": 1, "xDAI": 1,
-}  # fmt: skip
-"""The assumed price of each native token while no market reports one, as on a chain with funds
-only. A price that is far too high makes a rescue seem to cost more than a liquidation."""
 DEFAULT_NATIVE_PRICE = ASSUMED_DOLLARS["ETH"] * 10**8
 
 

@@ -111,6 +111,8 @@ class Standby:
 
         docs/reference/client.md describes the arguments.
         """
+        from keeper.trader.standby import forecast  # the client's other uses load no policy
+
         connection = self._connection
         chain, contract, market = standby_quote.parse_venue(connection, venue)
         connection.address(chain, CONTRACT)
@@ -128,7 +130,10 @@ class Standby:
         daily = units * standby_quote.PREMIUM_PPM // PPM
         daily += standby_quote.LEAST_PREMIUM * unit // price
         penalty_uusd = (
-            budget_uusd * standby_quote.PENALTY_PPM // PPM
+            max(
+                budget_uusd * standby_quote.PENALTY_PPM // PPM,
+                forecast.crash_penalty(connection, chain.id),
+            )
             if penalty is None
             else arguments.units(arguments.usd(penalty), QUOTE_DECIMALS, "--penalty")
         )
@@ -166,6 +171,9 @@ class Standby:
         shared = min(lock, cap)
         terms = replace(terms, penalty=shared)
         quote = standby_quote.quote_of(connection, terms, now, price, lock // wei_per_uusd)
+        if premium is None and (needed := forecast.crash_premium(connection, quote)) > daily:
+            terms = replace(terms, premium=needed)
+            quote = standby_quote.quote_of(connection, terms, now, price, quote.penalty_uusd)
         miss = (
             f"a miss pays the owner between $0 and {dollars(owner_share(shared // wei_per_uusd))},"
             f" whatever a liquidation costs: all owners whose requests on the loan's chain are"
