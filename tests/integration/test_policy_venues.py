@@ -100,6 +100,7 @@ async def lending(harness: EvmHarness) -> Lending:
     feed = await harness.feed(2000 * 10**8)
     await list_reserve(harness, aave, weth, 18, feed, (8000, 8250, 10500))
     await list_reserve(harness, aave, usdc, 6, await harness.feed(10**8), (7500, 8000, 10400))
+    await aave.configurator.tx("setReserveFlashLoaning", usdc.address, True)
     dex = await deploy_uniswap(harness, weth.address)
     lender = harness.accounts[1]
     await usdc.tx("mint", 50_000_000 * USD, sender=lender)
