@@ -29,7 +29,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.perpetual_v2.calls import LIQUIDATION_GAS
 from keeper.venues.settings import open_venue, venues_of
-from policies.api import Act, MarketView
+from policies.api import Act
 from policies.records.format import Decided, Entry, ReceiptEntry, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
@@ -339,25 +339,27 @@ def recorded(keeper: KeeperProcess) -> list[Entry]:
     return list(RecordReader(file))
 
 
-def viewed_for(entries: Sequence[Entry], result: ReceiptEntry) -> Viewed:
-    """Return the view on which the policy predicted a result's profit."""
+def viewed_for(entries: Sequence[Entry], result: ReceiptEntry) -> tuple[Viewed, Act]:
+    """Return the policy's first act on a result's task, with its view."""
     views = {(entry.desk, entry.view.view): entry for entry in entries if isinstance(entry, Viewed)}
     return next(
-        views[entry.desk, entry.view]
+        (views[entry.desk, entry.view], act)
         for entry in entries
         if isinstance(entry, Decided)
         for act in entry.decisions
-        if isinstance(act, Act) and (act.task, act.profit) == (result.task, result.predicted)
+        if isinstance(act, Act) and act.task == result.task
     )
 
 
-def check_prediction(entries: Sequence[Entry], result: ReceiptEntry, view: MarketView) -> None:
+def check_prediction(entries: Sequence[Entry], result: ReceiptEntry) -> None:
     """Compare the profit before gas, and the gas units, with the policy's prediction.
 
     The gas price is left out. The keeper offers twice the usual tip, and on this chain its own
     transactions set the usual tip. The price therefore doubles with each of them that is mined
     between a decision and its signing.
     """
+    viewed, act = viewed_for(entries, result)
+    view = viewed.view
     (gas,) = view.gas
     units = next(task.gas_units for task in view.tasks if task.task == result.task)
     receipts = [
@@ -366,7 +368,7 @@ def check_prediction(entries: Sequence[Entry], result: ReceiptEntry, view: Marke
     paid = sum(entry.gas_used * entry.gas_price for entry in receipts) * gas.coin_price // 10**20
     expected = units * gas.price_wei * gas.coin_price // 10**20
     assert result.status == 1
-    assert within(result.realised + paid, result.predicted + expected), (result, paid, expected)
+    assert within(result.realised + paid, act.profit + expected), (result, paid, expected)
     assert within(sum(entry.gas_used for entry in receipts), units, 200_000), (receipts, units)
 
 
@@ -420,9 +422,9 @@ async def works_on_venues(cluster: Cluster) -> None:
     await keeper.stop()
     entries = recorded(keeper)
     results = [entry for entry in entries if isinstance(entry, ReceiptEntry) and entry.realised]
-    views = {entry.task: viewed_for(entries, entry) for entry in results}
+    views = {entry.task: viewed_for(entries, entry)[0] for entry in results}
     for result in results:
-        check_prediction(entries, result, views[result.task].view)
+        check_prediction(entries, result)
     for name, runner in runners.items():
         own = [entry for entry in results if views[entry.task].desk == name][
             : runner["acts"]["succeeded"]
