@@ -28,7 +28,7 @@ async def contract_warnings(rpc: Rpc | Endpoints, section: Mapping[str, Any]) ->
         if isinstance(value, str) and is_hex_address(value) and int(value, 16)
     }
     warnings = [
-        f"{key} = {address} has no code on this chain; correct it in keeper.toml"
+        f"{key} = {address} has no code on this chain"
         for key, address in addresses.items()
         if not await w3.eth.get_code(address)
     ]

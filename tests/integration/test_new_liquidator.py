@@ -37,6 +37,8 @@ async def test_the_manuals_commands_lead_to_a_first_decision(
         assert "does not answer as an Aave v3 pool" in wrong
         away = await forked(user, add.replace("aave_v3@", "morpho_blue@"), fails=True)
         assert "does not answer as Morpho Blue" in away
+        typo = await forked(user, f"{add} --set=morpho=0x{'11' * 20}", fails=True)
+        assert "has no code on this chain" in typo
         output = await types(add)
         assert "wrote [venues.base] into" in output
         assert "next: keeper run --home" in output

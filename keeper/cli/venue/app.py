@@ -153,11 +153,7 @@ async def add(
         )
     _check_choice(settings, spec, "repeat this with --set KEY=VALUE")
     helper, scan = await _check(settings, spec, place, row)
-    warnings = await on_chain(
-        settings, spec.chain, lambda client: contract_warnings(client.endpoints, row)
-    )
-    for warning in warnings:
-        console(err=True).print(f"warning: {warning}", markup=False)
+    await _check_addresses(settings, spec, row, deployments.section_of(place, "PLACE"))
     forecast = await on_chain(settings, spec.chain, partial(measure_forecast, spec))
     timing = forecast.timing
     row |= {key: value for key, value in timing.settings(speed).items() if key not in changed}
@@ -189,6 +185,25 @@ def _check_choice(settings: config.Config, spec: VenueSpec, remedy: str) -> None
         raise ConfigError(spec.missing_choice, where=spec.name, remedy=remedy)
     warning = f"warning: live mode would send nothing: {spec.missing_choice}"
     console(err=True).print(warning, markup=False)
+
+
+async def _check_addresses(
+    settings: config.Config, spec: VenueSpec, row: Mapping[str, Any], known: Mapping[str, Any]
+) -> None:
+    """Refuse an address of `--set` that cannot work, and warn of such a known one."""
+
+    async def faults_of(section: Mapping[str, Any]) -> list[str]:
+        return await on_chain(
+            settings, spec.chain, lambda client: contract_warnings(client.endpoints, section)
+        )
+
+    given = {key for key, value in row.items() if known.get(key) != value}
+    if given & {"router", "quoter"}:
+        given |= {"router", "quoter"}
+    if faults := await faults_of({key: row[key] for key in row if key in given}):
+        raise ConfigError(faults[0], where="--set", remedy="correct the address, and repeat this")
+    for fault in await faults_of({key: row[key] for key in row if key not in given}):
+        console(err=True).print(f"warning: {fault}; correct it in keeper.toml", markup=False)
 
 
 async def _forecast(
