@@ -19,6 +19,7 @@ from keeper.node.backup import restore, save
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings import home as home_folder
+from keeper.settings.encryption_key import remember_public_key
 from keeper.settings.sections import Http
 from keeper.venues import close_contract
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -45,10 +46,11 @@ def keeper(home: Path, *arguments: str) -> str:
 def create_home(env: Lending, home: Path) -> Path:
     """Return the home of a standalone keeper for the lending market."""
     anvil = env.harness.anvil
-    home_folder.create(
+    keys = home_folder.create(
         home, None, {anvil.chain: (f"ws://127.0.0.1:{anvil.port}",)}, "guard",
         mode="shadow", p2p_port=None, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
+    remember_public_key(home, keys.operator)
     aave, dex = env.aave, env.dex
     section = f"""
 [venues.aave]

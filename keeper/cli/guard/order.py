@@ -32,7 +32,9 @@ from keeper.guard.formatting import ratio
 from keeper.guard.loans import repay_helper
 from keeper.guard.orders import calls as order_calls
 from keeper.guard.orders import reads as order_reads
+from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.page_server import ask_in_browser
 from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
@@ -59,7 +61,7 @@ from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.port import outputs
 from keeper.venues.settings import venues_of
 
-DEFAULT_VALID_DAYS = 30
+DEFAULT_VALID_DAYS, HEDGE_SLIPPAGE_BPS = 30, 100
 
 
 @asynchronous
@@ -82,8 +84,13 @@ async def order(
     ] = "1.2",
     slip: Annotated[
         str,
-        typer.Option("--slippage", metavar=PERCENT, help="Maximum cost above the oracle price."),
-    ] = "1",
+        typer.Option(
+            "--slippage",
+            metavar=PERCENT,
+            help="Maximum cost above the oracle price. `auto` is three quarters of the liquidation"
+            " penalty (1% to 5%), and 1% with --hedge.",
+        ),
+    ] = "auto",
     max_amount: Annotated[
         str,
         typer.Option(
@@ -149,7 +156,7 @@ async def order(
         if automatic
         else parse_millionths(below, "--below", "1.001", "2"),
         above_ppm=parse_millionths(above, "--above", "1.01", "20"),
-        slip_bps=int(parse_percent(slip, "--slippage", 0, 10) * 10_000),
+        slip_bps=_slippage_bps(slip, position, hedge=hedge),
         until=until or CLOCK.unix_s() + days * 86_400,
     )
     _check_levels(unwind_order, position.rule.unwind_below_ppm)
@@ -190,6 +197,13 @@ async def order(
     draft.unlink(missing_ok=True)
     if previous is not None and previous.order != unwind_order:
         _report_replaced(previous, signed, chain)
+
+
+def _slippage_bps(text: str, position: Position, *, hedge: bool) -> int:
+    """Parse `--slippage`. A hedge order also sells on calm days, so its default is narrow."""
+    if text.strip().lower() != "auto":
+        return int(parse_percent(text, "--slippage", 0, 10) * 10_000)
+    return HEDGE_SLIPPAGE_BPS if hedge else default_slippage_ppm(position) // 100
 
 
 def _check_levels(terms: UnwindOrder, level_ppm: int) -> None:

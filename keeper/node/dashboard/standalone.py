@@ -86,7 +86,7 @@ class StandaloneDashboard:
                 sum(venue_status.get("predicted_uusd", 0) for venue_status in venue_statuses)
             )
             sentences.append(
-                f"In {mode} mode it sends nothing:"
+                f"In {mode} mode it liquidates nothing:"
                 f" {count(unsent, 'liquidation')} would have earned {predicted}."
             )
         sentences += [

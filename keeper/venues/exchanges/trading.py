@@ -3,6 +3,7 @@
 Sources: the API references of the exchanges, and the sample answers in ccxt 4.5.98.
 """
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -32,6 +33,8 @@ HISTORY_MS = 86_400_000 - 60_000
 """Fills are read for at most a day, which is the longest period that every exchange accepts."""
 LISTED_AFTER_MS = 30_000
 """A transfer that its exchange does not list this long after the request was not carried out."""
+_GUARDS_ID = re.compile("[0-9a-f]{32}")
+"""The form of the client ids of the guard's own orders."""
 
 
 def _signed(size: object, side: str, market: ExchangeMarket) -> Decimal:
@@ -192,7 +195,7 @@ class BinanceTrading(ExchangeTrading):
         rows = await self._own("AlgoAllAlgoOrders" if is_portfolio else "AllAlgoOrders", market)
         if any(str(row.get("actualOrderId")) == fill.order for row in rows):
             return True
-        if is_portfolio or not fill.client_id:
+        if is_portfolio or not fill.client_id or _GUARDS_ID.fullmatch(fill.client_id):
             return False
         # The list has only the last seven days.
         row = await self._client.call("fapiPrivateGetAlgoOrder", {"clientAlgoId": fill.client_id})

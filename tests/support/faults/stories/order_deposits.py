@@ -66,7 +66,7 @@ class OrderDeposit(Story):
         """Whether Circle has allowance for fast transfers, and whether it has ever said no."""
         self._forwarded: set[str] = set()
         await keeper.command(
-            "init", "--standalone", "--quick-keys", "--mode=live",
+            "init", "--standalone", "--quick-keys",
             f"--rpc=arbitrum={world.add_endpoint('arbitrum', self.chain)}",
             f"--http-port={keeper.http_port}",
         )  # fmt: skip

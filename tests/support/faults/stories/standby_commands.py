@@ -35,7 +35,7 @@ from keeper.devnet.contract_harness import automining
 from keeper.devnet.lending import deploy_lending
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.objects import SealedDuty, SealedStandby
+from keeper.snapshot.objects import KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader.connection.session import hex_of
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
@@ -163,7 +163,10 @@ class StandbyCommands(Story):
             for order, (_, start, end) in self._duties().items()
             if order in request.query
         ]
-        sealed = SealedStandby(hex_of(NETWORK), int(clock.now()), 10**12, 4 * 10**8, rows, [])
+        keepers = [KeeperCapacity(self._admin, 10**12, 10**12).json()]
+        sealed = SealedStandby(
+            hex_of(NETWORK), int(clock.now()), 10**12, 4 * 10**8, rows, [], [], keepers
+        )
         return json_reply(sealed.json())
 
     async def _release(self, terms: StandbyTerms) -> None:

@@ -28,7 +28,7 @@ DESK = {"venue": "here", "trouble": "", "notes": "", "predicted_uusd": 154_790_0
         ({"acts": {"succeeded": 1}}, ""),
         (
             {"acts": {"recorded": 1, "refused": 2}, "notes": "create the helper first"},
-            " In shadow mode it sends nothing: 1 liquidation would have earned $154.79."
+            " In shadow mode it liquidates nothing: 1 liquidation would have earned $154.79."
             " Here: create the helper first.",
         ),
         (
