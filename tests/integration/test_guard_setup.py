@@ -173,7 +173,8 @@ async def test_morphos_api_never_learns_the_address(anvil_binary, tmp_path, monk
             output = await keeper("guard", "add", owner)
         assert f"/0x{morpho.id.hex()}" in output
         assert re.findall(r"USDC in the vault .* on Base: (\S+)", output) == ["$5,000."]
-        assert len(queries) == 4, "two pages of markets, and two kinds of vaults"
+        lists = [query for query in queries if "preliquidations" not in query]
+        assert len(lists) == 4, "two pages of markets, and two kinds of vaults"
         assert not any(owner[2:].lower() in query for query in queries)
 
 
