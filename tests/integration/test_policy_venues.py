@@ -13,12 +13,9 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.chain.port import Receipt
 from keeper.common.metrics import Metrics
-from keeper.common.plan import Step
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
 from keeper.devnet.contract_harness import automining
@@ -32,7 +29,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.perpetual_v2.calls import LIQUIDATION_GAS
 from keeper.venues.settings import open_venue, venues_of
-from policies.api import Act, MarketView
+from policies.api import Act
 from policies.records.format import Decided, Entry, ReceiptEntry, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
@@ -103,6 +100,7 @@ async def lending(harness: EvmHarness) -> Lending:
     feed = await harness.feed(2000 * 10**8)
     await list_reserve(harness, aave, weth, 18, feed, (8000, 8250, 10500))
     await list_reserve(harness, aave, usdc, 6, await harness.feed(10**8), (7500, 8000, 10400))
+    await aave.configurator.tx("setReserveFlashLoaning", usdc.address, True)
     dex = await deploy_uniswap(harness, weth.address)
     lender = harness.accounts[1]
     await usdc.tx("mint", 50_000_000 * USD, sender=lender)
@@ -182,7 +180,7 @@ async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Be
             await chain.aclose()
 
 
-async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Path) -> None:
+async def test_only_live_mode_sends(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
         deployment = await lending(bench.harness)
         user = bench.harness.accounts[4]
@@ -190,8 +188,7 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
         await fund(deployment, bench.keeper)
         await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
         before, section = await bench.sent(), deployment.section()
-        # The dry run is refused because its simulation reverts: no allowance exists yet.
-        outcomes = {Mode.OFF: "refused", Mode.SHADOW: "recorded", Mode.DRY: "refused"}
+        outcomes = {Mode.OFF: "refused", Mode.SHADOW: "recorded", Mode.DRY: "rehearsed"}
         for mode, status in outcomes.items():
             store = Store(":memory:")
             async with bench.runner(section, mode, store) as runner:
@@ -200,40 +197,10 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
                 assert runner.status()["near"] == runner.status()["left_count"] == 1
             assert await bench.sent() == before, mode
             assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
-        await crash_between_liquidation_and_sale(bench, deployment, user)
-
-
-async def crash_between_liquidation_and_sale(bench: Bench, deployment: Lending, user: str) -> None:
-    """Kill the runner while it holds the collateral; the next one only sells it."""
-    for token, spender in (
-        (deployment.usdc, deployment.aave.pool),
-        (deployment.weth, deployment.dex.router),
-    ):
-        await token.tx("approve", spender.address, MAX_UINT, sender=bench.keeper)
-    store, before = Store(":memory:"), await bench.sent()
-    try:
-        async with bench.runner(deployment.section(), Mode.LIVE, store) as runner:
-            call = runner.venue.call
-
-            def dying(step: Step, receipts: Sequence[Receipt], tries: int) -> Call:
-                if receipts:
-                    raise RuntimeError("power loss")
-                return call(step, receipts, tries)
-
-            runner.venue.call = dying  # type: ignore[method-assign]  # the crash is the test
-            await bench.blocks_until(lambda: False)
-    except* RuntimeError:
-        pass
-    assert await deployment.weth.call("balanceOf", bench.keeper) > 0
-    assert store.read("SELECT count(*) FROM desk_acts") == [(1,)]
-    async with bench.runner(deployment.section(), Mode.LIVE, store) as runner:
-        await bench.blocks_until(lambda: bool(runner.ended))
-        assert runner.ended == {"succeeded": 1}
-        assert within(runner.realised, runner.predicted), runner.status()
-    assert await deployment.weth.call("balanceOf", bench.keeper) == 0
-    assert await bench.sent() - before == 2, "one liquidation, one sale"
-    assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
-    assert (await deployment.aave.pool.call("getUserAccountData", user))[5] >= ETHER
+        async with bench.runner(section, Mode.LIVE, Store(":memory:")) as runner:
+            await bench.blocks_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}
+        assert await bench.sent() - before == 2, "the helper's deployment, and one liquidation"
 
 
 async def test_an_untrusted_policy_cannot_spend_beyond_the_task(
@@ -372,25 +339,27 @@ def recorded(keeper: KeeperProcess) -> list[Entry]:
     return list(RecordReader(file))
 
 
-def viewed_for(entries: Sequence[Entry], result: ReceiptEntry) -> Viewed:
-    """Return the view on which the policy predicted a result's profit."""
+def viewed_for(entries: Sequence[Entry], result: ReceiptEntry) -> tuple[Viewed, Act]:
+    """Return the policy's first act on a result's task, with its view."""
     views = {(entry.desk, entry.view.view): entry for entry in entries if isinstance(entry, Viewed)}
     return next(
-        views[entry.desk, entry.view]
+        (views[entry.desk, entry.view], act)
         for entry in entries
         if isinstance(entry, Decided)
         for act in entry.decisions
-        if isinstance(act, Act) and (act.task, act.profit) == (result.task, result.predicted)
+        if isinstance(act, Act) and act.task == result.task
     )
 
 
-def check_prediction(entries: Sequence[Entry], result: ReceiptEntry, view: MarketView) -> None:
+def check_prediction(entries: Sequence[Entry], result: ReceiptEntry) -> None:
     """Compare the profit before gas, and the gas units, with the policy's prediction.
 
     The gas price is left out. The keeper offers twice the usual tip, and on this chain its own
     transactions set the usual tip. The price therefore doubles with each of them that is mined
     between a decision and its signing.
     """
+    viewed, act = viewed_for(entries, result)
+    view = viewed.view
     (gas,) = view.gas
     units = next(task.gas_units for task in view.tasks if task.task == result.task)
     receipts = [
@@ -399,7 +368,7 @@ def check_prediction(entries: Sequence[Entry], result: ReceiptEntry, view: Marke
     paid = sum(entry.gas_used * entry.gas_price for entry in receipts) * gas.coin_price // 10**20
     expected = units * gas.price_wei * gas.coin_price // 10**20
     assert result.status == 1
-    assert within(result.realised + paid, result.predicted + expected), (result, paid, expected)
+    assert within(result.realised + paid, act.profit + expected), (result, paid, expected)
     assert within(sum(entry.gas_used for entry in receipts), units, 200_000), (receipts, units)
 
 
@@ -434,6 +403,7 @@ async def works_on_venues(cluster: Cluster) -> None:
         "base": perp.base.address,
         "market": "ETH-USD",
         "coin_feed": perp.feed.address,
+        "keep_positions": True,
     }
     await keeper.stop()
     with (keeper.home / "keeper.toml").open("a") as file:
@@ -452,9 +422,9 @@ async def works_on_venues(cluster: Cluster) -> None:
     await keeper.stop()
     entries = recorded(keeper)
     results = [entry for entry in entries if isinstance(entry, ReceiptEntry) and entry.realised]
-    views = {entry.task: viewed_for(entries, entry) for entry in results}
+    views = {entry.task: viewed_for(entries, entry)[0] for entry in results}
     for result in results:
-        check_prediction(entries, result, views[result.task].view)
+        check_prediction(entries, result)
     for name, runner in runners.items():
         own = [entry for entry in results if views[entry.task].desk == name][
             : runner["acts"]["succeeded"]

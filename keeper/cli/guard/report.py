@@ -17,7 +17,6 @@ from keeper.common.condition import Remedy
 from keeper.common.units import PPM
 from keeper.guard.drafts import draft_of
 from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
-from keeper.guard.loans.lending import LendingChain
 from keeper.guard.loans.trigger import VOLATILE_RULE, TriggerRule
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
@@ -67,13 +66,26 @@ def print_reports(reports: Sequence[Rows], *, as_json: bool) -> None:
 
 async def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAccount]) -> list[Rows]:
     """Read stored accounts, and return their reports."""
+    return (await explain_set_up(context, accounts))[0]
+
+
+async def explain_set_up(
+    context: GuardContext, accounts: Sequence[GuardedAccount]
+) -> tuple[list[Rows], list[str]]:
+    """Return the accounts' reports, and why a running guard could not act for some of them."""
     settings = context.settings
     reported = ask_if_running(settings) if is_running(settings.home) else None
 
-    async def explain(guard: Guard) -> list[Rows]:
+    async def explain(guard: Guard) -> tuple[list[Rows], list[str]]:
         await review_once(context, guard, accounts)
         statuses = [as_reported(read_status(guard, account), reported) for account in accounts]
-        return [explanation_in(context, guard, status) for status in statuses]
+        failing = [
+            f"at {status.venue_name}, {status.protection.reason}"
+            for status in statuses
+            if status.protection.state is ProtectionState.UNPROTECTED
+            and status.protection.is_failing
+        ]
+        return [explanation_in(context, guard, status) for status in statuses], failing
 
     return await context.inspect(explain)
 
@@ -228,7 +240,6 @@ def _source_text(guard: Guard, source: FundingSource) -> str:
 def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     assert status.planned is not None
     steps = [status.planned.state.advice, _target_advice(status)]
-    venue = guard.venues.for_account(status.account)
     address = guard.venues.funding_address
     remedies = [gas_remedy(need, address) for need in status.gas if need.is_short]
     if status.advice and status.advice.remedy:
@@ -238,18 +249,13 @@ def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[s
         and status.advice
         and status.protection.basic.state is ProtectionState.PROTECTED
     ):
-        remedies.append(remedy_of(status, address, live=True))
-    if not guard.live:
+        remedies.append(remedy_of(status, address, live=not status.orders_only))
+    if not (guard.live or status.orders_only):
         remedies.append(remedy_of(status, address, live=False))
     remedies += [step for concern in status.protection.concerns for step in concern.remedies]
     steps += [f"{remedy.text} {remedy.command}".rstrip() for remedy in dict.fromkeys(remedies)]
     if not running:
         steps.append("Start the keeper: keeper run")
-    if isinstance(venue, LendingChain) and not (venue.has_repay_helper or status.orders):
-        steps.append(
-            "Optional, so that a repayment cannot coincide with your own:"
-            f" keeper guard deploy-helper --venue {status.account.venue}"
-        )
     return [step for step in steps if step]
 
 

@@ -4,10 +4,11 @@ A rescue's `sends` are its transactions, of which the last moves the money, and 
 idempotency key of one of them or of a later delivery. A task is the executor's record of one key.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import Chain
 from keeper.common.clock import NEVER
 from keeper.common.units import ChainId, Wei
 from keeper.guard.loans.balances import Balances
@@ -16,6 +17,7 @@ from keeper.guard.stored_time import StoredTime
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import SenderRole, TaskState, TransactionRequest
+from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
@@ -23,12 +25,25 @@ MINED = (TaskState.MINED, TaskState.FINAL)
 
 
 class RescueTasks:
-    """The executor's tasks for rescues. `role` is the account that sends them."""
+    """The executor's tasks for rescues. `role` is the account that sends them.
 
-    def __init__(self, executor: Executor, balances: Balances, role: SenderRole) -> None:
+    `is_permitted` returns whether a rescue uses an order that the guard executes in shadow mode.
+    """
+
+    def __init__(
+        self,
+        executor: Executor,
+        balances: Balances,
+        role: SenderRole,
+        is_permitted: Callable[[Rescue], bool],
+    ) -> None:
         self._executor, self._balances, self._role = executor, balances, role
-        self._clock = balances.clock
+        self._clock, self._is_permitted = balances.clock, is_permitted
         self._began: dict[bytes, StoredTime] = {}
+
+    def executor_for(self, rescue: Rescue) -> Executor:
+        """Return the executor that gets a rescue's transactions."""
+        return self._executor.for_signed_orders() if self._is_permitted(rescue) else self._executor
 
     def request(
         self, rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None
@@ -40,6 +55,10 @@ class RescueTasks:
             why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"",
             urgent=True,
         )  # fmt: skip
+
+    async def deploy(self, helper: HelperContract, chain: Chain, reserve_wei: int) -> None:
+        """Deploy a contract that rescues need, as `deploy_if_missing` does."""
+        await deploy_if_missing(helper, chain, self._executor, self._role, reserve_wei)
 
     def deadline(self, chain: ChainId) -> int:
         """Return the deadline of a new transaction, by the chain's own clock."""
