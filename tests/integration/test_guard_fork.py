@@ -120,7 +120,7 @@ async def test_signed_orders_cross_across_for_two_loans_and_fail_without_gas(
     bridges = dict.fromkeys(change_settings(origins.home, {}).bridges) | {"fast": across}
     venue = section_of("morpho_blue@base") | {"blue": morpho.blue.address, "liquidate": False}
     change_settings(origins.home, {"bridges": bridges, "venues": {"blue": venue}})
-    await origins.sign()
+    await origins.sign(status=1)  # the orders are stored, but only the rehearsal has an Across API
 
     before, report = origins.files(), await origins.rehearse()
     assert (report["planned_orders"], origins.writes(), origins.files()) == ([], [], before)

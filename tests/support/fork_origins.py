@@ -52,11 +52,11 @@ class ForkOrigins:
         assert result.returncode == status, result.stderr.decode() + result.stdout.decode()
         return (result.stdout or result.stderr).decode()
 
-    async def sign(self, *options: str) -> None:
+    async def sign(self, *options: str, status: int = 0) -> None:
         """Run `keeper guard add` with the owner's key."""
         key = self.home.parent / "owner.key"
         key.write_text(self.stage.harnesses[BASE].anvil.key(OWNER).hex())
-        await self.keeper("guard", "add", self.owner, f"--key={key}", *options)
+        await self.keeper("guard", "add", self.owner, f"--key={key}", *options, status=status)
 
     async def rehearse(self, *options: str, status: int = 0) -> dict[str, Any]:
         """Return a rehearsal's report. The providers' meters count only this command."""

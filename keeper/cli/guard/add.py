@@ -310,7 +310,7 @@ async def add(
     if failing and sets_up:
         raise ConfigError(
             f"the orders are stored, but the account is not protected: {'; '.join(failing)}",
-            remedy="follow the steps under `to do`",
+            remedy="remove that cause, and repeat this command",
         )
 
 
