@@ -5,7 +5,7 @@ A request names no owner. What an owner holds in a market or a vault is read fro
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_bytes
@@ -15,10 +15,11 @@ from keeper.web.remote import Remote
 MORPHO_API = "https://api.morpho.org/graphql"
 PAGE_SIZE, MAX_SKIP = 1_000, 10_000
 """The most items that the API returns at once, and that it skips."""
-T = TypeVar("T")
 
 
-async def _list(url: str, name: str, where: str, fields: str, parse: Callable[[Any], T]) -> list[T]:
+async def _list[T](
+    url: str, name: str, where: str, fields: str, parse: Callable[[Any], T]
+) -> list[T]:
     """Return all items of a list that match a filter."""
     found: list[T] = []
     remote = Remote(url)

@@ -47,7 +47,7 @@ class Holdings(NamedTuple):
     dollars: float
     ether: float
 
-    def plus(self, other: "Holdings") -> "Holdings":
+    def plus(self, other: Holdings) -> Holdings:
         """Return the sum."""
         return Holdings(self.dollars + other.dollars, self.ether + other.ether)
 
@@ -57,7 +57,7 @@ class SetUp:
     """A documented way to set something up. `$NAME` in a step is one of the user's `variables`."""
 
     name: str
-    user: type["User"]
+    user: type[User]
     steps: Sequence[Step]
 
 
