@@ -1,18 +1,19 @@
 """Decide what the guard may send in shadow mode: only rescues under an owner's signed orders.
 
-The command that stores an order also stores its permit. Orders from release 0.7 and earlier have
-none, so an upgrade never makes a home send.
+The command that stores an order also stores its permit, which covers all orders of that account.
+Orders from release 0.7 and earlier have none, so an upgrade never makes a home send.
 """
 
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Container, Iterable, Iterator
+from dataclasses import dataclass
 
 from keeper.guard.port import FundingSource
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode
 
-_EARLIER = "an earlier release stored its order, which therefore needs `keeper mode live`"
+MAX_DELIVERIES = 16
+"""A transfer's later attempts at delivery are cancelled after a restart, and then made again."""
 
 
 def order_key(account: bytes, use: FundingSource | Rescue) -> bytes:
@@ -31,12 +32,15 @@ class HeldOrders:
     permitted: frozenset[bytes] = frozenset()
 
     def limit(self, account: bytes, sources: Iterable[FundingSource]) -> list[FundingSource]:
-        """Return the sources under signed orders. Those without a permit are unusable."""
-        return [
-            source if key in self.permitted else replace(source, unusable=_EARLIER)
-            for source in sources
-            if (key := order_key(account, source)) in self.signed
-        ]
+        """Return the sources under the permitted orders."""
+        return [source for source in sources if order_key(account, source) in self.permitted]
+
+
+def task_keys(store: GuardStore, permits: Container[bytes]) -> Iterator[bytes]:
+    """Yield the keys of the transactions of the stored rescues that use a permitted order."""
+    for rescue in store.rescues():
+        if order_key(rescue.account, rescue) in permits:
+            yield from map(rescue.key, range(len(rescue.sends) + MAX_DELIVERIES))
 
 
 def held_orders(store: GuardStore, mode: Mode, keeper: str) -> dict[bytes, HeldOrders]:
@@ -53,4 +57,7 @@ def held_orders(store: GuardStore, mode: Mode, keeper: str) -> dict[bytes, HeldO
             if "0x" + one.order.terms.owner.hex() != keeper.lower()
         )
     permits = store.permits() if mode is Mode.SHADOW else frozenset()
-    return {key: HeldOrders(frozenset(own), permits & own) for key, own in signed.items()}
+    return {
+        key: HeldOrders(frozenset(own), frozenset(own if permits & own else ()))
+        for key, own in signed.items()
+    }

@@ -65,7 +65,8 @@ class AccountProtection:
             account is still below its trigger after the usual time of a fast one.
         read_only: the guard can only raise alerts at its venue.
         is_starting: it is unknown only because a funding source awaits its first check.
-        is_withheld: it has signed orders, and the keeper's mode does not let the guard use them.
+        is_withheld: it has signed orders or the keeper's funds, and the mode does not let the guard
+            use them.
         concerns: the causes with alerts of their own. `state` and `reason` include them.
         without_concerns: its protection apart from these; None if it has none.
     """
@@ -106,8 +107,8 @@ class AccountProtection:
     def is_failing(self) -> bool:
         """Whether the guard cannot do its work, which fails /readyz and stops the heartbeat.
 
-        An account above its trigger that only lacks funds, that has no orders and lacks live mode,
-        or that the guard can only read, does not count.
+        An account above its trigger does not count if it only lacks funds, if it has neither
+        orders nor funds outside live mode, or if the guard can only read it.
         """
         if self.state is ProtectionState.UNPROTECTED:
             is_cut_off = self.shortage in (Shortage.SOURCE, Shortage.GAS) and not self.read_only
@@ -218,7 +219,7 @@ def assess(
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,
         sudden_fall_ppm=covered_fall(account.state), slow=slow,
-        is_withheld=has_orders and not live,
+        is_withheld=not live and (has_orders or _has_funds(account, decision)),
         read_only=isinstance(account.state, MarginState) and account.state.read_only,
     )  # fmt: skip
 
@@ -251,6 +252,12 @@ def coverage_text(state: AccountState, gradual_ppm: int) -> str:
     """Name the sudden price move that an account survives, and the gradual one that funds cover."""
     sudden, gradual = move_text(state, covered_fall(state)), move_text(state, gradual_ppm)
     return f"it survives a sudden {sudden}, and the funds cover a gradual {gradual}"
+
+
+def _has_funds(account: PlannedAccount, decision: AccountPlan) -> bool:
+    """Return whether live mode would let a loan survive a larger fall."""
+    state = account.state
+    return isinstance(state, Position) and covered_fall(state, decision) > covered_fall(state)
 
 
 def _assess_above_trigger(

@@ -4,7 +4,7 @@ submit ─▶ mode ─▶ simulation, fees and nonce at once ─▶ ledger ─�
 wait   ◀───────────────────────────────────────────── task closed, or mined if that is enough
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
 from typing import Self
@@ -106,6 +106,7 @@ class Executor:
         self._keys, self._workers_for = keys, workers_for
         self._workers = workers_for(self._capabilities.signers)
         self._for_orders: Self | None = None
+        self._permitted: set[bytes] | None = None
         self._has_orders = trio.Event()
 
     def limited_to(self, mode: Mode) -> Self:
@@ -118,11 +119,12 @@ class Executor:
         lower._keys = {}
         return lower
 
-    def for_signed_orders(self) -> Self:
+    def for_signed_orders(self, resumed: Iterable[bytes] = ()) -> Self:
         """Return the executor for orders that an owner has signed for this keeper's guard.
 
         In shadow mode it sends from the settlement account, while this one still sends nothing. In
-        the other modes it is this one.
+        the other modes it is this one. It cancels the tasks that live mode has left open, except
+        those whose keys the first call gives as `resumed`.
         """
         if self.mode is not Mode.SHADOW:
             return self
@@ -131,6 +133,9 @@ class Executor:
             live = copy(self)
             live.mode, live._capabilities = Mode.LIVE, capabilities_for(Mode.LIVE, keys)
             live._workers = self._workers_for(live._capabilities.signers)
+            live._permitted = set(resumed)
+            for worker in live._workers.values():
+                worker.permitted = live._permitted
             self._for_orders = live
             self._has_orders.set()
         return self._for_orders
@@ -272,6 +277,8 @@ class Executor:
             ]
         if not self._capabilities.simulates:
             return [self._not_sent(request, Status.RECORDED) for request in requests]
+        if self._permitted is not None:
+            self._permitted.update(request.key for request in requests)
         first, prepared, simulated_gas = requests[0], None, 0
         worker = self._workers.get((first.chain, first.role))
         stored = [await self._journal.task(request.key) for request in requests]

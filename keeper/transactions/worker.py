@@ -10,7 +10,7 @@ round: open tasks are looked up on the chain before anything is sent again.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 
 import trio
@@ -28,7 +28,7 @@ from keeper.transactions.observer import SenderObserver
 from keeper.transactions.planned_tasks import PlannedTasks
 from keeper.transactions.preparation import Preparer
 from keeper.transactions.progress import ROUND_BACKOFF, SenderMetrics, SenderProgress
-from keeper.transactions.request import SenderRole, TaskState
+from keeper.transactions.request import MIN_TIMESTAMP, SenderRole, TaskState
 from keeper.transactions.signed_tasks import SignedTasks
 from keeper.transactions.signer import Sender
 
@@ -43,7 +43,8 @@ class SenderWorker:
 
     An idle worker makes no RPC calls. `poll_s` is the shortest time between rounds that nothing
     has woken. `journal` writes to the ledger, and commits concurrent changes together.
-    `urgent_schedule` replaces `schedule` for urgent requests.
+    `urgent_schedule` replaces `schedule` for urgent requests. Unless `permitted` is None, a
+    task whose key it lacks counts as past its deadline, and so is dropped or cancelled.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class SenderWorker:
     ) -> None:
         self.chain, self.role, self.signer = chain, role, signer
         self.ledger, self.poll_s = ledger, poll_s
+        self.permitted: Container[bytes] | None = None
         self.preparer = Preparer(chain, signer.address)
         self.progress = SenderProgress(chain.id, role, signer.address, metrics)
         self._broadcaster = TaskBroadcaster(
@@ -112,7 +114,12 @@ class SenderWorker:
             self.progress.set_states(states)
             self._changed_at, self._signed.awaits_finality = trio.current_time(), False
         self._busy = bool(tasks)
-        return tasks
+        return [self._expired_unless_permitted(task) for task in tasks]
+
+    def _expired_unless_permitted(self, task: LedgerTask) -> LedgerTask:
+        if self.permitted is None or task.request.key in self.permitted:
+            return task
+        return replace(task, request=replace(task.request, deadline=MIN_TIMESTAMP))
 
     def _waits_for_endpoint(self, tasks: Sequence[LedgerTask], head: Header) -> bool:
         """Return whether to end a round because the head is stale and precedes every signing.

@@ -5,16 +5,19 @@ from contextlib import asynccontextmanager, closing
 import pytest
 import trio
 
+from keeper.common.abi import calldata
 from keeper.common.condition import State
 from keeper.common.store import Store
 from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest
+from keeper.guard.permits import held_orders
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, RescueState
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.store import GuardStore
 from keeper.node.dashboard.guard_alerts import AccountConditions
-from keeper.transactions.request import Mode
+from keeper.transactions.ledger import NewTask, TransactionLedger
+from keeper.transactions.request import Mode, SenderRole, TransactionRequest
 from tests.integration.test_guard_orders import ETHER_LIMITS, FALLEN, OWNER, loaned
 from tests.integration.test_guard_setup import (
     ONLY_THE_KEEPER_IS_MISSING,
@@ -31,11 +34,15 @@ from tests.support.order_terms import raw
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 
 
+def account_of(it):
+    return GuardedAccount(raw(it.owner), "aave", GuardSettings(0, AUTO, 10**12))
+
+
 @asynccontextmanager
 async def guard_with_all_funds(it, mode, *, has_permit):
     """Yield a guard and its executor. It has the owner's order, and the keeper's USDC and WETH."""
     env, book = it.env, GuardStore(store := Store(":memory:"))
-    account = GuardedAccount(raw(it.owner), "aave", GuardSettings(0, AUTO, 10**12))
+    account = account_of(it)
     signed = await it.approved(it.order(Funds(Source.TOKEN, env.usdc.raw)))
     own = it.order(Funds(Source.TOKEN, env.weth.raw), owner=it.keeper, limits=ETHER_LIMITS)
     await env.usdc.tx("mint", it.keeper, 20_000 * USD)
@@ -105,6 +112,56 @@ async def test_a_keeper_that_may_not_use_its_orders_sends_nothing_and_is_not_rea
         async with in_a_crash(it, guard, executor):
             assert {one.state for one in await until(guard.store, 1)} == {RescueState.RECORDED}
         assert await it.harness.w3.eth.get_transaction_count(it.keeper) == 0
+
+
+async def test_shadow_mode_drops_a_payment_that_live_mode_left_open(anvil_binary):
+    async with (
+        loaned(anvil_binary) as it,
+        guard_with_all_funds(it, Mode.SHADOW, has_permit=True) as (guard, executor),
+    ):
+        anvil, key = it.harness.anvil, b"\1" * 32
+        data = calldata("transfer(address,uint256)", raw(it.owner), 20_000 * USD)
+        payment = TransactionRequest(
+            key,
+            anvil.chain,
+            SenderRole.SETTLEMENT,
+            it.env.usdc.raw,
+            data,
+            deadline=2**40,
+            fee_cap=ETHER,
+            why="own funds",
+        )
+        TransactionLedger(guard.store.database).apply([NewTask(payment)], 0)
+        async with in_a_crash(it, guard, executor):
+            assert (await until(guard.store, 1))[0].state is RescueState.DONE
+            assert not (await executor.wait(key, wait_for_finality=False)).succeeded
+        assert await it.env.usdc.call("balanceOf", it.keeper) >= 20_000 * USD
+
+
+async def test_one_permit_covers_the_orders_that_an_earlier_release_stored(anvil_binary):
+    async with (
+        loaned(anvil_binary) as it,
+        guard_with_all_funds(it, Mode.SHADOW, has_permit=True) as (guard, _),
+    ):
+        account = account_of(it)
+        earlier = it.order(Funds(Source.TOKEN, it.env.weth.raw), limits=ETHER_LIMITS)
+        guard.store.save_signed(account, SignedProtectOrder(earlier))
+        held = held_orders(guard.store, Mode.SHADOW, it.keeper)[account.key]
+        assert digest(earlier) in held.permitted
+        assert len(held.permitted) == 2  # not the order for the keeper's own wallet
+
+
+async def test_a_funded_keeper_in_shadow_mode_is_not_ready(anvil_binary):
+    async with (
+        loaned(anvil_binary) as it,
+        guard_with_all_funds(it, Mode.SHADOW, has_permit=False) as (guard, _),
+    ):
+        account = account_of(it)
+        orders = guard.store.signed_orders()[account.key]
+        guard.store.remove_signed(account, *(digest(one.order) for one in orders))
+        await guard.inspect()
+        (status,) = guard.statuses()
+        assert status.protection.is_failing
 
 
 async def test_signing_ends_protected_or_fails(anvil_binary, tmp_path, monkeypatch):

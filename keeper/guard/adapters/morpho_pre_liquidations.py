@@ -1,6 +1,6 @@
 """Find the LTV limit from which an owner's Morpho loan can be pre-liquidated.
 
-No contract lists a market's PreLiquidation contracts. They come from Morpho's API, or else from the
+No contract lists a market's PreLiquidation contracts. They come from Morpho's API and from the
 owners' `SetAuthorization` events, and the factory confirms each. Every reading of the market then
 shows which of them an owner has authorized.
 """
@@ -58,16 +58,22 @@ class PreLiquidations:
         return self._terms != before
 
     async def _candidates(self) -> frozenset[bytes]:
-        chain, blue = self._chain, self._spec.blue
+        """Ask both sources, because the list can lag and most endpoints refuse old events."""
+        chain, blue, listed = self._chain, self._spec.blue, None
         if known_name({"kind": "morpho_blue", "chain": chain.id, "blue": "0x" + blue.hex()}):
             with trio.move_on_after(SOURCE_TIMEOUT_S), suppress(RemoteFault):
                 url = morpho_api.MORPHO_API
-                return frozenset(await morpho_api.list_pre_liquidations(url, chain.id, self._id))
+                listed = frozenset(await morpho_api.list_pre_liquidations(url, chain.id, self._id))
         assert isinstance(chain, EvmChain)
-        with trio.fail_after(SOURCE_TIMEOUT_S):
-            topic = events.SET_AUTHORIZATION_TOPIC
-            logs = await all_logs_about(chain, topic, sorted(self._owners), blue)
-        return frozenset(key[:20] for key in events.authorizations(logs))
+        try:
+            with trio.fail_after(SOURCE_TIMEOUT_S):
+                topic = events.SET_AUTHORIZATION_TOPIC
+                logs = await all_logs_about(chain, topic, sorted(self._owners), blue)
+        except RemoteFault, trio.TooSlowError:
+            if listed is None:
+                raise
+            return listed
+        return frozenset(key[:20] for key in events.authorizations(logs)).union(listed or ())
 
     async def _check(self, candidates: frozenset[bytes]) -> None:
         """Keep the factory's contracts for this market. It costs a call only for new ones."""

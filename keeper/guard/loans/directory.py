@@ -23,7 +23,7 @@ from keeper.guard.loans.lending import LendingChain, LendingServices
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.market import LendingMarket
-from keeper.guard.permits import order_key
+from keeper.guard.permits import held_orders, order_key, task_keys
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.own_bridge import OwnBridge
 from keeper.guard.sources.own_funds import OwnFunds
@@ -97,9 +97,12 @@ class LendingVenues:
             if self._version is not None:  # a command may have moved funds on any chain
                 self.balances.poll_faster()
             self._load_signed_orders()
-            self._permits = self._store.permits()
+            held = held_orders(self._store, self._executor.mode, self.funding_address)
+            self._permits = self._permits.union(
+                self._store.permits(), *(orders.permitted for orders in held.values())
+            )
             if self._permits:  # a signer that fails is then reported before a rescue needs it
-                self._executor.for_signed_orders()
+                self._executor.for_signed_orders(task_keys(self._store, self._permits))
             for source in self._sources:
                 source.load(self._store)
             self._version = version
