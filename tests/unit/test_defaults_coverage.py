@@ -12,7 +12,7 @@ import typer
 from keeper.cli.main import app
 from tests.support.faults.defaults.excuses import MOVES_NO_MONEY, TESTED
 from tests.support.faults.defaults.set_ups import SET_UPS
-from tests.support.faults.defaults.user import CLOSES
+from tests.support.faults.defaults.user import CLOSES, RECOVERY
 from tests.support.reference_pages import below
 from tests.support.shared_data import ROOT, shared_path
 
@@ -41,4 +41,4 @@ def test_an_excuse_names_a_test_that_exists(test):
 def test_the_crash_has_the_recorded_closes():
     with lzma.open(shared_path("data/kraken_ETH_USD_2025-02-03.jsonl.xz")) as file:
         closes = [row[4] for row in map(json.loads, file) if row[0] >= FIRST_MINUTE_MS]
-    assert closes[: len(CLOSES)] == pytest.approx(CLOSES, abs=0.5)
+    assert closes[: len(CLOSES + RECOVERY)] == pytest.approx(CLOSES + RECOVERY, abs=0.5)

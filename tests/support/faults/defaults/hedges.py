@@ -17,7 +17,7 @@ from tests.support.cached_packages import CCXT, installed
 from tests.support.faults import clock
 from tests.support.faults.defaults.home_user import AMPLE, HomeUser
 from tests.support.faults.defaults.loans import ADD, GO_LIVE, INIT, UNWIND, Borrower
-from tests.support.faults.defaults.user import CALM_PRICE, Holdings, SetUp
+from tests.support.faults.defaults.user import CALM_PRICE, CLOSES, RECOVERY, Holdings, SetUp
 from tests.support.faults.owner import Wallet
 from tests.support.faults.stories.hedges import serve_exchange, serve_hyperliquid
 from tests.support.faults.stories.loans import raw
@@ -162,6 +162,8 @@ class ShortSeller(HomeUser):
     story = Deposits
     market: Deposits
     size, keeps_exposure = 100_000, True
+    closes = CLOSES + RECOVERY
+    """While the price is beyond the level, a liquidation looks like a well-timed exit."""
     experts = ({"init": "--mode live", "guard add": f"--max {SAVINGS}"},)
 
     async def open_position(self) -> None:

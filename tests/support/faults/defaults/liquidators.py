@@ -41,7 +41,7 @@ class MorphoLiquidator(Liquidator):
 
 
 _ADD = PAID_INIT, "venue add $VENUE"
-_ADD_MARKET = PAID_INIT, """venue add $VENUE --set 'markets=["$MARKET"]'"""
+_ADD_MARKET = PAID_INIT, "venue add $VENUE --set markets=$MARKET"
 _TOKENS = sends(WALLET, "operator", Liquidator.size)
 """Profits arrive in the debt's token, so an operator's account holds some."""
 

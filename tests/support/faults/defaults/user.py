@@ -26,6 +26,8 @@ CLOSES = (
     2_503, 2_508, 2_487, 2_555, 2_501, 2_498, 2_516, 2_475, 2_478, 2_402, 2_173, 2_288, 2_337,
 )  # fmt: skip
 """Kraken's one-minute closes of ETH from 01:44 UTC on 2025-02-03, in whole dollars."""
+RECOVERY = 2_333, 2_382, 2_440
+"""The next closes, until the price is above both levels again."""
 LEVELS = 2_250, 2_410
 """The closes at which a position is liquidated: in the steepest minute, or in the one before it."""
 CALM_PRICE = 2_000
@@ -85,6 +87,7 @@ class User(ABC):
     """The dollars of the loan, or of one leg."""
     experts: ClassVar[Sequence[Options]]
     """What experts add to a set-up's commands."""
+    closes: ClassVar[Sequence[int]] = CLOSES
     keeps_exposure = False
     """The user wants to keep the net ether, so each change of it counts at the last price."""
 
@@ -131,7 +134,7 @@ class User(ABC):
         world, loss = self.world, 0.0
         world.crash_fees = True
         world.update_fees()
-        prices = [self.price_of(scaled(close)) for close in CLOSES]
+        prices = [self.price_of(scaled(close)) for close in self.closes]
         for price in prices:
             before = self.holdings()
             self.set_price(price)
