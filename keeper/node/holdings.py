@@ -388,6 +388,10 @@ def _gas_need(
         return "network duties", duties
     if liquidates:
         return "liquidations", duties
+    if holding.name == "operator" and local_venues and settings.guard.serve_published:
+        return "published orders", max(
+            duties, in_a_crash(rescue_gas(estimates, chain, unwinds=True))
+        )
     if holding.tokens:  # a node requires the gas limit at twice the base fee in advance
         return "withdrawing its tokens", cost(4 * len(holding.tokens), gas(CallKind.TOKEN_TRANSFER))
     return "", 0

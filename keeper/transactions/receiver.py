@@ -63,7 +63,8 @@ async def check_receiver(
         raise ConfigError("tokens that are sent to the zero address are lost")
     if receiver in contracts:
         raise ConfigError(
-            f"{name} is a token or a contract of the network", remedy="give a wallet's address"
+            f"{name} is a token or a contract of the network or of a venue",
+            remedy="give a wallet's address",
         )
     found = await _read({chain: chains.get(chain) for chain in paying}, receiver)
     absent = [chain for chain in paying if chain not in found or not found[chain].is_contract]

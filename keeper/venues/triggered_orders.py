@@ -8,8 +8,8 @@ from keeper.chain.concurrent import gather
 from keeper.common.errors import RemoteFault
 from keeper.venues.trading import Fill, FillCause
 
-MAX_LOOK_UPS = 4
-"""Only the newest orders of a list are looked up, because each costs a request in a crash."""
+FIRST_LOOK_UPS, MAX_LOOK_UPS = 4, 64
+"""Each order costs a request in a crash. Older ones are looked up only behind a triggered one."""
 MAX_KNOWN = 1_000
 """The answers that are remembered. A list of fills covers a few minutes."""
 
@@ -32,13 +32,18 @@ class TriggeredOrders:
         async def look_up(fill: Fill) -> None:
             self._known[market, fill.order] = await is_triggered(fill)
 
-        trades = {one.order: one for one in fills if one.cause is FillCause.TRADE}
-        newest = list(trades.values())[-MAX_LOOK_UPS:]
-        self._known = dict(list(self._known.items())[-MAX_KNOWN:])
-        try:
+        async def look_up_newest(count: int) -> bool:
+            newest = trades[-count:]
             await gather(
                 [partial(look_up, one) for one in newest if (market, one.order) not in self._known]
             )
+            return any(self._known.get((market, one.order)) for one in newest)
+
+        trades = list({one.order: one for one in fills if one.cause is FillCause.TRADE}.values())
+        self._known = dict(list(self._known.items())[-MAX_KNOWN:])
+        try:
+            if await look_up_newest(FIRST_LOOK_UPS):
+                await look_up_newest(MAX_LOOK_UPS)
         except RemoteFault:
             if not any(fill.forced for fill in fills):
                 raise

@@ -3,11 +3,15 @@
 from collections.abc import Collection
 from functools import partial
 
+from eth_utils.address import is_hex_address
+
 from keeper.cli.common.onchain import session_of
 from keeper.common.units import ChainId
 from keeper.node.holdings import evm_chains
 from keeper.settings import config, network
 from keeper.transactions.receiver import check_receiver, contracts_of
+
+_VENUE_CONTRACT_KEYS = "pool", "blue", "data", "oracle", "router", "quoter"
 
 
 async def check_payment(
@@ -20,7 +24,14 @@ async def check_payment(
         UnreachableError: only a chain that cannot be read could rule that out.
     """
     specs = network.load(settings.network_file).chains if settings.network_file.exists() else ()
-    contracts = {*tokens, *contracts_of(specs)}
+    contracts = {*tokens, *contracts_of(specs), *_venue_contracts(settings)}
     session = session_of(settings)
     chains = session.chains(evm_chains(settings))
     await session.step(partial(check_receiver, chains, to, paying, contracts))
+
+
+def _venue_contracts(settings: config.Config) -> set[bytes]:
+    values = (row.get(key) for row in settings.venues.values() for key in _VENUE_CONTRACT_KEYS)
+    return {
+        bytes.fromhex(one[-40:]) for one in values if isinstance(one, str) and is_hex_address(one)
+    }

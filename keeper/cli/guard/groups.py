@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from eth_utils.address import to_checksum_address
 from msgspec import structs
 
 from keeper.cli.common.amounts import parse_number, parse_percent
@@ -35,10 +36,12 @@ from keeper.guard.margin.groups import (
 from keeper.guard.margin.rule import MAX_COST, PRICE_TOLERANCE
 from keeper.guard.margin.state import MarginState, margin_account_of
 from keeper.guard.margin.store import MarginStore
+from keeper.guard.permits import HeldOrders, held_orders
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.store import GuardStore
+from keeper.transactions.request import Mode
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, price_text
 from keeper.venues.underlyings import traded_asset
 
@@ -191,6 +194,19 @@ def _check_hedge(legs: Sequence[_Found], main: _Found) -> None:
                 prices = f"${price_text(found.price)} and ${price_text(main.price)}"
                 remedy = f"their prices are {prices}; check that both are the same asset"
             raise ConfigError(problem, remedy=remedy)
+
+
+def _check_keeps_orders(guard: GuardContext, group: HedgeGroup) -> None:
+    """Refuse a group that would stop a keeper in shadow mode from executing a leg's orders."""
+    if guard.settings.node.mode != "shadow":
+        return
+    with guard.open_database() as store:
+        held = held_orders(store, Mode.SHADOW, to_checksum_address(guard.address))
+    if any(held.get(leg.account, HeldOrders()).permitted for leg in group.legs):
+        raise ConfigError(
+            "a leg has signed orders, and only live mode executes those of a hedged position",
+            remedy="run `keeper mode live`, and repeat this",
+        )
 
 
 def _check_loans(group: HedgeGroup, legs: Sequence[_Found]) -> None:
@@ -370,6 +386,7 @@ async def pair(
         counted_s=CLOCK.unix_s(),
     )  # fmt: skip
     _check_loans(group, found)
+    _check_keeps_orders(guard, group)
     typer.echo(f"note: {EXPERIMENTAL}", err=True)
     is_default = getattr(context.get_parameter_source("grace"), "name", "") == "DEFAULT"
     asks = not as_json and all(io and io.isatty() for io in (sys.stdin, sys.stderr))

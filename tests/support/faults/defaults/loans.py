@@ -198,7 +198,7 @@ SET_UPS = (
         Borrower,
         (
             *(has(WALLET), INIT, f"{SIGN} --publish"),
-            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", sends_ether("operator")),
+            *(on("server"), PAID_INIT, "guard serve --venue $VENUE", HomeUser.send_gas),
             *("mode live", "run", on("home"), HomeUser.read_accounts),
         ),
     ),
