@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 
-from keeper.venues.trading import FillCause
+from keeper.venues.trading import Fill, FillCause
 from keeper.venues.triggered_orders import FIRST_LOOK_UPS, TriggeredOrders
 
 
