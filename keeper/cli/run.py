@@ -146,7 +146,6 @@ def run(
         stack.enter_context(supervisor.locked(settings.home))
         remember_addresses(settings.home, own_keys)
         remember_public_key(settings.home, own_keys.operator)
-        encrypt_api_keys(settings, own_keys.operator)
         opener = None if record is None else FlightRecordFiles(record, stack).open
         build: Callable[[config.Config], Node | StandaloneNode]
         if spec is None:
@@ -163,6 +162,7 @@ def run(
         signals = _Signals(settings.home, reloads=spec is None and not follow)
 
         async def run_node(current: config.Config) -> None:
+            encrypt_api_keys(current, own_keys.operator)
             policies = PolicyControl()
 
             def make() -> Node | StandaloneNode:

@@ -1,14 +1,11 @@
 """Stop a devnet's child processes when the devnet exits, even if it is killed.
 
-    devnet ──"PID"──▶ reaper        holds each child by a pidfd, so a reused pid is never signalled
+    devnet ──"PID"──▶ reaper        notes when each child began, so a reused pid is not signalled
        ✗ SIGKILL        └─ the pipe closes ─▶ SIGTERM to the remaining children, then SIGKILL
 
-Only the devnet holds the pipe's write end, so the pipe closes exactly when the devnet exits. This
-works on Linux only. Elsewhere, the children of a killed devnet keep running.
+Only the devnet holds the pipe's write end, so the pipe closes exactly when the devnet exits.
 """
 
-import os
-import select
 import signal
 import subprocess
 import sys
@@ -16,6 +13,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 
+import psutil
 import trio
 
 RegisterChild = Callable[[int], Awaitable[None]]
@@ -60,30 +58,29 @@ async def run_reaper() -> AsyncIterator[RegisterChild]:
 
 def watch(names: Iterable[str], timeout_s: float = KILL_TIMEOUT_S) -> None:
     """Read one process id per line, and stop those processes when the input ends."""
-    pidfds = []
+    children = []
     for name in names:
-        with suppress(ProcessLookupError):
-            pidfds.append(os.pidfd_open(int(name)))
-    poll = select.poll()
-    for fd in pidfds:
-        poll.register(fd, select.POLLIN)
-        _send(fd, signal.SIGTERM)
-    end, left = time.monotonic() + timeout_s, set(pidfds)
-    while left and time.monotonic() < end:
-        for fd, _ in poll.poll(1_000 * (end - time.monotonic())):
-            poll.unregister(fd)
-            left.discard(fd)
-    for fd in left:
-        _send(fd, signal.SIGKILL)
+        with suppress(psutil.NoSuchProcess):
+            children.append(psutil.Process(int(name)))
+    _send(children, signal.SIGTERM)
+    end = time.monotonic() + timeout_s
+    while (children := list(filter(is_running, children))) and time.monotonic() < end:
+        time.sleep(0.02)
+    _send(children, signal.SIGKILL)
 
 
-def _send(fd: int, number: signal.Signals) -> None:
-    with suppress(ProcessLookupError):
-        signal.pidfd_send_signal(fd, number)
+def is_running(process: psutil.Process) -> bool:
+    """Return whether a process has not ended, even if its parent has not waited for it."""
+    with suppress(psutil.NoSuchProcess):
+        return bool(process.is_running() and process.status() != psutil.STATUS_ZOMBIE)
+    return False
+
+
+def _send(processes: Iterable[psutil.Process], number: signal.Signals) -> None:
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            process.send_signal(number)
 
 
 if __name__ == "__main__":
-    if hasattr(os, "pidfd_open"):
-        watch(sys.stdin)
-    else:
-        sys.stdin.read()
+    watch(sys.stdin)

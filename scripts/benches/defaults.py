@@ -114,10 +114,10 @@ async def main(options: argparse.Namespace) -> bool:
                 refused += bool(worst.default.error)
                 largest = max(largest, *(row.gap for row in rows))
     figure("defaults_set_ups", len(chosen), "set-ups")
-    figure("defaults_refused", refused, "set-ups")
     figure("defaults_largest_gap", 100 * largest, "% of the loan")
     goals = (
         at_most("defaults_losing", losing, "set-ups", 0),
+        at_most("defaults_refused", refused, "set-ups", 0),
         at_most("defaults_without_effect", useless, "set-ups", 0),
     )
     return all(goals)

@@ -1,17 +1,16 @@
 """A devnet that is killed leaves no process behind."""
 
-import os
-import select
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
+from psutil import Process
 
-from keeper.devnet.reaper import watch
+from keeper.devnet.reaper import is_running, watch
 
 ROOT = Path(__file__).resolve().parents[2]
 PARENT = """
@@ -31,40 +30,39 @@ trio.run(main)
 SLEEPER = ["sleep", "600"]
 DEAF = ["sh", "-c", "trap '' TERM; echo deaf; read nothing"]
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="wardens need Linux")
-
 
 @contextmanager
-def parent(end: str, *commands: list[str]) -> Iterator[tuple[subprocess.Popen[str], list[int]]]:
-    """Run a process whose reaper watches all its children but the first. Yields their pidfds."""
+def parent(end: str, *commands: list[str]) -> Iterator[tuple[subprocess.Popen[str], list[Process]]]:
+    """Run a process whose reaper watches all its children but the first. Yields them."""
     code = PARENT.replace("COMMANDS", repr(list(commands))).replace("END", end)
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=-1, stdout=-1, text=True, cwd=ROOT
     ) as process:
         assert process.stdout is not None
         pids = [int(text) for text in process.stdout.readline().split()]
-        pidfds = [os.pidfd_open(pid) for pid in pids]
+        children = list(map(Process, pids))
         try:
-            yield process, pidfds
+            yield process, children
         finally:
             process.kill()
-            for fd in pidfds:
-                if not ended(fd, 0):
-                    signal.pidfd_send_signal(fd, signal.SIGKILL)
-                os.close(fd)
+            for child in filter(is_running, children):
+                child.kill()
 
 
-def ended(fd: int, seconds: float = 30) -> bool:
+def ended(child: Process, seconds: float = 30) -> bool:
     """Return whether a process has ended, waiting for it that long."""
-    return bool(select.select([fd], [], [], seconds)[0])
+    end = time.monotonic() + seconds
+    while is_running(child) and time.monotonic() < end:
+        time.sleep(0.02)
+    return not is_running(child)
 
 
 def test_the_children_of_a_killed_devnet_end() -> None:
-    with parent("await trio.sleep_forever()", SLEEPER, SLEEPER, SLEEPER) as (process, pidfds):
-        outsider, *guarded = pidfds
-        assert not any(ended(fd, 0) for fd in pidfds)
+    with parent("await trio.sleep_forever()", SLEEPER, SLEEPER, SLEEPER) as (process, children):
+        outsider, *guarded = children
+        assert not any(ended(child, 0) for child in children)
         process.kill()
-        assert all(ended(fd) for fd in guarded)
+        assert all(ended(child) for child in guarded)
         assert not ended(outsider, 0), "nobody named it"
 
 
@@ -78,8 +76,8 @@ def test_a_process_that_ignores_sigterm_is_killed() -> None:
 
 def test_a_clean_shutdown_does_not_wait() -> None:
     end = "sys.stdin.read(); [(child.kill(), child.wait()) for child in children]"
-    with parent(end, SLEEPER, SLEEPER) as (process, pidfds):
+    with parent(end, SLEEPER, SLEEPER) as (process, children):
         assert process.stdin is not None
         process.stdin.close()  # not before its children are held: they end at once
         assert process.wait(timeout=30) == 0
-        assert all(ended(fd, 0) for fd in pidfds)
+        assert all(ended(child, 0) for child in children)

@@ -244,6 +244,19 @@ def test_nothing_is_paid_to_a_contract_wallet_of_another_chain(net):
             pay(5, chain=HUB, to=safe)
 
 
+def test_an_order_from_a_home_pays_no_contract_wallet_of_another_chain(net, tmp_path, monkeypatch):
+    monkeypatch.setenv("KEEPER_PASSWORD", "word")
+    link, safe, home = net.client.connection, "0x" + "5a" * 20, tmp_path / "home"
+    link.request(HUB, "anvil_setCode", safe, "0x00")
+    order = {"origin": HUB, "input_token": "USDC", "input_amount": 100 * USD, "recipient": safe}
+    order |= {"destination": VENUE, "output_token": "USDC", "output_amount": 99 * USD}
+    (tmp_path / "order.json").write_text(json.dumps(order | {"fill_within_s": "30m"}))
+    rpcs = " ".join(f"--rpc={chain}={link.endpoints[chain][0]}" for chain in (HUB, VENUE))
+    CliRunner().invoke(app, f"init {home} --network {net.folder}/network.json --quick-keys {rpcs}")
+    line = f"trade intent open {tmp_path}/order.json --key {net.folder}/key --home {home}"
+    assert "does not exist on" in str(CliRunner().invoke(app, line).exception)
+
+
 def test_an_exit_takes_back_a_release_that_keepers_left_in_the_queue(net):
     net.deposit(850_000)
     net.client.withdraw(850_000, chain=HUB, wait=False)

@@ -92,7 +92,7 @@ class Incidents:
             "mine.json": self.cluster.folder / "network.json",
             "deployer.key": self.cluster.folder / "deployer.key",
             "operator.key": member.home.with_suffix(".key"),
-            "keeper.tar.gz": member.home.with_suffix(".tar.gz"),
+            "keeper.backup": member.home.with_suffix(".backup"),
         }
         words = [str(files.get(word, word)) for word in line.split()[1:]]
         result = await trio.run_process(

@@ -116,7 +116,8 @@ def _plan_of(
     def labelled(label: int) -> CeremonyPlan:
         return CeremonyPlan(spec.id, epoch, spec.with_rule_set(label).digest(), cards)
 
-    new = labelled(spec.rule_set if epoch == FIRST_EPOCH else CONFIG_LABEL)
+    # A network from before that label keeps its own, as its earlier releases did by default.
+    new = labelled(spec.rule_set if epoch == FIRST_EPOCH else min(spec.rule_set, CONFIG_LABEL))
     record = files.read_record()
     if record is None:
         return new

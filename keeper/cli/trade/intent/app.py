@@ -49,7 +49,7 @@ from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.terms import read_token
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.trader.connection.receiver import check_payment
+from keeper.trader.connection.receiver import check_order_payment, check_payment
 from keeper.trader.connection.session import Connection, ContractCall
 from keeper.trader.plans.planner import Planner
 from keeper.trader.plans.transfers import order_fee_note
@@ -104,6 +104,7 @@ def open_order(
     connection, row = connect(None, home, rpc, key, api), read_object(order)
     spec, user = connection.spec, connection.owner
     origin, parsed_order = read_order(spec, row, str(order))
+    check_order_payment(connection, parsed_order)
     settler, now = settler_of(origin), connection.head(origin.id).timestamp
     (nonce,) = connection.read(origin.id, settler, "Intents", "nonces", user)
     approval = connection.approval(
