@@ -126,6 +126,17 @@ async def announce_until_bid(keeper, node, bidder, feed):
     return announced
 
 
+async def wait_for_route(keeper, runner):
+    """Wait until the runner would liquidate at the new price."""
+    decisions = []
+
+    async def decide():
+        if foreseen := await runner.venue.forecast({symbol("WETH"): NEW * E8}):
+            decisions.extend(Liquidation(LiquidationConfig()).decide(foreseen[1], b"")[0])
+
+    await keeper.mine_until(lambda: any(isinstance(one, Act) for one in decisions), decide)
+
+
 async def check_false_price(keeper: Keeper, user: str) -> None:
     """A false debt price makes a borrower look liquidatable; no tip exceeds the profit."""
     venue = await keeper.venue()
@@ -177,6 +188,7 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
     async with venue_runner_at(keeper, node, home, "live", store) as runner:
         ahead = runner.oracle_bidder
         assert ahead is not None
+        await wait_for_route(keeper, runner)
         await node.tell(update(market.feed.address, [1_999 * E8] * 5))  # nobody falls ill
         await node.tell(update(market.feed.address, [NEW * E8] * 5))
         await keeper.mine_until(lambda: ahead.ended["lost"] == 1)
