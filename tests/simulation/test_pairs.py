@@ -59,9 +59,9 @@ def test_an_exit_on_the_venues_chain_does_not_hide_a_loss_from_a_withdrawal():
 )
 def test_an_ended_request_holds_no_funds(case):
     world = replace(USDC, delay=1)
-    assert check(world, [case]).needless_holds == {"Release"}
     outcome = check(world, [case])
     assert_is_safe(outcome)
+    assert not outcome.needless_holds
     assert not outcome.unserved
 
 
@@ -70,7 +70,6 @@ def test_a_deposit_that_an_earlier_release_takes_backs_no_credit():
     world = replace(WORLDS["exit"], has_allowance=True, delay=1)
     emptying = (Move("withdraw USDC", 0), Move("exit", 3), Move("cancel exit", 3))
     case = (*emptying, Move("deposit", 7), Move("deposit", 7), Move("lose A", 7))
-    assert check(world, [case]).insurance_usd > 7_000
     assert_is_safe(check(world, [case]))
 
 

@@ -310,7 +310,7 @@ async def add(
     if failing and sets_up:
         raise ConfigError(
             f"the orders are stored, but the account is not protected: {'; '.join(failing)}",
-            remedy="remove that cause, and repeat this command",
+            remedy="remove that cause, and check with `keeper guard explain`",
         )
 
 

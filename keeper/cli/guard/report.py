@@ -69,6 +69,12 @@ async def explain_accounts(context: GuardContext, accounts: Sequence[GuardedAcco
     return (await explain_set_up(context, accounts))[0]
 
 
+def _waits_for_lower_fees(status: AccountStatus) -> bool:
+    """Return whether the guard has gas, but too little. A script would repeat a failed set-up."""
+    short = [need for need in status.gas if need.is_short]
+    return bool(short) and all(need.balance for need in short)
+
+
 async def explain_set_up(
     context: GuardContext, accounts: Sequence[GuardedAccount]
 ) -> tuple[list[Rows], list[str]]:
@@ -84,6 +90,7 @@ async def explain_set_up(
             for status in statuses
             if status.protection.state is ProtectionState.UNPROTECTED
             and status.protection.is_failing
+            and not _waits_for_lower_fees(status)
         ]
         return [explanation_in(context, guard, status) for status in statuses], failing
 

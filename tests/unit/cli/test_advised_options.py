@@ -27,6 +27,7 @@ NOT_ADVISED = {
     r"(devnet up|policy days): policies.data.(market_names|parsing|series)": (
         "`without_advice` removes that clause."
     ),
+    r"policy signal: policies.data.parsing.day_first": "The command replaces that message.",
     r"devnet up: keeper.trader": "A scenario gives its own clients their arguments.",
     r"(devnet \w+|init): keeper.settings.config.load": "It loads a home that Flowkeeper created.",
     r"guard rehearse: keeper.guard.setup.(page|requests|text)": "It signs without showing a page.",

@@ -12,9 +12,9 @@ from keeper.settings.parameters import change_limits, checks, parameter_set
 RELEASED_DIGESTS = [
     (checks, "aaaa52b6d8c0aa6b"),
     (change_limits, "63e9679dd5960204"),
-    (parameter_set, "2f71dc24a1bf3819"),
+    (parameter_set, "484631f095cf1c54"),
 ]
-"""Digests of each module's string literals in release 57c5806."""
+"""Digests of each module's string literals in release 57c5806, without quoted annotations."""
 NO_WORDING = {"_per_hour"}
 """Later literals that are part of no refusal."""
 LATER_PARAMETERS = ("admitted", "borrowing_", "venue_initial_ppm", "confirmations", "allowance")
