@@ -153,11 +153,11 @@ class Client:
         """The margin account's id, which is the same on every chain."""
         return "0x" + self.connection.account.hex()
 
-    def web3(self, chain: Chain) -> "Web3":  # noqa: UP037 imported on first use
+    def web3(self, chain: Chain) -> "Web3":
         """Return web3 for one of the network's chains."""
         return self.connection.web3(self.connection.chain(chain).id)
 
-    def contract(self, chain: Chain, name: str) -> "Contract":  # noqa: UP037 imported on first use
+    def contract(self, chain: Chain, name: str) -> "Contract":
         """Return one of the network's contracts, such as `Vault` or `Perps`, as a web3 contract."""
         address = to_checksum_address(self.connection.address(self.connection.chain(chain), name))
         return self.web3(chain).eth.contract(address, abi=list(artifact(name).abi))
