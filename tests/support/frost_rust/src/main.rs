@@ -8,8 +8,8 @@ use std::io::stdin;
 
 use cpu_time::ProcessTime;
 use frost_core::keys::{
-    dkg, KeyPackage, PublicKeyPackage, SigningShare, VerifiableSecretSharingCommitment,
-    VerifyingShare,
+    KeyPackage, PublicKeyPackage, SigningShare, VerifiableSecretSharingCommitment, VerifyingShare,
+    dkg,
 };
 use frost_core::round1::{self, NonceCommitment, SigningCommitments, SigningNonces};
 use frost_core::round2::{self, SignatureShare};
@@ -19,7 +19,7 @@ use frost_core::{
 use frost_secp256k1::Secp256K1Sha256;
 use frost_secp256k1_tr::Secp256K1Sha256TR;
 use rand_core::OsRng;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 type ById<C, T> = BTreeMap<Identifier<C>, T>;
 type Outcome<C, T = Value> = Result<T, Error<C>>;
