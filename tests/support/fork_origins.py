@@ -18,6 +18,7 @@ from keeper.devnet.cluster import keeper_command
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.transactions.signer import unsigned_of
+from keeper.venues.close_contract import CREATE2_DEPLOYER
 from tests.support.anvil import CACHE
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged
 from tests.support.lending import ETHER, USD
@@ -85,6 +86,8 @@ class ForkOrigins:
             fields = unsigned_of(bytes.fromhex(sent["raw"][2:]))
             with suppress(RpcError):
                 working.append(await rpc.call("eth_sendRawTransaction", [sent["raw"]]))
+            if fields.to == CREATE2_DEPLOYER:  # anyone may deploy a helper, which has no owner
+                continue
             call = {"to": "0x" + fields.to.hex(), "data": "0x" + fields.data.hex()}
             # At the time of the fork, no deadline has passed.
             forked = [hex(report["blocks"][str(sent["chain"])]), False]

@@ -116,6 +116,10 @@ async def _set_up(
     executors = (f"--executor={address}" for address in keepers)
     await command(first, *add, "--funds", funds, *executors, "--fee=0.1%", "--key", str(key))
     orders.write_text(await command(first, "guard", "export", owner))
+    first_account, second_account = keepers
+    for stage in stages:  # the second keeper cannot take orders without gas
+        wei = await stage.anvil.rpc.call("eth_getBalance", [first_account, "latest"])
+        await stage.anvil.rpc.call("anvil_setBalance", [second_account, wei])
     await command(second, *add, "--orders", str(orders))
     for home in (first, second):
         await send_advised_gas(stages, home, announce)
