@@ -31,7 +31,7 @@ from keeper.guard.sources.port import LoanSource, SourceServices
 from keeper.guard.sources.unwind_order import UnwindOrders
 from keeper.guard.store import GuardStore
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import SenderRole
+from keeper.transactions.request import Mode, SenderRole
 
 if TYPE_CHECKING:
     from keeper.guard.orders.funding.service import OrderFunding
@@ -97,7 +97,7 @@ class LendingVenues:
             if self._version is not None:  # a command may have moved funds on any chain
                 self.balances.poll_faster()
             self._load_signed_orders()
-            held = held_orders(self._store, self._executor.mode, self.funding_address)
+            held = held_orders(self._store, Mode.SHADOW, self.funding_address)
             self._permits = self._permits.union(
                 self._store.permits(), *(orders.permitted for orders in held.values())
             )
