@@ -135,7 +135,7 @@ def test_a_block_older_than_the_history_proves_nothing(past: ContractEnv) -> Non
 
 def test_a_snapshot_without_this_chain_cannot_be_challenged_here(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=FALSE, chain=past.chain + 1)
-    with pytest.raises(ValueError, match="is not in"):
+    with pytest.raises(ValueError, match="not in list"):
         queued.challenge()
     with pytest.raises(Reverted, match="wrong chain"):
         queued.challenge(chain=ChainId(past.chain + 1))
