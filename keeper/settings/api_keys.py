@@ -5,9 +5,9 @@ for the home's key. Files outside the home stay as they are, because other progr
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
+import structlog
 from nacl.exceptions import CryptoError
 from nacl.public import SealedBox
 
@@ -16,6 +16,8 @@ from keeper.common.errors import KeyFileError
 from keeper.common.files import decode_text, parse_toml, replace_file
 from keeper.settings import config, keys
 from keeper.settings.encryption_key import private_key
+
+log = structlog.get_logger(__name__)
 
 _REMEDY = 'write the lines api_key = "…" and secret = "…", and for OKX password = "…"'
 _ENCRYPTED_FILE = """\
@@ -52,15 +54,17 @@ def read_api_key(path: Path, operator_key: Callable[[], bytes] | None = None) ->
 
 
 def encrypt_api_keys(settings: config.Config, operator: bytes) -> None:
-    """Encrypt the plain API keys in a home. The venue reports a file that cannot be read."""
+    """Encrypt the plain API keys in a home. A failure is logged, and stops nothing."""
     names = (section.get("api_key_file") for section in settings.exchanges.values())
     for name in filter(None, names):
         path = (settings.home / Path(str(name)).expanduser()).resolve()
-        with suppress(KeyFileError, OSError):
+        try:
             raw = read_private(path)
             if path.is_relative_to(settings.home.resolve()) and _is_api_key(_parse(raw)):
                 box = SealedBox(private_key(operator).public_key).encrypt(raw)
                 replace_file(path, _ENCRYPTED_FILE.format(box.hex()).encode(), 0o600)
+        except (KeyFileError, OSError) as error:
+            log.warning("api_key_not_encrypted", file=str(path), error=str(error))
 
 
 def _parse(raw: bytes) -> dict[str, str]:
