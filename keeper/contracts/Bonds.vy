@@ -337,19 +337,17 @@ def lock(
     chain_id: uint64,
     awards: address,
     award: awarding.Award,
-    position: int256 = 0,
 ):
     """
     @notice Lock part of a winner's bond for an award on any chain. Anyone may submit it.
     @dev A lock moves no funds and expires before unbonding can end.
     @param chain_id The award's chain.
     @param awards The Awards contract on that chain.
-    @param position The position that the award names, as in `Awards.execute`.
     """
     assert len(award.ranks) != 0, "bonds: award has no winner"
     assert not self.lock_taken[award.task], "bonds: task already locked"
     sealing._require(seal)
-    leaf: bytes32 = awarding._leaf(sealing.NETWORK, seal.epoch, chain_id, awards, award, position)
+    leaf: bytes32 = awarding._leaf(sealing.NETWORK, seal.epoch, chain_id, awards, award)
     assert proofs._included(leaf, seal.root, proof), "bonds: invalid Merkle proof"
     keeper: address = award.ranks[0]
     stake: Stake = self._stake(keeper)

@@ -3,7 +3,7 @@
 """
 @title awarding
 @license Apache-2.0
-@notice The Award struct that keepers seal, and the hash of its leaf.
+@notice The Award struct that members vote for, and the hash of its leaf.
 @dev A module of Awards, which executes awards, and of Bonds, which locks the winner's stake.
 """
 
@@ -18,26 +18,24 @@ struct Award:
     start: uint64  # unix time on the target chain
     exclusive: uint64  # seconds in which only the winner may execute
     step: uint64  # seconds between the starts of the fallback keepers' windows
-    open_at: uint64  # time from which any bonded keeper may execute
+    open_at: uint64  # time from which anyone may execute
     last: uint64  # last second in which the award can be executed
     lock: uint256  # wei of rank 0's bond at stake
     bonus_ppm: uint256  # share of the closed notional that the account pays; it determined the size
+    position: int256  # the signed size that keepers saw; what exceeded `max_size` then stays open
+    mark: uint256  # the agreed price at which the position closes, in 1e-8 USD
 
 MAX_RANKS: constant(uint256) = 4
-AWARD_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,uint256 lock,uint256 bonusPpm)")
-AWARD_WITH_POSITION_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,uint256 lock,uint256 bonusPpm,int256 position)")
+AWARD_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,uint256 lock,uint256 bonusPpm,int256 position,uint256 mark)")
 
 
 @internal
 @pure
-def _leaf(
-    network: bytes32, epoch: uint32, chain_id: uint64, awards: address, award: Award, position: int256
-) -> bytes32:
-    # The leaf omits a `position` of 0.
+def _leaf(network: bytes32, epoch: uint32, chain_id: uint64, awards: address, award: Award) -> bytes32:
     # The ranks are hashed as 32-byte words: the ABI encoding without offset and length.
     words: Bytes[192] = abi_encode(award.ranks)
-    encoded: Bytes[640] = abi_encode(
-        AWARD_TYPE if position == 0 else AWARD_WITH_POSITION_TYPE,
+    encoded: Bytes[672] = abi_encode(
+        AWARD_TYPE,
         network,
         epoch,
         chain_id,
@@ -56,7 +54,7 @@ def _leaf(
         award.last,
         award.lock,
         award.bonus_ppm,
-        position,
+        award.position,
+        award.mark,
     )
-    length: uint256 = 608 if position == 0 else 640
-    return keccak256(keccak256(slice(encoded, 0, length)))
+    return keccak256(keccak256(encoded))

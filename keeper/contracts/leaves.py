@@ -22,6 +22,9 @@ FLOW_LEG = (
     "uint256 deposit,bytes32 receiver,address vault,bytes32 market)"
 )
 FLOW = "Flow(bytes32 network,uint32 epoch,uint32 number,uint64 armBy,uint64 lockBy,bytes32 legs)"
+QUOTE = (
+    "Quote(uint64 chain,address contract,bytes32 account,uint64 number,uint256 terms,uint64 price)"
+)
 SEAL = "Seal(bytes32 network,uint32 epoch,uint64 view,bytes32 root)"
 
 
@@ -124,6 +127,11 @@ winner alone may execute for `exclusive` seconds from `start`. Then one more fal
 bond at stake."""
 AWARD_WITH_POSITION_LEAF = LeafKind("Award", "execute", AWARD_LEAF.fields + ",int256 position")
 """From contract version 5 on, an award also names the signed size that keepers saw, never 0."""
+AWARD_WITH_PRICE_LEAF = LeafKind(
+    "Award", "execute", AWARD_WITH_POSITION_LEAF.fields + ",uint256 mark"
+)
+"""From contract version 7 on, an award also names the price at which the position closes, in
+10**-8 USD. It needs votes, and anyone may execute it from `openAt`."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort. `late` has a bit per leg that failed to lock."""
 ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")
@@ -164,6 +172,17 @@ def seal_message(network: bytes, epoch: int, view: int, root: bytes) -> bytes:
         ("bytes32", "bytes32", "uint32", "uint64", "bytes32"),
         (type_hash(SEAL), network, epoch, view, root),
     )
+
+
+def quote_leaf(
+    chain: int, venue: bytes, account: bytes, number: int, terms: bytes, price_e8: int
+) -> bytes:
+    """Return the leaf of an order's price. It needs votes, and is the same in every epoch.
+
+    `terms` is the word that the venue logged in `Due`. A price of 0 renews the order.
+    """
+    types = ("uint64", "address", "bytes32", "uint64", "bytes32", "uint64")
+    return leaf_hash(QUOTE, types, (chain, venue, account, number, terms, price_e8))
 
 
 def header_leaf(network: bytes, epoch: int, view: int, header_hash: bytes) -> bytes:

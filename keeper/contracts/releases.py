@@ -6,7 +6,7 @@ Members and the client also serve earlier versions (keeper/settings/contract_ver
 
 from keeper.contracts import artifact
 
-CURRENT_VERSION = 6
+CURRENT_VERSION = 7
 
 
 def _cbor_head(data: bytes, at: int) -> tuple[int, int]:

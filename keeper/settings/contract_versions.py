@@ -50,6 +50,14 @@ class Contracts:
     """A position has two triggers. Anyone can queue the close of one that the feed has reached."""
     waits_in_stopped_markets: bool = False
     """An order waits for its feed's next round if keepers have stopped its market."""
+    quotes_orders: bool = False
+    """A venue checks an order once, when it is placed, and members vote for its price. Otherwise
+    the order waits for the feed, and its fill can fail."""
+    award_names_price: bool = False
+    """An award names the agreed price and needs the members' votes, and anyone may execute it after
+    the last rank's turn. Otherwise the venue liquidates at its own feed."""
+    pauses_expire: bool = False
+    """A pause stops no liquidation, and ends by itself unless a quorum extends it."""
 
 
 CONTRACTS_1 = Contracts()
@@ -76,5 +84,13 @@ CONTRACTS_5 = replace(
     logs_deposits=True,
 )
 CONTRACTS_6 = replace(CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True)
+CONTRACTS_7 = replace(CONTRACTS_6, quotes_orders=True, award_names_price=True, pauses_expire=True)
 
-CONTRACT_VERSIONS = {1: CONTRACTS_1, 2: CONTRACTS_2, 4: CONTRACTS_4, 5: CONTRACTS_5, 6: CONTRACTS_6}
+CONTRACT_VERSIONS = {
+    1: CONTRACTS_1,
+    2: CONTRACTS_2,
+    4: CONTRACTS_4,
+    5: CONTRACTS_5,
+    6: CONTRACTS_6,
+    7: CONTRACTS_7,
+}

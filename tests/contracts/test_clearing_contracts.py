@@ -86,7 +86,7 @@ class Net:
     def __post_init__(self) -> None:
         env = self.env
         deployer = env.actor("deployer")
-        env.deploy("Awards", env.at["Snapshots"], env.at["Bonds"])
+        env.deploy("Awards", env.at["Snapshots"])
         nonce = env.nonce(deployer)
         env.deploy(
             "Perps",

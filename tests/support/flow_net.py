@@ -89,7 +89,7 @@ def small_env(chain: int, grace: int = 100, *, pads: bool = True) -> ContractEnv
     env.deploy("Snapshots", env.at["Committee"])
     env.deploy("DevToken", "Dollar", "USDC", 6)
     env.deploy("Escrow", env.at["Snapshots"], ESCAPE)
-    env.deploy("Awards", env.at["Snapshots"], bytes(20))
+    env.deploy("Awards", env.at["Snapshots"])
     deploy_perps(env)
     env.deploy("House", env.at["Snapshots"])
     # The settler also accepts a token that the descriptor lacks, as earlier versions do.

@@ -10,7 +10,7 @@ import pytest
 from eth_abi.abi import encode
 from eth_utils.abi import get_abi_input_types
 
-from keeper.contracts import deploy_data
+from keeper.contracts import artifact, deploy_data
 from keeper.contracts.releases import CURRENT_VERSION, runtime_layout
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -38,11 +38,17 @@ def released_creation(name: str, version: int) -> bytes:
 
 
 def creation_data(name: str, version: int, *args: object) -> bytes:
-    """Return a version's creation code with today's arguments, of which it may lack the last."""
-    if version == CURRENT_VERSION:
-        return deploy_data(name, *args)
-    abi = _released_artifact(name, version)["abi"]
-    types = get_abi_input_types(next(row for row in abi if row["type"] == "constructor"))
+    """Return a version's creation code with those of the arguments that it takes.
+
+    `Awards` took the address of `Bonds` before version 7. Without it, only ranked keepers execute.
+    """
+    is_current = version == CURRENT_VERSION
+    abi = artifact(name).abi if is_current else _released_artifact(name, version)["abi"]
+    constructors = [row for row in abi if row["type"] == "constructor"]
+    types = get_abi_input_types(constructors[0]) if constructors else []  # type: ignore[arg-type]
+    if is_current:
+        return deploy_data(name, *args[: len(types)])
+    args += (bytes(20),) if name == "Awards" else ()
     return released_creation(name, version) + encode(types, args[: len(types)])
 
 

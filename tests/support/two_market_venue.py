@@ -63,7 +63,7 @@ class TwoMarketVenue:
         env = self.env
         sequencer = env.deploy("DevFeed", "uptime", 0, alias="Sequencer")
         env.mine(1, GRACE_S)
-        env.deploy("Awards", env.at["Snapshots"], env.at["Bonds"])
+        env.deploy("Awards", env.at["Snapshots"])
         arguments = contracts.perps_args(
             env,
             markets=[(*row[:-2], THRESHOLD_PPM, row[-1]) for row in contracts.perps_markets(env)],

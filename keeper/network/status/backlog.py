@@ -32,7 +32,7 @@ from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.valuation import covers_in, under_notice
 from keeper.snapshot.competition.close_plan import after_close
-from keeper.snapshot.competition.feed_checks import closes_at_wrong_price, unhealthy_at_all_feeds
+from keeper.snapshot.competition.feed_checks import lacks_closing_price, unhealthy_at_all_feeds
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
@@ -237,7 +237,9 @@ def _limit(
     place = f"{market} on {chain_name(leg.chain)}"
     if (price := snapshot.state.prices.get(leg.market)) is None or price.stale:
         return f"the price of {market} is stale", Remedy("Check the feeds:", "keeper doctor")
-    if closes_at_wrong_price(snapshot.state.prices, parameters.breakers, leg):
+    if lacks_closing_price(setting.network, snapshot.state.prices, parameters.breakers, leg):
+        if setting.network.contracts_on(leg.chain).award_names_price:
+            return f"the feeds of {market} disagree", _BREAKERS
         return f"the feed of {place} is too far from the agreed price", _BREAKERS
     board = breakers.decode(snapshot.state.rules["breakers"]).board
     levels = levels_on_chain(board, leg.chain, parameters.margin.chain_of[leg.chain].bridge_class)

@@ -3,8 +3,8 @@
 The median of an odd number of feeds lies between two right ones. Of an even number, either middle
 answer can be the wrong one, so an account must be unhealthy at both.
 
-A venue closes a position at its own feed. No breaker stops that, because a stop on a chain lasts
-for a finality period, which is too long in a crash. The rules withhold the task instead.
+Before contract version 7, a venue closes at its own feed. No breaker stops that, because a stop on
+a chain lasts for a finality period, which is too long in a crash. The rules withhold the task.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,6 +15,7 @@ from keeper.margin.book import Book
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Bools
+from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import BreakerParameters
 from keeper.snapshot.decisions import AgreedPrice
 
@@ -66,6 +67,16 @@ def is_healthy_at_another_feed(marks: Marks, prices: Prices, legs: Sequence[Leg]
     """Return the same judgement for one account, whose legs may differ from the book's."""
     engines = map(Engine, _other_marks(marks, [prices[leg.market] for leg in legs if leg.size]))
     return any(engine.margin(engine.rows(legs)).healthy for engine in engines)
+
+
+def lacks_closing_price(
+    network: NetworkSpec, prices: Prices, limits: BreakerParameters, leg: Leg
+) -> bool:
+    """Return whether a position gets no task, because it could close at a wrong price."""
+    if not network.contracts_on(leg.chain).award_names_price:
+        return closes_at_wrong_price(prices, limits, leg)
+    price = prices.get(leg.market)
+    return price is not None and price.in_doubt
 
 
 def closes_at_wrong_price(prices: Prices, limits: BreakerParameters, leg: Leg) -> bool:
