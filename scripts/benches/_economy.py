@@ -6,11 +6,13 @@
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from itertools import product
 
 from scripts.benches._figure import at_most, figure
 from tests.support.campaign_equal_lenders import EqualLendersRun
 from tests.support.campaign_open_gains import OpenGainRun
 from tests.support.campaign_paths import CRASH_DAYS, crash_day
+from tests.support.campaign_powerful import POWER_PROPERTIES, POWERFUL_RUNS
 from tests.support.campaign_reports import RACE_PROPERTIES, RaceRun
 from tests.support.campaign_shortfalls import SHORTFALL_PROPERTIES, LostAdvanceRun, UncoveredPoolRun
 from tests.support.campaign_small_lenders import SmallLendersRun
@@ -62,10 +64,22 @@ def equal_lenders(seeds: range) -> None:
     at_most("campaign.wind_down", violated["wind-down"], "violations", 0)
 
 
+def powerful(seeds: range) -> None:
+    """Print how many runs with a powerful party violate each property."""
+    violated = Counter[str]()
+    for seed, kind in product(seeds, POWERFUL_RUNS):
+        for name, detail in kind(seed).play().items():
+            violated[name] += 1
+            sys.stderr.write(f"seed {seed}: {name}: {detail}\n")
+    for name in POWER_PROPERTIES:
+        at_most(f"campaign.{name.replace(' ', '_')}", violated[name], "violations", 0)
+
+
 def main(count: int = SEEDS, first: int = 0) -> None:
     """Print how many runs violate each property."""
     seeds = range(first, first + count)
     equal_lenders(seeds)
+    powerful(seeds[: SEEDS // 4])
     violated = _violations(seeds)
     for name in (*PROPERTIES, *RACE_PROPERTIES, *SHORTFALL_PROPERTIES):
         at_most(f"campaign.{name.replace(' ', '_')}", violated[name], "violations", 0)

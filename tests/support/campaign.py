@@ -157,7 +157,7 @@ class Campaign(ModelledNetwork):
         amount = amount or self.random.randint(1, 1_000) * USD
         if self.fund(at, self.id(actor), amount):
             chain, losses = self.chains[at], self.risks.accounts[self.id(actor)]
-            losses.deposits[chain.spec.id, chain.env.block] += amount
+            losses.deposits[chain.spec.id, chain.env.block, chain.env.now] += amount
 
     def let_pass(self, seconds: int) -> None:
         """Advance time, with a view every quarter of an hour while anything has a deadline.

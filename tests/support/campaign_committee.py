@@ -62,9 +62,9 @@ class SoloCommittee:
         first = (1, x_of(group_key(1)), self.configs[1], list(self.members))
         env.call("Committee", "genesis", *first, sender="deployer")
 
-    def bond(self, env: ContractEnv) -> list[Any]:
+    def bond(self, env: ContractEnv, wei: int = FOUNDER_BOND) -> list[Any]:
         """Bond every founder on the hub; return the logs."""
-        return [log for name in self.names for log in self.join(env, name, FOUNDER_BOND)]
+        return [log for name in self.names for log in self.join(env, name, wei)]
 
     def join(self, env: ContractEnv, name: str, wei: int) -> Any:
         """Bond one keeper on the hub; return the logs."""

@@ -38,18 +38,23 @@ class AccountLosses:
     """What one account has lost.
 
     Args:
-        deposits: (chain, block) → the dollars that its owner has paid in.
+        deposits: (chain, block, time) → the dollars that its owner has paid in.
+        sizes: chain → the size of its position in the last view.
+        traded_after: the time of the last view before its last trade.
         robbed: what forged transfers have taken from it.
         forged_bonuses: what forged awards have added to its result. Keepers take that back.
         has_forged_credit: whether it could open positions without collateral.
         floor: the total result down to which its collateral must last.
         beyond_margin: how far its result has fallen below that floor, over the whole run.
-        beyond_funds: the most that it has lost, lent and withdrawn beyond its final deposits.
+        beyond_funds: the most that it has lost, lent and withdrawn beyond the deposits that are
+            final or were made before its last trade.
         largest: chain → the highest value or entry cost that its position has had.
         insured: what insurance has paid for it.
     """
 
-    deposits: Counter[tuple[ChainId, int]] = field(default_factory=Counter)
+    deposits: Counter[tuple[ChainId, int, int]] = field(default_factory=Counter)
+    sizes: dict[ChainId, int] = field(default_factory=dict)
+    traded_after: int = 0
     robbed: int = 0
     forged_bonuses: int = 0
     has_forged_credit: bool = False
@@ -82,6 +87,8 @@ class InsuredRisks:
         """Chain → the time and the value of its last borrowing rate."""
         self._counted: set[bytes] = set()
         """The leaves of insurance's transfers that `insured` includes."""
+        self._followed_at = dict[ChainId, int]()
+        """Chain → its time when the results were last followed."""
 
     def forged_credit(self, account: bytes) -> None:
         """Record that a venue has accepted a forged credit."""
@@ -138,17 +145,23 @@ class InsuredRisks:
         run = self.run
         results = Counter[bytes]()
         margins = Counter[bytes]()
+        sizes = defaultdict[bytes, dict[ChainId, int]](dict)
         for chain in run.chains:
             results.update(perps.realised(chain.spec, chain.table))
             for account, (leg,) in perps.legs(chain.spec, chain.table).items():
                 value = leg.size * run.price * USD // E8
                 results[account] += value + leg.quote
                 margins[account] += ceil_div(abs(value) * SMALL_TERMS.initial_ppm[0], PPM)
+                sizes[account] |= {leg.chain: leg.size} if leg.size else {}
                 largest = self.accounts[account].largest
                 largest[leg.chain] = max(largest[leg.chain], abs(value), abs(leg.quote))
         for account in map(run.id, run.actors):
             losses = self.accounts[account]
             losses.follow(results[account] - losses.forged_bonuses, margins[account])
+            for chain_id, _ in losses.sizes.items() ^ sizes[account].items():
+                losses.traded_after = max(losses.traded_after, self._followed_at.get(chain_id, 0))
+            losses.sizes = sizes[account]
+        self._followed_at = {chain.spec.id: chain.env.now for chain in run.chains}
 
     def _new_debtors(self) -> set[bytes]:
         """Add insurance's newly executed transfers to `insured`, and return their debtors.
@@ -181,8 +194,8 @@ class InsuredRisks:
         losses = self.accounts[account]
         lost = losses.robbed + losses.forged_bonuses + run.lent[account]
         lost += self._borrowing_fees(account)
-        for (chain_id, block), amount in losses.deposits.items():
-            if block <= run.snapshot.cut[chain_id].number:  # no payment depends on a later block
+        for (chain_id, block, time), amount in losses.deposits.items():
+            if time <= losses.traded_after or block <= run.snapshot.cut[chain_id].number:
                 lost -= amount
         for at, chain in enumerate(run.chains):
             lost += run.wallet(at, actor) - chain.env.call("Perps", "realised", account).value

@@ -44,7 +44,7 @@ from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_chains import START, Chain
-from tests.support.campaign_committee import SoloCommittee
+from tests.support.campaign_committee import FOUNDER_BOND, SoloCommittee
 from tests.support.campaign_invariants import Violation, require
 from tests.support.contracts import (
     E8,
@@ -78,6 +78,8 @@ def _committed(snapshot: Snapshot) -> set[tuple[int, PoolRequest]]:
 class ModelledNetwork(ABC):
     """See the module. The first chain is the hub, and `at` is always an index into `chains`."""
 
+    founder_bond = FOUNDER_BOND
+
     def __init__(self, chains: list[Chain]) -> None:
         self.chains, self.counts = chains, Counter[str]()
         self.now, self.view_number, self.tick = START, 0, 0
@@ -93,7 +95,7 @@ class ModelledNetwork(ABC):
         place = (NETWORK, START * 1_000, 500, specs[0].id, specs, self.parameters.encode())
         self.network = NetworkSpec(*place, rule_set=RULE_SET, generation=GENERATION_2)
         self.council = SoloCommittee()
-        self.chains[0].index(self.council.bond(self.chains[0].env))
+        self.chains[0].index(self.council.bond(self.chains[0].env, self.founder_bond))
         self.setting = self._setting()
         self.snapshot: Snapshot = genesis(self.setting)
         self.sealed: dict[bytes, tuple[SealTuple, tuple[bytes, ...]]] = {}
