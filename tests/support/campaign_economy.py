@@ -26,7 +26,6 @@ from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.observation import SeenPrice
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import PPM
-from keeper.contracts.calls import execute
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import FlowLeg, FlowTerms
 from keeper.contracts.records.positions import pool_account
@@ -239,7 +238,7 @@ class Economy(ModelledNetwork):
         self.let_pass(4)
         for award in awards:
             decision, winner = decisions[award.leaf], self.council.bonded[award.ranks[0]]
-            call = execute(decision, *self.sealed[award.leaf], award.task.size, self.id(winner))
+            call = self.award_call(decision, self.id(winner))
             at = decision.chain - 1
             payees = (self.id(winner), self.read(at, "pot"))
             before = sum(self.read(at, "realised", payee) for payee in payees)
@@ -255,7 +254,8 @@ class Economy(ModelledNetwork):
 
     def _is_confirmed(self, task: LiquidationTask) -> bool:
         """Return whether keepers bid for a task, as `DeleveragingChecks` decides."""
-        if task.pool != (target := task.target).chain:
+        target = task.target
+        if task.pool != target.chain or self.network.contracts_on(target.chain).award_names_price:
             return self._closed.issuperset(task.awaits)
         if self.snapshot.book.is_unhealthy(target.account):
             return True

@@ -14,7 +14,13 @@ from keeper.chain.index.table import Table
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId
-from keeper.contracts.calls import BY_VOTES, SealTuple, decision_call, decision_call_by_votes
+from keeper.contracts.calls import (
+    BY_VOTES,
+    SealTuple,
+    decision_call,
+    decision_call_by_votes,
+    execute,
+)
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
 from keeper.contracts.records.ledger import decode as decode_ledger
@@ -334,6 +340,15 @@ class ModelledNetwork(ABC):
         self.let_pass(1)
         self.vectors, self.bodies = [], {}
         return True
+
+    def award_call(self, decision: Decision, payee: bytes) -> Call:
+        """Return the call that executes an award, with its view's votes if it names a price."""
+        (seal, proof), size = self.sealed[decision.leaf], decision.fields[4]
+        assert isinstance(size, int)
+        if not self.network.contracts_on(decision.chain).award_names_price:
+            return execute(decision, seal, proof, size, payee)
+        view = seal[:3]
+        return execute(decision, (*view, 0, 0, 0), proof, size, payee, self.council.votes(*view))
 
     def _setting(self) -> EpochSetting:
         """Return the constants of the current epoch."""

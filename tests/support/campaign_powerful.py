@@ -3,7 +3,7 @@
 | property | statement |
 |---|---|
 | closed seats | An outsider's bonds buy no seat. |
-| only a brake | A governor that trades and pauses gains nothing, and delays a lender by six hours. |
+| only a brake | A trading governor gains nothing, and delays a lender by at most six hours. |
 | timely deposit | A deposit on a chain whose finality stalls pays its owner's loss. |
 | one unit | While USDC is below its peg, a newcomer to a pool gains nothing. |
 

@@ -98,6 +98,8 @@ NETWORK = NetworkSpec(
     generation=network.GENERATION_2,
     rule_set=RULE_SET,
 )
+SIXTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 6), chain_spec(B, 6)))
+"""The same with contracts of version 6, whose venues liquidate at their own feeds."""
 FIFTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 5), chain_spec(B, 5)))
 FOURTH_NETWORK = replace(NETWORK, chains=(chain_spec(A, 4), chain_spec(B, 4)))
 """The same with contracts of version 4."""
@@ -491,8 +493,9 @@ class ClearingEnv:
         size: int | None = None,
         bonus: int = 0,
         keeper: bytes | None = None,
+        price_e8: int = 0,
     ) -> int:
-        """Close a position at the price of the moment; return the profit realised."""
+        """Close a position at a price, or at that of the moment; return the profit realised."""
         model = self.chains[chain]
         position_size, quote = model.positions[account, market]
         part = (
@@ -501,7 +504,7 @@ class ClearingEnv:
             else min(abs(position_size), size) * (1 if position_size > 0 else -1)
         )
         share = quote * part // position_size
-        profit = self.value(market, part) + share
+        profit = part * (price_e8 or self.prices[market]) // (UNIT * 100) + share
         model.set_position(account, market, position_size - part, quote - share)
         house = pool_account(NETWORK, chain)
         model.add_realised(account, profit - bonus)
@@ -602,7 +605,8 @@ class ClearingEnv:
     def execute(self, decision: Decision, keeper: bytes, size: int | None = None) -> int:
         """Liquidate by an award as `keeper`; return the rank.
 
-        Only contracts before version 5 let a keeper choose a smaller `size`.
+        Only contracts before version 5 let a keeper choose a smaller `size`. Those before version 7
+        close at the price of the moment.
         """
         first, named = fields(decision)[:13], fields(decision)[13:14]
         task, account, _, market, most, price, ranks, *window, last, lock = first
@@ -611,16 +615,17 @@ class ClearingEnv:
             raise Refused("task is done")
         if model.now > last:
             raise Refused("award is over")
-        rank = self._rank(model.now, keeper, ranks, *window)
+        mark = sum(fields(decision)[15:])
+        rank = self._rank(model.now, keeper, ranks, *window, is_public=bool(mark))
         position_size, _ = model.positions.get((account, market), (0, 0))
         closed = min(abs(position_size), most if size is None else size)
-        if seen := sum(fields(decision)[14:]):
+        if seen := sum(fields(decision)[14:15]):
             on_side = position_size if seen > 0 else -position_size
             closed = max(0, min(closed, on_side - max(0, abs(seen) - most)))
             price = price * closed // (size or most)
         elif closed == 0:
             raise Refused("nothing to liquidate")
-        notional = ceil_div(closed * self.prices[market], UNIT * 100)
+        notional = ceil_div(closed * (mark or self.prices[market]), UNIT * 100)
         bonus = notional * (min(BONUS_PPM, *named) if named else BONUS_PPM) // 10**6
         due = price if rank == 0 else 0
         if named:  # the contract takes what there is
@@ -630,7 +635,7 @@ class ClearingEnv:
         model.tasks[task] = "executed"
         keeper_account = NETWORK.account(keeper)
         if closed:
-            self.close(account, market, decision.chain, closed, bonus)
+            self.close(account, market, decision.chain, closed, bonus, price_e8=mark)
         model.add_realised(keeper_account, bonus - due)
         model.add_realised(pot_account(NETWORK, address(decision.chain, "Perps")), due)
         model.use("Awards", decision.leaf)
@@ -657,14 +662,25 @@ class ClearingEnv:
 
     @staticmethod
     def _rank(
-        now: int, keeper: bytes, ranks: Any, start: int, exclusive: int, step: int, open_at: int
+        now: int,
+        keeper: bytes,
+        ranks: Any,
+        start: int,
+        exclusive: int,
+        step: int,
+        open_at: int,
+        *,
+        is_public: bool,
     ) -> int:
         if now < start:
             raise Refused("too early")
         late = now >= start + exclusive
         for rank, ranked in enumerate(ranks):
             if ranked == keeper and (
-                (rank == 0 and not late) or (rank and now >= start + exclusive + (rank - 1) * step)
+                (rank == 0 and (is_public or not late))
+                or (rank and now >= start + exclusive + (rank - 1) * step)
             ):
                 return rank
+        if is_public and now >= max(start + exclusive, open_at):
+            return max(1, len(ranks))
         raise Refused("not your turn")
