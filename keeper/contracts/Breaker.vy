@@ -7,9 +7,10 @@
 @notice Circuit breaker: restrictions that keepers sealed, and rate limits that need no keepers.
 @dev
     BreakerChange leaf ─▶ grade[scope][action] = level, until       0 closed 1 slow 2 stop 3 cursed
-    governor ─▶ pause, unpause (liquidations resume after a grace period), lift a curse
-             ├▶ tighten a limit at once; loosen it by one step after a timelock (steps.vy)
-             └▶ propose parameters; keepers enforce their step size and delay
+    governor ─▶ pause openings and withdrawals for six hours, once a week
+             └▶ propose parameters; keepers require a quorum's approval, small steps and a delay
+    a quorum ─▶ lift a curse; tighten a limit at once
+             └▶ loosen a limit by one step after a timelock (steps.vy)
     guard (a bridge) ─▶ consume(lane)  token bucket per lane and direction
                      └▶ outflow(asset) trips when less than the retained share is left
     guard (a vault)  ─▶ let_out(asset) checks grade, bucket and net outflow, or reverts
@@ -17,21 +18,29 @@
 
     A grade is the stored level of one action in one scope (a market, asset or lane). As in an
     electric circuit, closed means allowed; slow means throttled by the keepers; a curse halts a
-    chain whose finality failed. The governor is the admin. A guard is a contract that reports its
-    token flows and is subject to the limits. A lane is a bridge route, or a vault's asset.
+    chain whose finality failed. A guard is a contract that reports its token flows and is subject
+    to the limits. A lane is a bridge route, or a vault's asset.
+
+    A tight limit or a false guard stops withdrawals as a pause does, but without an end. The
+    governor therefore sets limits and guards only until the first committee is registered. From
+    then on, a member's call is its vote, and the call that completes a quorum takes effect.
 
     Scope zero is global; the stricter of the global and the specific level applies. A slow or stop
     expires after MAX_HOLD at the latest, and a nonce can only advance by MAX_NONCE_STEP, so a forged
-    change can always be replaced. A curse does not expire, so it needs the members' votes. Only the
-    governor or a change that they voted for ends it. Only a curse stops reductions. The contract
-    holds no funds. Lanes and outflows are packed into two words each, because every release reads
-    and writes them.
+    change can always be replaced. A curse does not expire, so it needs the members' votes. Only they
+    can end it. Only a curse stops reductions. The contract holds no funds. Lanes and outflows are
+    packed into two words each, because every release reads and writes them.
 """
 from keeper.contracts import ISnapshots
 from keeper.contracts import proofs
 from keeper.contracts import steps
 
 initializes: steps
+
+interface IElectorate:
+    def current() -> uint32: view
+    def is_member(epoch: uint32, operator: address) -> bool: view
+    def quorum(epoch: uint32) -> uint256: view
 
 event LeafUsed:
     leaf: indexed(bytes32)
@@ -50,7 +59,7 @@ event Lifted:
 event PauseChanged:
     scope: indexed(bytes32)
     paused: bool
-    liquidate_at: uint64
+    until: uint64  # the first second without this pause
 
 event ParametersProposed:
     at: uint64
@@ -112,7 +121,6 @@ PPM: constant(uint256) = 10**6
 ACTIONS: constant(uint8) = 6
 WITHDRAW: constant(uint8) = 2
 REDUCE: constant(uint8) = 3
-LIQUIDATE: constant(uint8) = 4
 MAX_AMOUNT: constant(uint256) = 2**128 - 1
 MAX_WINDOW: constant(uint64) = 2**24 - 1
 MAX_PARAMETERS: constant(uint256) = 16_384  # ten times the size of a parameter set with a few markets
@@ -121,7 +129,8 @@ MASK_24: constant(uint256) = 2**24 - 1
 SIGN: constant(uint8) = 5  # the keepers' signing of decisions
 STOP: constant(uint8) = 2
 CURSED: constant(uint8) = 3
-MAX_GRACE: constant(uint64) = 4 * 3600
+PAUSE_S: constant(uint256) = 6 * 3600
+PAUSE_PERIOD_S: constant(uint256) = 7 * 86_400
 MAX_NONCE_STEP: constant(uint64) = 2**24  # exhausting the nonces would take 2^40 transactions
 MAX_HOLD: constant(uint64) = 2 * 86_400  # seconds; keepers ask for one day and renew at half time
 CHANGE_TYPE: constant(bytes32) = keccak256(
@@ -130,15 +139,18 @@ CHANGE_TYPE: constant(bytes32) = keccak256(
 
 SNAPSHOTS: immutable(ISnapshots)
 NETWORK: immutable(bytes32)
-GRACE: public(immutable(uint64))
+COMMITTEE: immutable(IElectorate)
 
 governor: public(address)
 next_governor: public(address)
 guards: public(HashMap[address, bool])
 limited: public(bool)  # whether any limit was ever set
 grades: public(HashMap[bytes32, HashMap[uint8, Grade]])
-paused: public(HashMap[bytes32, bool])
-liquidate_at: public(HashMap[bytes32, uint64])
+pause_began: public(uint256)  # start of the last six hours in which the governor could pause
+paused_until: public(HashMap[bytes32, uint256])
+decided: HashMap[bytes32, uint256]  # how often a change was decided; its earlier votes do not count
+votes: HashMap[bytes32, uint256]
+voted: HashMap[bytes32, HashMap[address, bool]]
 lane_words: HashMap[bytes32, HashMap[bool, Packed]]  # capacity ‖ rate, tokens ‖ at
 outflow_words: HashMap[bytes32, Packed]  # until ‖ began ‖ window ‖ retained ‖ begin, before ‖ left
 
@@ -147,25 +159,22 @@ outflow_words: HashMap[bytes32, Packed]  # until ‖ began ‖ window ‖ retain
 def __init__(
     snapshots: address,
     governor: address,
-    grace: uint64,
     step_ppm: uint256,
     step_delay: uint64,
     step_expiry: uint64,
 ):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param governor The address that pauses, sets limits and lifts curses. It should be a timelock.
-    @param grace Seconds without liquidations after an unpause, at most four hours.
+    @param governor The address that sets the first limits, pauses and proposes parameters.
     @param step_ppm Largest loosening of a limit, as a share of that limit.
     @param step_delay Seconds between announcing a loosening and applying it.
     @param step_expiry Seconds in which it can then be applied.
     """
     steps.__init__(step_ppm, step_delay, step_expiry)
     assert governor != empty(address), "breaker: no governor"
-    assert grace <= MAX_GRACE, "breaker: grace too long"
     SNAPSHOTS = ISnapshots(snapshots)
     NETWORK = staticcall SNAPSHOTS.network()
-    GRACE = grace
+    COMMITTEE = IElectorate(staticcall SNAPSHOTS.committee())
     self.governor = governor
     log Governed(governor=governor)
 
@@ -263,11 +272,8 @@ def _scope_level(scope: bytes32, action: uint8) -> uint8:
         until: uint64 = self.grades[scope][action].until
         if until != 0 and block.timestamp > convert(until, uint256):
             level_now = 0
-    if level_now < STOP and action != REDUCE and action != SIGN:
-        if self.paused[scope]:
-            level_now = STOP
-        elif action == LIQUIDATE and block.timestamp < convert(self.liquidate_at[scope], uint256):
-            level_now = STOP
+    if level_now < STOP and action <= WITHDRAW and block.timestamp < self.paused_until[scope]:
+        level_now = STOP
     return level_now
 
 
@@ -280,38 +286,77 @@ def _only_governor():
     assert msg.sender == self.governor, "breaker: not the governor"
 
 
+@internal
+def _has_quorum(change: bytes32) -> bool:
+    # Counts the sender's vote, once. Votes count within one epoch and until the change is decided.
+    epoch: uint32 = staticcall COMMITTEE.current()
+    assert staticcall COMMITTEE.is_member(epoch, msg.sender), "breaker: not a member"
+    ballot: bytes32 = keccak256(abi_encode(epoch, self.decided[change], change))
+    if not self.voted[ballot][msg.sender]:
+        self.voted[ballot][msg.sender] = True
+        self.votes[ballot] += 1
+    if self.votes[ballot] < staticcall COMMITTEE.quorum(epoch):
+        return False
+    self.decided[change] += 1
+    return True
+
+
+@internal
+def _may_apply(change: bytes32, loosens: bool) -> bool:
+    if staticcall COMMITTEE.current() == 0:
+        self._only_governor()
+        return True
+    if loosens:
+        steps._consume(change)  # a quorum has announced it, so anyone may apply it
+        return True
+    return self._has_quorum(change)
+
+
+@external
+@view
+def paused(scope: bytes32) -> bool:
+    """
+    @notice Whether the governor's pause of this scope is in force.
+    """
+    return block.timestamp < self.paused_until[scope]
+
+
 @external
 def pause(scope: bytes32):
     """
-    @notice Stop opening, increasing, withdrawing and liquidating. Reducing stays possible.
+    @notice Stop opening, increasing and withdrawing. Reducing and liquidating stay possible.
+    @dev All pauses end six hours after the first, so that scopes cannot be paused in turn. The next
+        is possible a week after the first. Members extend a pause by sealed stops.
     """
     self._only_governor()
-    self.paused[scope] = True
-    log PauseChanged(scope=scope, paused=True, liquidate_at=self.liquidate_at[scope])
+    if self.pause_began == 0 or block.timestamp >= self.pause_began + PAUSE_PERIOD_S:
+        self.pause_began = block.timestamp
+    until: uint256 = self.pause_began + PAUSE_S
+    assert block.timestamp < until, "breaker: paused this week"
+    self.paused_until[scope] = until
+    log PauseChanged(scope=scope, paused=True, until=convert(until, uint64))
 
 
 @external
 def unpause(scope: bytes32):
     """
-    @notice Resume. Liquidations resume after the grace period, so that traders can add margin
-        first.
+    @notice End a pause early.
     """
     self._only_governor()
-    assert self.paused[scope], "breaker: not paused"
-    self.paused[scope] = False
-    at: uint64 = convert(block.timestamp, uint64) + GRACE
-    self.liquidate_at[scope] = at
-    log PauseChanged(scope=scope, paused=False, liquidate_at=at)
+    assert block.timestamp < self.paused_until[scope], "breaker: not paused"
+    self.paused_until[scope] = 0
+    log PauseChanged(scope=scope, paused=False, until=convert(block.timestamp, uint64))
 
 
 @external
 def lift(scope: bytes32, action: uint8):
     """
-    @notice End a curse.
+    @notice Vote, as a member, to end a curse.
     """
-    self._only_governor()
     grade: Grade = self.grades[scope][action]
     assert grade.level == CURSED, "breaker: not cursed"
+    if not self._has_quorum(keccak256(abi_encode("lift", scope, action, grade.nonce))):
+        return
     self.grades[scope][action] = Grade(level=0, nonce=grade.nonce, until=0)
     log Lifted(scope=scope, action=action)
     log Graded(scope=scope, action=action, level=0, nonce=grade.nonce, until=0)
@@ -321,8 +366,8 @@ def lift(scope: bytes32, action: uint8):
 def propose_parameters(parameters: Bytes[MAX_PARAMETERS]):
     """
     @notice Propose the network's next parameters. An empty proposal withdraws the last one.
-    @dev Keepers read it on the hub, check every step, and wait for the delay of the current
-        parameters.
+    @dev Keepers read it on the hub, check every step, and wait for a quorum's approval and for the
+        delay of the current parameters.
     """
     self._only_governor()
     log ParametersProposed(at=convert(block.timestamp, uint64), parameters=parameters)
@@ -331,10 +376,11 @@ def propose_parameters(parameters: Bytes[MAX_PARAMETERS]):
 @external
 def announce(change: bytes32):
     """
-    @notice Announce a loosening by its id from `guard_change`, `lane_change` or `outflow_change`.
+    @notice Vote, as a member, to announce a loosening.
+    @param change Its id from `guard_change`, `lane_change` or `outflow_change`.
     """
-    self._only_governor()
-    steps._announce(change)
+    if self._has_quorum(change):
+        steps._announce(change)
 
 
 @external
@@ -393,9 +439,9 @@ def set_guard(guard: address, allowed: bool):
     @dev Removing a guard needs an announcement. So does adding one once limits exist, because it
         could report false inflows.
     """
-    self._only_governor()
-    if self.guards[guard] != allowed and (self.limited or not allowed):
-        steps._consume(self._guard_change(guard, allowed))
+    loosens: bool = self.guards[guard] != allowed and (self.limited or not allowed)
+    if not self._may_apply(self._guard_change(guard, allowed), loosens):
+        return
     self.guards[guard] = allowed
     log GuardSet(guard=guard, allowed=allowed)
 
@@ -407,17 +453,19 @@ def set_lane(lane: bytes32, inbound: bool, capacity: uint256, rate: uint256):
     @dev Raising the capacity or rate needs an announcement and is limited to one step.
     @param rate Tokens per second, above 0 and below the capacity.
     """
-    self._only_governor()
     assert 0 < rate and rate < capacity, "breaker: bad rate"
     assert capacity <= MAX_AMOUNT, "breaker: bad rate"
     stored: Lane = self._lane(lane, inbound)
     tokens: uint256 = capacity
+    loosens: bool = False
     if stored.capacity != 0:
         tokens = min(capacity, self._tokens_now(stored))
-        if capacity > stored.capacity or rate > stored.rate:
+        loosens = capacity > stored.capacity or rate > stored.rate
+        if loosens:
             assert steps._within_step(stored.capacity, max(capacity, stored.capacity)), "breaker: step too large"
             assert steps._within_step(stored.rate, max(rate, stored.rate)), "breaker: step too large"
-            steps._consume(self._lane_change(lane, inbound, capacity, rate))
+    if not self._may_apply(self._lane_change(lane, inbound, capacity, rate), loosens):
+        return
     self.limited = True
     self.lane_words[lane][inbound].rule = (capacity << 128) | rate
     self._store_tokens(lane, inbound, tokens)
@@ -438,11 +486,13 @@ def set_outflow(
     @param holding The current holding. It is used for a new limit only; afterwards flows are
         counted.
     """
-    self._only_governor()
     assert 0 < window and window <= MAX_WINDOW and retained_ppm <= PPM, "breaker: invalid outflow limit"
     assert begin <= MAX_AMOUNT and holding <= MAX_AMOUNT, "breaker: invalid outflow limit"
     state: Outflow = self._outflow(asset)
+    change: bytes32 = self._outflow_change(asset, window, retained_ppm, begin)
+    loosens: bool = False
     if state.window == 0:
+        change = keccak256(abi_encode(change, holding))  # the last voter must not choose it
         state.began = convert(block.timestamp, uint64)
         state.before = holding
         state.left = holding
@@ -451,7 +501,9 @@ def set_outflow(
         assert steps._within_step(old, min(convert(window, uint256), old)), "breaker: step too large"
         assert steps._within_step(state.retained_ppm, min(retained_ppm, state.retained_ppm)), "breaker: step too large"
         assert steps._within_step(state.begin, max(begin, state.begin)), "breaker: step too large"
-        steps._consume(self._outflow_change(asset, window, retained_ppm, begin))
+        loosens = True
+    if not self._may_apply(change, loosens):
+        return
     self.limited = True
     state.window = window
     state.retained_ppm = retained_ppm

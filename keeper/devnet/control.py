@@ -55,6 +55,11 @@ class Control:
         """Whether a keeper runs without a network, as in the scenario `guard`."""
         return bool(self.assets and self.keepers)
 
+    def homes(self) -> list[Path]:
+        """Return the homes of the devnet's own keepers, and of those that have joined it."""
+        joined = [self.folder / name for name in self.joined_ports()]
+        return [*(Path(keeper["home"]) for keeper in self.keepers), *joined]
+
     def joined_ports(self) -> dict[str, int]:
         """Return the HTTP port of each home that `keeper network join` made, by its name."""
         own, ports = {Path(keeper["home"]).name for keeper in self.keepers}, {}

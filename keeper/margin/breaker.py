@@ -17,13 +17,17 @@ rules ignore them. `insurance_ppm` is the limit on bad debt, as a share of the i
                mean, or uncertain
     feed       a feed disagrees, or governance excluded it     it has agreed for hold_s
     state_age  the agreed state of a chain is stale            it is fresh for hold_s
-    curse      a chain violated its finality                   governance lifts it
+    curse      a chain violated its finality                   a quorum lifts it
     negative   traders owe more than insurance can pay         negative_gate_blocks have passed
     cascade    insurance covers too little of a simulated      readings are normal for hold_s
                fall's bad debt
     outflow    too much of an asset left within a time window  the window has passed
     exposure   too much value depends on one bridge class      it is within the cap for hold_s
-    pause      governance paused                               unpaused, after the grace period
+    pause      the governor paused                             it resumes, or after six hours
+    members    a quorum of members paused                      they withdraw their approvals
+
+Before contract version 7, the governor lifts a curse. Its pause has no end there, and also stops
+liquidations, until a grace period after it.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -42,10 +46,12 @@ from keeper.margin.readings import (
     FinalityBroken,
     OracleReading,
     OutflowReading,
+    QuorumPause,
     Reading,
     ScopePaused,
     ScopeUnpaused,
     Shortfall,
+    TimedPause,
 )
 from keeper.settings.parameters import BreakerParameters, BridgeClass
 
@@ -85,6 +91,7 @@ class TripRule(StrEnum):
     EXPOSURE = "exposure"
     PAUSE = "pause"
     FEED = "feed"
+    MEMBERS = "members"
 
 
 ActionLevels = tuple[tuple[RestrictedAction, BreakerLevel], ...]
@@ -94,7 +101,7 @@ _NO_NEW_EXPOSURE = (
 )
 REDUCE_ONLY: ActionLevels = (*_NO_NEW_EXPOSURE, (RestrictedAction.WITHDRAW, BreakerLevel.STOP))
 LEVELS_BY_RULE: dict[TripRule, ActionLevels] = {
-    TripRule.ORACLE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW)),
+    TripRule.ORACLE: REDUCE_ONLY,
     TripRule.FEED: _NO_NEW_EXPOSURE,
     TripRule.STATE_AGE: REDUCE_ONLY,
     TripRule.CURSE: tuple((action, BreakerLevel.CURSED) for action in RestrictedAction),
@@ -102,14 +109,16 @@ LEVELS_BY_RULE: dict[TripRule, ActionLevels] = {
     TripRule.CASCADE: (
         (RestrictedAction.OPEN, BreakerLevel.SLOW),
         (RestrictedAction.INCREASE, BreakerLevel.SLOW),
-        (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW),
     ),
     TripRule.OUTFLOW: ((RestrictedAction.WITHDRAW, BreakerLevel.STOP),),
     TripRule.EXPOSURE: _NO_NEW_EXPOSURE,
-    TripRule.PAUSE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP)),
+    TripRule.PAUSE: REDUCE_ONLY,
+    TripRule.MEMBERS: REDUCE_ONLY,
 }
 NO_PRICE: ActionLevels = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
 GRACE_LEVELS: ActionLevels = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
+ENDLESS_PAUSE: ActionLevels = (*REDUCE_ONLY, *GRACE_LEVELS)
+"""The levels of a pause before contract version 7."""
 WITH_HYSTERESIS = frozenset(
     {TripRule.ORACLE, TripRule.FEED, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE}
 )
@@ -126,18 +135,23 @@ DESCRIPTIONS: dict[TripRule, str] = {
     TripRule.CASCADE: "a simulated fall would leave more bad debt than insurance covers",
     TripRule.OUTFLOW: "an asset's net outflow from a venue exceeds the limit",
     TripRule.EXPOSURE: "too much value depends on one class of bridge",
-    TripRule.PAUSE: "governance paused, or the grace period after a pause has not ended",
+    TripRule.PAUSE: "the governor has paused",
+    TripRule.MEMBERS: "a quorum of members has paused",
 }
 RESET_CONDITIONS: dict[TripRule, str] = {
     TripRule.ORACLE: "when readings have been within every limit for hold_s",
     TripRule.FEED: "when the feed is not excluded, and has agreed with the others for hold_s",
     TripRule.STATE_AGE: "when the agreed state has been within the age limit for hold_s",
-    TripRule.CURSE: "when governance lifts it, never automatically",
+    TripRule.CURSE: "when a quorum lifts it (before contract version 7, the governor)",
     TripRule.NEGATIVE: "when negative_gate_blocks have passed without such a debt",
     TripRule.CASCADE: "when its readings have been below their limits for hold_s",
     TripRule.OUTFLOW: "when the window has passed",
     TripRule.EXPOSURE: "when the share has been at or below the cap for hold_s",
-    TripRule.PAUSE: "when unpaused; liquidations resume after the grace period",
+    TripRule.PAUSE: (
+        "when the governor resumes, or after six hours. Before contract version 7, a pause has no"
+        " end and also stops liquidations"
+    ),
+    TripRule.MEMBERS: "when fewer than a third of the members still approve the pause",
 }
 
 
@@ -317,7 +331,15 @@ def _evaluate(
         case ExposureReading(classes):
             return _exposure(classes, trip, limits)
         case ScopePaused(scope):
-            return [trip(TripRule.PAUSE, scope, "paused by governance")]
+            return [trip(TripRule.PAUSE, scope, "paused by governance", grades=ENDLESS_PAUSE)]
+        case TimedPause(scope, until):
+            if now >= until:
+                return [(TripRule.PAUSE, scope, None)]
+            return [trip(TripRule.PAUSE, scope, f"paused by the governor until {until}", until)]
+        case QuorumPause(scope, is_paused):
+            if not is_paused:
+                return [(TripRule.MEMBERS, scope, None)]
+            return [trip(TripRule.MEMBERS, scope, "paused by a quorum of members")]
         case ScopeUnpaused(scope):
             existing = state.get((TripRule.PAUSE.value, scope))
             if existing is None or existing.grades == GRACE_LEVELS:

@@ -86,7 +86,7 @@ def feeds_by_asset(listed: Iterable[tuple[ChainId, Feed]], parameters: Parameter
 
 
 def exclusion_scope(chain: ChainId, feed: Feed) -> bytes:
-    """Return the scope that the governor pauses in the hub's Breaker to exclude a feed."""
+    """Return the subject that members approve to exclude a feed, and its scope on the hub."""
     return EXCLUSION_PREFIX + chain.to_bytes(8, "big") + feed.address
 
 

@@ -103,16 +103,32 @@ class ExposureReading:
 
 @dataclass(frozen=True, slots=True)
 class ScopePaused:
-    """Governance paused a scope."""
+    """The governor paused a scope, in a Breaker before version 7."""
 
     scope: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class ScopeUnpaused:
-    """Governance unpaused a scope."""
+    """The governor ended such a pause."""
 
     scope: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class TimedPause:
+    """The governor's last pause of a scope, and the unix time at which it ends or has ended."""
+
+    scope: bytes
+    until: int
+
+
+@dataclass(frozen=True, slots=True)
+class QuorumPause:
+    """Whether the members have paused a scope."""
+
+    scope: bytes
+    is_paused: bool
 
 
 Reading = (
@@ -128,4 +144,6 @@ Reading = (
     | ExposureReading
     | ScopePaused
     | ScopeUnpaused
+    | TimedPause
+    | QuorumPause
 )

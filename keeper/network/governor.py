@@ -2,15 +2,18 @@
 
 Each chain's contract has its own governor. A Bitcoin-family chain has no contract, so the hub's
 records its pause and its curse, in that chain's scope. An action that is already done has no calls.
+
+From contract version 7 on, only members lift a curse or exclude a feed.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Chain
 from keeper.common.abi import address
 from keeper.common.errors import ConfigError
@@ -29,6 +32,11 @@ from keeper.transactions.session import Session
 from keeper.transactions.signer import Sender
 
 NOBODY = bytes(20)
+PAUSE_S, PAUSE_PERIOD_S = 6 * 3_600, 7 * 86_400
+"""As in `Breaker.vy`: the length of the governor's pause, and the time from one to the next."""
+VOTE_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
+"""A vote costs more than its estimate if other votes arrive first and make it the deciding one.
+Unused gas costs nothing, so the figure for the Amsterdam hard fork also serves before that fork."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +47,21 @@ class GovernorCalls:
     sender: bytes
     breaker: bytes
     data: tuple[bytes, ...]
+    min_gas: int = 0
 
 
 Action = Callable[["Governor"], Awaitable[GovernorCalls]]
+
+
+def refuse_last_feed(network: NetworkSpec, scope: bytes, excluded: Collection[bytes]) -> None:
+    """Raise ConfigError if a feed's exclusion, after these others, leaves an asset without one."""
+    parameters = Parameters.decode(network.parameters)
+    for market, feeds in feeds_by_asset(network.all_feeds(), parameters).items():
+        if {exclusion_scope(*row) for row in feeds.items()}.difference(excluded) == {scope}:
+            raise ConfigError(
+                f"this is the last feed of {symbol_text(market)}",
+                remedy="include another feed first, or use `keeper network governor pause`",
+            )
 
 
 class Governor:
@@ -58,6 +78,7 @@ class Governor:
         if breaker is None:
             raise ConfigError(f"chain {self.chain} has no Breaker contract", where="network.json")
         self._breaker = breaker
+        self._only_brakes = network.contracts_on(self.chain).pauses_expire
 
     async def status(self) -> dict[str, Any]:
         """Return who has the role, and what is paused or cursed."""
@@ -70,7 +91,18 @@ class Governor:
         }
 
     async def pause(self) -> GovernorCalls:
-        """Return the call that pauses the chain."""
+        """Return the call that pauses the chain.
+
+        Raises:
+            ConfigError: this week's six hours have passed.
+        """
+        if self._only_brakes and (began := await self._read("pause_began")):
+            now = (await self._session.read(self.chain, lambda chain: chain.head())).timestamp
+            if began + PAUSE_S <= now < began + PAUSE_PERIOD_S:
+                raise ConfigError(
+                    f"the governor cannot pause again before {utc_time(began + PAUSE_PERIOD_S)}",
+                    remedy="a quorum of members can, with `keeper network approve pause`",
+                )
         is_paused = await self._read("paused", self._scope)
         return await self._calls("pause", [] if is_paused else [(self._scope,)])
 
@@ -79,12 +111,19 @@ class Governor:
         is_paused = await self._read("paused", self._scope)
         return await self._calls("unpause", [(self._scope,)] if is_paused else [])
 
-    async def lift(self, *, is_immediate: bool = False) -> GovernorCalls:
+    async def lift(self, *, is_immediate: bool = False, member: bytes = b"") -> GovernorCalls:
         """Return the calls that end a curse. `SIGN` is first, or keepers could renew the others.
+
+        They are a `member`'s votes, or before contract version 7 the governor's calls.
 
         Raises:
             ConfigError: reverted decisions may still be valid, unless the lift `is_immediate`.
         """
+        if not member:
+            self._require_older_contract("lift")
+        elif not self._only_brakes:
+            remedy = "the governor runs `keeper network governor lift`"
+            raise ConfigError("this network's contracts take no votes on a curse", remedy=remedy)
         actions = (await self._cursed_actions())[::-1]
         must_wait = actions and self._scope == GLOBAL_SCOPE and not is_immediate
         if must_wait and (expiry := await self._session.read(self.chain, self._reverted_expiry)):
@@ -94,12 +133,8 @@ class Governor:
                 " and charge or block its receiver",
                 remedy="repeat the command after that time, or accept this risk with --now",
             )
-        return await self._calls("lift", [(self._scope, int(action)) for action in actions])
-
-    async def excluded_feeds(self) -> list[tuple[ChainId, Feed]]:
-        """Return the excluded feeds of all chains. Only the hub's contract records them."""
-        feeds = self._network.all_feeds()
-        return [row for row in feeds if await self._read("paused", exclusion_scope(*row))]
+        calls = await self._calls("lift", [(self._scope, int(action)) for action in actions])
+        return replace(calls, sender=member, min_gas=VOTE_GAS) if member else calls
 
     async def exclude_feed(self, chain: ChainId, feed: Feed) -> GovernorCalls:
         """Return the hub's call that excludes a feed.
@@ -107,19 +142,16 @@ class Governor:
         Raises:
             ConfigError: an asset would have no feed left.
         """
+        self._require_older_contract("exclusion")
         scope = exclusion_scope(chain, feed)
-        excluded = {exclusion_scope(*row) for row in await self.excluded_feeds()}
-        parameters = Parameters.decode(self._network.parameters)
-        for market, feeds in feeds_by_asset(self._network.all_feeds(), parameters).items():
-            if {exclusion_scope(*row) for row in feeds.items()} - excluded == {scope}:
-                raise ConfigError(
-                    f"this is the last feed of {symbol_text(market)}",
-                    remedy="include another feed first, or use `keeper network governor pause`",
-                )
+        scopes = {exclusion_scope(*row) for row in self._network.all_feeds()}
+        excluded = [one for one in scopes if await self._read("paused", one)]
+        refuse_last_feed(self._network, scope, excluded)
         return await self._calls("pause", [] if scope in excluded else [(scope,)])
 
     async def include_feed(self, chain: ChainId, feed: Feed) -> GovernorCalls:
         """Return the hub's call that ends a feed's exclusion."""
+        self._require_older_contract("exclusion --withdraw")
         scope = exclusion_scope(chain, feed)
         return await self._calls("unpause", [(scope,)] if await self._read("paused", scope) else [])
 
@@ -155,13 +187,18 @@ class Governor:
                 f" {to_checksum_address(key.address)}",
                 remedy="give that account's key, or use --print if it is a contract",
             )
-        batch = [BatchCall(self._breaker, data) for data in calls.data]
+        batch = [BatchCall(self._breaker, data, min_gas=calls.min_gas) for data in calls.data]
         receipts = await self._session.send(self.chain, key, batch) if batch else []
         hashes = [codec.to_hex(receipt.transaction) for receipt in receipts]
         if any(receipt.block.number <= head.ref.number for receipt in receipts):
             # The session has resumed an interrupted command, whose effect may be undone by now.
             return await self.send(action, key) or hashes
         return hashes
+
+    def _require_older_contract(self, approval: str) -> None:
+        if self._only_brakes:
+            remedy = f"each member runs `keeper network approve {approval}`"
+            raise ConfigError("in this network, only a quorum of members can do so", remedy=remedy)
 
     def _require_own_contract(self) -> None:
         if self._scope != GLOBAL_SCOPE:

@@ -1,7 +1,7 @@
 """Look up how far the circuit breakers restrict an action on a chain, for the other rules.
 
     Breaker: Graded(scope, action, level, nonce, until) ────────────────┐
-             PauseChanged(scope, paused, liquidate_at) ── governance ───┼─▶ level(action, chain, …)
+             PauseChanged(scope, paused, time) ────────── governor ─────┼─▶ level(action, chain, …)
     BreakerChange in flight ────────────────────────────────────────────┘
 
 The relevant scopes are the global one, the chain itself, and those that the caller names, such as
@@ -23,12 +23,13 @@ from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import (
+    ENDLESS_PAUSE,
     GLOBAL_SCOPE,
     GRACE_LEVELS,
-    LEVELS_BY_RULE,
+    REDUCE_ONLY,
+    ActionLevels,
     BreakerLevel,
     RestrictedAction,
-    TripRule,
     chain_scope,
 )
 from keeper.margin.engine import Engine
@@ -41,9 +42,6 @@ from keeper.snapshot.decisions import Context, Decision
 GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
 PAUSE_CHANGED_TOPIC = type_hash("PauseChanged(bytes32,bool,uint64)")
 _LEVELS = frozenset(BreakerLevel)
-# The levels during a pause by governance, and during the grace period after it, which lasts until
-# `liquidate_at`.
-_PAUSED, _GRACE = dict(LEVELS_BY_RULE[TripRule.PAUSE]), dict(GRACE_LEVELS)
 
 
 def stopped(context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes) -> bool:
@@ -162,8 +160,15 @@ def _contract_levels(
             until = unsigned(data, 2)
             if until == 0 or now <= until:
                 yield BreakerLevel(unsigned(data, 0))
-        data = records.get(breaker, PAUSE_CHANGED_TOPIC, scope)
-        if data is not None and unsigned(data, 0):
-            yield _PAUSED.get(action, BreakerLevel.CLOSED)
-        elif data is not None and block.timestamp < unsigned(data, 1):
-            yield _GRACE.get(action, BreakerLevel.CLOSED)
+        if (data := records.get(breaker, PAUSE_CHANGED_TOPIC, scope)) is not None:
+            yield dict(_pause_levels(context, chain, data)).get(action, BreakerLevel.CLOSED)
+
+
+def _pause_levels(context: Context, chain: ChainId, event: bytes) -> ActionLevels:
+    """Return the levels of a `PauseChanged`. Its time ends the pause, or else the grace period."""
+    is_paused, ends = unsigned(event, 0), unsigned(event, 1)
+    if context.network.contracts_on(chain).pauses_expire:
+        return REDUCE_ONLY if is_paused and context.now_ms // 1000 < ends else ()
+    if is_paused:
+        return ENDLESS_PAUSE
+    return GRACE_LEVELS if context.cut[chain].timestamp < ends else ()

@@ -30,6 +30,7 @@ from keeper.margin.feeds import (
 )
 from keeper.settings.network import Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.snapshot import governance
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation
 from keeper.snapshot.prices import is_recent, spread_ppm
@@ -77,13 +78,17 @@ def differing_feeds(
     )
 
 
-def excluded_feeds(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> set[FeedKey]:
-    """Return the feeds that the governor has excluded in the hub's Breaker."""
-    records, breaker = tables.get(network.hub), network.chain(network.hub).contract("Breaker")
-    pauses = () if records is None else rows(records, breaker, PAUSE_CHANGED_TOPIC, 1, 2)
-    paused = {scope for (scope,), data in pauses if unsigned(data, 0)}
-    listed = network.all_feeds() if paused else []
-    return {(chain, f.market) for chain, f in listed if exclusion_scope(chain, f) in paused}
+def excluded_feeds(
+    network: NetworkSpec, tables: Mapping[ChainId, Table], governance_state: bytes
+) -> set[FeedKey]:
+    """Return the feeds that the members exclude, or the governor of a Breaker before version 7."""
+    scopes = set(governance.decode(governance_state).carried)
+    if network.hub in tables and not network.contracts_on(network.hub).pauses_expire:
+        breaker = network.chain(network.hub).contract("Breaker")
+        pauses = rows(tables[network.hub], breaker, PAUSE_CHANGED_TOPIC, 1, 2)
+        scopes |= {scope for (scope,), data in pauses if unsigned(data, 0)}
+    listed = network.all_feeds() if scopes else []
+    return {(chain, f.market) for chain, f in listed if exclusion_scope(chain, f) in scopes}
 
 
 def agree_feed_prices(

@@ -30,7 +30,7 @@ STOP = 2
 
 @pytest.fixture
 def gated(env: ContractEnv) -> ContractEnv:
-    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS)
     for name in ("Vault", "Perps"):
         env.call(name, "bind", env.at["Breaker"], sender="deployer")
     fund(env, "trader", 500 * USD)

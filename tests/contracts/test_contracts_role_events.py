@@ -5,7 +5,7 @@ from tests.support.contracts import BREAKER_STEPS, ContractEnv
 
 def test_binding_a_breaker_and_changing_the_governor_emit_events(env: ContractEnv) -> None:
     governor, next_one = env.actor("governor"), env.actor("next")
-    env.deploy("Breaker", env.at["Snapshots"], governor, 100, *BREAKER_STEPS)
+    env.deploy("Breaker", env.at["Snapshots"], governor, *BREAKER_STEPS)
     for name in ("Vault", "Perps"):
         bound = env.call(name, "bind", env.at["Breaker"], sender="deployer")
         (event,) = env.events(bound, name, "Bound")

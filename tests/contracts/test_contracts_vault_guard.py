@@ -35,7 +35,7 @@ BIG = 100_000 * USD
 @pytest.fixture
 def guarded(env: ContractEnv) -> ContractEnv:
     """A bound vault that is a guard; a trader holds 100,000 dollars; no limit is set."""
-    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS)
     env.call("Vault", "bind", env.at["Breaker"], sender="deployer")
     govern(env, "set_guard", env.at["Vault"], True)
     fund(env, "trader", 100_000 * USD)
@@ -264,7 +264,7 @@ def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: Contr
 
 
 def test_a_vault_without_a_breaker_has_no_limits(env: ContractEnv) -> None:
-    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS)
     govern(env, "set_guard", env.at["Vault"], True)
     limit_lane(env, 11 * USD)
     fund(env, "trader", 100 * USD)

@@ -7,6 +7,7 @@ import pytest
 
 from keeper.contracts import artifact, deploy_data
 from tests.support.amsterdam import Machine, node_process
+from tests.support.breaker_votes import by_quorum
 from tests.support.contract_gas import fallback, intent_rows, osaka, withdrawal
 from tests.support.contracts import BREAKER_STEPS, HAND_OVER, USD, build_env, fund
 from tests.support.released_contracts import released_creation
@@ -23,10 +24,10 @@ def process():
 def deposit_and_release(env):
     """Deposit into a vault whose outflow limit was set while it was empty, then release."""
     scope = env.at["DevToken"].rjust(32, b"\0")
-    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS)
     env.call("Vault", "bind", env.at["Breaker"], sender="deployer")
-    env.call("Breaker", "set_guard", env.at["Vault"], True, sender="governor")
-    env.call("Breaker", "set_outflow", scope, 3_600, 700_000, 10**11, 0, sender="governor")
+    by_quorum(env, "set_guard", env.at["Vault"], True)
+    by_quorum(env, "set_outflow", scope, 3_600, 700_000, 10**11, 0)
     fund(env, "trader", 150_000 * USD)
     withdrawal(env, nonce=1)
     return env.call("Breaker", "outflows", scope).value[5]

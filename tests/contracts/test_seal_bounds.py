@@ -49,7 +49,7 @@ def submit(env, name, function, leaf, *args, votes=False):
 
 @pytest.fixture
 def breaker(env):
-    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS)
 
     def change(level, nonce, until=0, votes=False, action=WITHDRAW):
         fields = (bytes(32), action, level, nonce, until)

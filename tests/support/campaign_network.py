@@ -93,6 +93,8 @@ class ModelledNetwork(ABC):
         """The age from which members see an unfinalized block."""
         self.omitted: set[bytes] = set()
         """The markets for which the leader reports no price. It attaches only a quorum."""
+        self.approvals: set[bytes] = set()
+        """The subjects that every member approves."""
         self.disturbed = START
         """When a chain was last halted or cursed, or a stolen key last worked."""
         self.calm_since = START
@@ -291,6 +293,7 @@ class ModelledNetwork(ABC):
         commitments = (SeenCommitment(v.view, v.bidder, v.commitment) for v in self.vectors)
         bids = (tuple(sorted(commitments)), tuple(sorted(self.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named, feeds=feeds)
+        body = replace(body, approvals=tuple(sorted(self.approvals)))
         observed = [
             AttachedObservation(i, self.setting.members[i], replace(body, reports=report))
             for i, report in sorted(self._reports().items())
@@ -371,9 +374,11 @@ class ModelledNetwork(ABC):
             for leaf in queued_leaves(chain.table, chain.spec.vault):
                 self.counts["finished"] += not self.send(at, "Vault", "finish", leaf)
             grades = rows(chain.table, chain.env.at["Breaker"], GRADED_TOPIC, 2, 3)
+            by_votes = self.network.contracts_on(chain.spec.id).pauses_expire
             for (scope, action), data in list(grades):
                 if unsigned(data, 0) == BreakerLevel.CURSED:
-                    self.send(at, "Breaker", "lift", scope, action[-1], sender="deployer")
+                    for voter in self.council.names if by_votes else ["deployer"]:
+                        self.send(at, "Breaker", "lift", scope, action[-1], sender=voter)
                     self.disturbed = self.calm_since = self.now
 
     def _rotate(self) -> None:

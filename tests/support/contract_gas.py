@@ -23,6 +23,7 @@ from keeper.contracts.standby import StandbyTerms
 from tests.contracts.test_contracts_intents import order as intent_order
 from tests.support import morpho
 from tests.support.amsterdam import Machine, node_process
+from tests.support.breaker_votes import by_quorum
 from tests.support.contracts import (
     BREAKER_STEPS,
     BTC_USD,
@@ -295,9 +296,9 @@ def guard_rows(evm: Evm) -> Iterator[Row]:
     """Yield a bound breaker's extra gas, with no limit and with both, after the first use."""
     env = prepared(evm)
     token, vault = env.at["DevToken"], env.at["Vault"]
-    breaker = env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    breaker = env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS)
     env.call("Vault", "bind", breaker, sender="deployer")
-    env.call("Breaker", "set_guard", vault, True, sender="governor")
+    by_quorum(env, "set_guard", vault, True)
     fund(env, "newcomer", USD)
     scope = token.rjust(32, b"\0")
     nonce = 0
@@ -307,7 +308,7 @@ def guard_rows(evm: Evm) -> Iterator[Row]:
             lane = ("set_lane", scope, False, 10**12, 10**9)
             outflow = ("set_outflow", scope, 3_600, 700_000, 10**11, vault_balance)
             for call in (lane, outflow):
-                env.call("Breaker", *call, sender="governor")
+                by_quorum(env, *call)
         withdrawal(env, nonce + 1)
         env.mine()
         nonce += 2
@@ -483,7 +484,7 @@ def deployment_gas() -> dict[str, tuple[int, ...]]:
         for fork in ("osaka", "amsterdam"):
             env = build_env(True, mirror=Machine(process, fork))
             snapshots = env.at["Snapshots"]
-            env.deploy("Breaker", snapshots, env.actor("governor"), 100, *BREAKER_STEPS)
+            env.deploy("Breaker", snapshots, env.actor("governor"), *BREAKER_STEPS)
             env.deploy("Intents", snapshots, 86_400, [(env.at["DevToken"], 1)])
             env.deploy("House", snapshots)
             env.deploy("Standby", snapshots, [(env.at["DevToken"], 1)])

@@ -14,6 +14,8 @@ from keeper.contracts import artifact, deploy_data
 from keeper.contracts.releases import CURRENT_VERSION, runtime_layout
 
 ROOT = Path(__file__).resolve().parents[2]
+GRACE_S = 60
+"""The time without liquidations after a pause, which `Breaker` took before version 7."""
 COMMITS = {1: "e64771d", 2: "57c5806", 3: "8f0754b9", 4: "e9c6f473", 5: "217e123b", 6: "d4fd431e"}
 
 
@@ -48,6 +50,8 @@ def creation_data(name: str, version: int, *args: object) -> bytes:
     types = get_abi_input_types(constructors[0]) if constructors else []  # type: ignore[arg-type]
     if is_current:
         return deploy_data(name, *args[: len(types)])
+    if name == "Breaker":
+        args = (*args[:2], GRACE_S, *args[2:])
     args += (bytes(20),) if name == "Awards" else ()
     return released_creation(name, version) + encode(types, args[: len(types)])
 

@@ -75,7 +75,7 @@ class TwoMarketVenue:
         code = creation_data("Perps", version, *arguments)
         env.deploy_compiled("Perps", {"bytecode": code.hex(), "abi": env.abis["Perps"]})
         governor = env.actor("governor")
-        env.deploy("Breaker", env.at["Snapshots"], governor, 100, *contracts.BREAKER_STEPS)
+        env.deploy("Breaker", env.at["Snapshots"], governor, *contracts.BREAKER_STEPS)
         env.call("Perps", "bind", env.at["Breaker"], sender="deployer")
         env.call("Awards", "bind", env.at["Perps"], sender="deployer")
 

@@ -37,7 +37,6 @@ from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.network.deploy.provenance import refuse_older_contracts
 from keeper.network.verify.advice import advice_rows, bond_rows
 from keeper.network.verify.deployed import (
-    SEATS,
     deployed_rows,
     is_unfit,
     members_text,
@@ -54,8 +53,6 @@ from keeper.network.verify.plan import (
 )
 from keeper.network.verify.terms import terms_rows
 from keeper.settings import network as descriptor
-from keeper.settings.parameters import Parameters
-from keeper.snapshot.seats import takeover_cost
 from keeper.transactions.session import Session
 
 app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
@@ -254,10 +251,7 @@ async def found(
     addresses = ["0x" + member.address.hex() for member in first.committee.members]
     if unadmitted := "; ".join(unadmitted_members(spec, addresses)):
         raise ConfigError(unadmitted, remedy="register a key that the listed operators made")
-    bonds = [first.bonds[member.address][0] for member in first.committee.members]
-    seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
-    cost = takeover_cost(bonds, seats, plan.min_bond)
-    print_rows("First committee", [*first.rows(), (SEATS, f"{cost / 10**18:g} in bonds")])
+    print_rows("First committee", list(first.rows()))
     if not yes:
         typer.confirm("Register this committee? It cannot be undone.", abort=True)
     secret = read_secret(key)

@@ -1,6 +1,7 @@
-"""`keeper network governor`: pause, resume, lift a curse, exclude a feed, and hand over the role.
+"""`keeper network governor`: pause, resume, and hand over the role.
 
-These commands read only the chains, so they also work while consensus is halted.
+These commands read only the chains, so they also work while consensus is halted. Before contract
+version 7, the governor also lifts curses and excludes feeds.
 """
 
 from collections.abc import Awaitable, Callable
@@ -27,19 +28,21 @@ from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import ChainId, symbol_text
 from keeper.network.governor import NOBODY, Action, Governor
-from keeper.settings.network import Feed
+from keeper.settings.network import Feed, NetworkSpec
 from keeper.trader.connection.session import Connection
 from keeper.transactions.session import Session
 
-app = typer.Typer(
-    no_args_is_help=True, help="Pause, resume, lift a curse, exclude a feed or hand over the role."
-)
+app = typer.Typer(no_args_is_help=True, help="Pause, resume or hand over the governor's role.")
 
 OneChain = Annotated[
     int | None, chain_option("Only this chain; by default, every chain with contracts.", "--chain")
 ]
 FeedChain = Annotated[int, chain_option("The feed's chain.", "--chain")]
 FeedSymbol = Annotated[str, typer.Argument(help="The feed's market or token, such as ETH-USD.")]
+CursedChain = Annotated[int, chain_option("The cursed chain.", "--chain")]
+LiftNow = Annotated[
+    bool, typer.Option("--now", help="Lift although reverted decisions may still be valid.")
+]
 
 
 @app.command()
@@ -82,9 +85,10 @@ def pause(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Stop new positions, withdrawals and liquidations. Traders can still reduce positions.
+    """Stop new positions and withdrawals for six hours, at most once a week on each chain.
 
-    Keepers extend a pause of the hub to all chains once it is final.
+    Reductions and liquidations go on. Before contract version 7, a pause has no end, also stops
+    liquidations, and spreads from the hub to all chains.
     """
     require_key_or_print(key, call_format)
     _perform(
@@ -103,7 +107,7 @@ def resume(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """End a pause. Liquidations resume after a grace period, so that traders can add margin."""
+    """End the governor's pause. Before contract version 7, liquidations wait a little longer."""
     require_key_or_print(key, call_format)
     connection = connect(network, home, rpc, key, api)
     _perform(Governor.resume, "resume", connection, chain, call_format, as_json)
@@ -119,10 +123,8 @@ def resume(
 
 @app.command()
 def lift(
-    chain: Annotated[int, chain_option("The cursed chain.", "--chain")],
-    now: Annotated[
-        bool, typer.Option("--now", help="Lift although reverted decisions may still be valid.")
-    ] = False,
+    chain: CursedChain,
+    now: LiftNow = False,
     key: GovernorKey = None,
     call_format: Print = None,
     network: NetworkFile = None,
@@ -131,7 +133,7 @@ def lift(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """End the curse of a chain that has reverted a final block.
+    """Before contract version 7, end the curse of a chain that has reverted a final block.
 
     The network then trusts the chain's present state. Payments that relied on the reverted blocks
     are not undone. The command refuses until their decisions have expired, usually for an hour.
@@ -153,13 +155,13 @@ def exclude_feed(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Leave a broken feed out of its asset's price, and stop entry at the venue that reads it.
+    """Before contract version 7, leave a broken feed out of its asset's price.
 
-    The call goes to the hub. Keepers obey it once it is final.
+    The call goes to the hub. Once it is final, keepers also stop entry at the feed's venue.
     """
     require_key_or_print(key, call_format)
     connection = connect(network, home, rpc, key, api)
-    feed = _chosen_feed(connection, chain, market)
+    feed = chosen_feed(connection.spec, chain, market)
     action = partial(Governor.exclude_feed, chain=ChainId(chain), feed=feed)
     _perform(action, "exclude", connection, connection.spec.hub, call_format, as_json)
 
@@ -176,10 +178,10 @@ def include_feed(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Count an excluded feed again."""
+    """Before contract version 7, count a feed again that the governor has excluded."""
     require_key_or_print(key, call_format)
     connection = connect(network, home, rpc, key, api)
-    feed = _chosen_feed(connection, chain, market)
+    feed = chosen_feed(connection.spec, chain, market)
     action = partial(Governor.include_feed, chain=ChainId(chain), feed=feed)
     _perform(action, "include", connection, connection.spec.hub, call_format, as_json)
 
@@ -239,7 +241,7 @@ def _perform(
     as_json: bool,
 ) -> None:
     """Send or print an action's calls. Each printed chain takes one line."""
-    chains = _chosen_chains(connection, chain)
+    chains = chosen_chains(connection.spec, chain)
     if call_format is CallFormat.SAFE and len(chains) > 1:
         remedy = f"repeat the command with --chain for each of {', '.join(map(str, chains))}"
         raise ConfigError("a Safe's file covers one chain", remedy=remedy)
@@ -264,18 +266,20 @@ def _perform(
     _raise_errors(errors)
 
 
-def _chosen_chains(connection: Connection, chain: int | None) -> list[ChainId]:
+def chosen_chains(network: NetworkSpec, chain: int | None) -> list[ChainId]:
+    """Return the chain of the option `--chain`, or without it every chain with contracts."""
     if chain is None:
-        return [spec.id for spec in connection.spec.chains if not spec.ledger]
-    if chain not in (known := [spec.id for spec in connection.spec.chains]):
+        return [spec.id for spec in network.chains if not spec.ledger]
+    if chain not in (known := [spec.id for spec in network.chains]):
         remedy = f"choose one of {', '.join(map(str, known))}"
         raise ConfigError(f"the network has no chain {chain}", where="--chain", remedy=remedy)
     return [ChainId(chain)]
 
 
-def _chosen_feed(connection: Connection, chain: int, market: str) -> Feed:
-    (chain_id,) = _chosen_chains(connection, chain)
-    feeds = {symbol_text(feed.market): feed for feed in connection.spec.chain(chain_id).feeds}
+def chosen_feed(network: NetworkSpec, chain: int, market: str) -> Feed:
+    """Return the feed that a command line names."""
+    (chain_id,) = chosen_chains(network, chain)
+    feeds = {symbol_text(feed.market): feed for feed in network.chain(chain_id).feeds}
     if market not in feeds:
         remedy = f"choose one of {', '.join(feeds)}" if feeds else "choose another chain"
         raise ConfigError(f"chain {chain} has no feed of {market}", remedy=remedy)

@@ -27,6 +27,7 @@ from keeper.cli.common.options import AMOUNT
 from keeper.cli.common.output import print_rows
 from keeper.cli.devnet.bond import ether_text, parse_bond
 from keeper.cli.init import Address, parse_endpoints
+from keeper.cli.network import approve
 from keeper.cli.network.bond import (
     check_funds,
     check_posted,
@@ -262,11 +263,14 @@ def _check_can_start(settings: config.Config) -> None:
 async def _post_devnet_bond(running: control.Control, home: Path, bond_wei: int | None) -> None:
     if not await has_bond(home):  # an earlier attempt may have stopped before bonding
         keys = load(home / "keys", PASSWORD)
+        bonded = to_checksum_address(keys.address)
+        typer.echo("the devnet's members run `keeper network approve member`", err=True)
+        for member_home in running.homes():
+            approve.member(bonded, home=member_home)
         admin_address = _devnet_admin(home)
         bond_wei = bond_wei or usual_bond_wei(running)
         await fund_newcomer(running, keys.operator, admin_address, bond_wei)
         await join_bond(home, to_checksum_address(admin_address), ether_text(bond_wei))
-        bonded = to_checksum_address(keys.address)
         typer.echo(f"{bonded} is bonded; the admin's key is in {home / ADMIN_KEY}", err=True)
     elif bond_wei:
         await check_posted(home, to_checksum_address(_devnet_admin(home)), ether_text(bond_wei))

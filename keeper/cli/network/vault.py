@@ -1,7 +1,7 @@
 """`keeper network vault`: inspect a chain's vault, and migrate its balances to a successor.
 
     new         deploy this release's vault with the limits of the current one
-    guard       put it under the chain's breaker: announce first, and repeat after the delay
+    guard       put it under the chain's breaker: vote first, and repeat after the delay
     hand-over   cast this member's vote for it; a quorum of votes starts the delay
     show        list every vault with its balances, successor and migration time
     move        migrate the balances that keepers have not moved, after the delay
@@ -20,7 +20,6 @@ from typing import Annotated, Any
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import (
@@ -47,6 +46,7 @@ from keeper.network.deploy.deployer import SessionDeployer
 from keeper.network.deploy.provenance import END_NETWORK, refuse_older_contracts
 from keeper.network.deploy.vault_moves import BalanceMove, move_balances
 from keeper.network.deploy.vaults import VaultStatus, check_successor, read_vaults
+from keeper.network.governor import VOTE_GAS
 from keeper.settings import config, keys, network
 from keeper.transactions.calls import BatchCall
 
@@ -54,9 +54,6 @@ app = typer.Typer(no_args_is_help=True, help="Inspect a vault and migrate to its
 
 Chain = Annotated[int, chain_option("The vault's chain.", "--chain")]
 Key = Annotated[Path, typer.Option("--key", help="File with the key that pays and signs.")]
-MIN_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
-"""A vote costs more than its estimate if other votes arrive first and make it the deciding one.
-Unused gas costs nothing, so the figure for the Amsterdam hard fork also serves before that fork."""
 
 
 class _ChainVaults:
@@ -108,7 +105,7 @@ class _ChainVaults:
 
     async def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
-        call = BatchCall(to, encode_call(name, function, *args), min_gas=MIN_GAS)
+        call = BatchCall(to, encode_call(name, function, *args), min_gas=VOTE_GAS)
         return (await send(self.settings, self.id, key, [call]))[0]
 
     async def vote(self, key: bytes, successor: bytes) -> str:
@@ -118,7 +115,7 @@ class _ChainVaults:
         """
         vault, data = self.current.vault, encode_call("Vault", "hand_over", successor)
         call, again = (
-            BatchCall(vault, data, min_gas=MIN_GAS),
+            BatchCall(vault, data, min_gas=VOTE_GAS),
             Call(vault, data, keys.address_of(key)),
         )
         before = (await self.session.read(self.id, lambda on: on.head())).ref
@@ -178,7 +175,7 @@ async def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = F
     else:
         text = "0x" + new_vault.hex()
         typer.echo(
-            f"{text}: after the governor's `keeper network vault guard`, members vote by"
+            f"{text}: after `keeper network vault guard`, members vote by"
             f" keeper network vault hand-over {text} --chain {vaults.id}"
         )
 
@@ -188,18 +185,24 @@ async def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = F
 async def guard(
     vault: Annotated[str, typer.Argument(help="The new vault's address.")],
     chain: Chain,
-    key: Key,
+    key: Annotated[
+        Path | None, typer.Option("--key", help="Before contract version 7, the governor's key.")
+    ] = None,
     home: Home = Path(),
 ) -> None:
-    """Apply the circuit breaker's limits to a new vault. This needs the governor's key.
+    """Vote as this member to apply the circuit breaker's limits to a new vault.
 
-    The first call announces the change. Repeat the command after the breaker's delay.
+    A quorum of votes starts the breaker's delay. One member repeats the command after it.
     """
-    vaults, secret, to = (
-        await _ChainVaults.load(home, chain),
-        read_secret(key),
-        parse_address_option(vault, "VAULT"),
-    )
+    vaults, to = await _ChainVaults.load(home, chain), parse_address_option(vault, "VAULT")
+    takes_votes = vaults.network.contracts_on(vaults.id).pauses_expire
+    if takes_votes:
+        await check_successor(vaults.session, vaults.spec, vaults.current.vault, to, is_guard=False)
+        secret = keys.load(vaults.settings.keys, vaults.settings.password()).operator
+    elif key is None:
+        raise ConfigError("in this network, the governor does this", remedy="give its --key")
+    else:
+        secret = read_secret(key)
     breaker = vaults.spec.contract("Breaker")
     if breaker is None:
         raise ConfigError(f"chain {chain} has no breaker", where="--chain")
@@ -210,7 +213,8 @@ async def guard(
             raise
         (change,) = await vaults.read(breaker, "Breaker", "guard_change", to, True)
         await vaults.send(secret, breaker, "Breaker", "announce", change)
-        typer.echo("announced: repeat the command when the breaker's delay is over")
+        step = "voted; once a quorum has," if takes_votes else "announced:"
+        typer.echo(f"{step} repeat the command when the breaker's delay is over")
         return
     typer.echo("the breaker's limits now apply to this vault too")
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable
 
-_LANE = "each Breaker keeps its limit until the governor calls its `set_lane`"
+_LANE = "each Breaker keeps its limit until a quorum calls its `set_lane`"
 _OUTFLOW = (
-    "each Breaker keeps its limit on withdrawals until the governor calls its `set_outflow`;"
+    "each Breaker keeps its limit on withdrawals until a quorum calls its `set_outflow`;"
     " only the keepers' own breaker changes"
 )
 _STEPS = "each Breaker keeps its deployed value for changes of its own limits"

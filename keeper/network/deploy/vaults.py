@@ -67,7 +67,9 @@ async def read_vaults(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
     return list(vaults.values())
 
 
-async def check_successor(session: Session, chain: ChainSpec, old: bytes, to: bytes) -> None:
+async def check_successor(
+    session: Session, chain: ChainSpec, old: bytes, to: bytes, *, is_guard: bool = True
+) -> None:
     """Refuse every address but that of this release's vault with the rules of the `old` one.
 
     Raises:
@@ -100,9 +102,9 @@ async def check_successor(session: Session, chain: ChainSpec, old: bytes, to: by
             "this vault is not deployed", where=to_hex(to), remedy="keeper network vault new"
         )
     breaker = bytes.fromhex((await view(to, "Vault", "breaker"))[2:])
-    if not await view(breaker, "Breaker", "guards", to):
+    if is_guard and not await view(breaker, "Breaker", "guards", to):
         raise LocalError(
             "the breaker would neither limit this vault nor count its deposits",
             where=to_hex(to),
-            remedy="vote after the governor has completed `keeper network vault guard`",
+            remedy="vote after `keeper network vault guard` is complete",
         )

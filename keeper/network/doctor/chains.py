@@ -7,12 +7,10 @@ from typing import Any
 
 from keeper.network.doctor.contracts import check_contracts, read_contract
 from keeper.network.doctor.key_share import check_key_share
-from keeper.network.posted_bonds import posted_bonds
 from keeper.node.doctor.finding import EndpointCall, Finding, RpcCall, can_start
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.session import read_chain
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +35,8 @@ class NetworkChainChecks:
         call: EndpointCall,
     ) -> list[Finding]:
         """Check the network's contracts through the endpoint at `url`."""
-        read_bonds = partial(read_chain, (url,), chain.id, partial(posted_bonds, spec=self.spec))
         operator = None if keys is None else keys.address
-        findings = await check_contracts(self.spec, chain, head, operator, call, read_bonds)
+        findings = await check_contracts(self.spec, chain, head, operator, call)
         has_code = can_start(row for row in findings if row.check == f"chain_{chain.id}_contracts")
         if keys is not None and chain.id == self.spec.hub and has_code:
             read = partial(read_contract, call)

@@ -133,6 +133,7 @@ class Listeners:
         handlers: the handlers of other topics and channels.
         on_observations: receives the observations of every finalized view.
         reports: returns the unfinalized events, for the observation of a tick.
+        approvals: returns the subjects that the operator approves, for observations.
     """
 
     bids: BidSource
@@ -142,6 +143,7 @@ class Listeners:
     handlers: Mapping[str | Channel, FrameHandler] = field(default_factory=dict)
     on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
     reports: Callable[[int], bytes] = lambda _: b""
+    approvals: Callable[[], tuple[bytes, ...]] = tuple
 
 
 class ConsensusSession:
@@ -237,6 +239,7 @@ class ConsensusSession:
             self._clock,
         )
         self._observer.reports = listeners.reports
+        self._observer.approvals = listeners.approvals
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
             MAX_QUEUED_OBSERVATIONS
         )

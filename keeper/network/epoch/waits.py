@@ -25,10 +25,10 @@ from keeper.contracts.records.committee import (
     unique_by_peer_id,
 )
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot import governance
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
-from keeper.snapshot.seats import seat_price
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_text
 from p2p.port import PeerView
@@ -127,7 +127,7 @@ def admission(me: bytes) -> Wait:
     return Wait(
         "admission",
         "this keeper may bid, but gets no seat in a new committee: the network admits members by a"
-        f" list, and the governor would have to add {to_checksum_address(me)} to rotation.admitted",
+        f" list, so a quorum must run `keeper network approve member {to_checksum_address(me)}`",
     )
 
 
@@ -141,6 +141,9 @@ class SeatWaits:
         self._network, self._tick = setting.network, snapshot.header.tick
         self._rules = snapshot.parameters(setting).rotation
         self._rotation = rotation_of(snapshot.state)
+        self._listed = governance.decode(
+            snapshot.state.rules.get(governance.STATE_KEY, b"")
+        ).members
 
     def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:
         """Return the waits; `missing` are the peers that a running ceremony waits for."""
@@ -193,7 +196,7 @@ class SeatWaits:
         """Return why this keeper gets no seat, or None if it has one that it can keep."""
         members = self._setting.members
         if self._me in members or any(member.address == self._me for member in state.selected):
-            return None if self._rules.admits(self._me) else admission(self._me)
+            return None if self._me in self._listed else admission(self._me)
         bonds = bonded(self._network, self._tables)  # address → (stake, peer id)
         if self._me not in bonds:
             hub = self._network.chain(self._network.hub)
@@ -201,17 +204,14 @@ class SeatWaits:
             if own is not None and own.status is BondStatus.LEAVING:
                 return None  # unbonding is a wait of its own
             return Wait("bond", "this keeper has no final, active bond, so it does not bid")
-        if not self._rules.admits(self._me):
+        if self._me not in self._listed:
             return admission(self._me)
         barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:
             return None  # the exclusion is reported as a separate wait
-        admits = self._rules.admits
-        member_bonds = [bonds[one][0] for one in members if one in bonds and admits(one)]
-        price = needed = max(state.price_floor, seat_price(member_bonds))
-        if len(member_bonds) >= max(self._rules.seats, self._network.committee_size):
-            needed = max(price, min(member_bonds) + 1)
-        if bonds[self._me][0] < needed:
+        member_bonds = [bonds[one][0] for one in members if one in bonds and one in self._listed]
+        is_full = len(member_bonds) >= max(self._rules.seats, self._network.committee_size)
+        if is_full and bonds[self._me][0] < (needed := min(member_bonds) + 1):
             required, posted = (Decimal(wei) / 10**18 for wei in (needed, bonds[self._me][0]))
             return Wait(
                 "seat_price", f"a seat needs a bond of {required:f}; this keeper has {posted:f}"
@@ -220,7 +220,7 @@ class SeatWaits:
         eligible = {
             keeper: bond
             for keeper, bond in bonds.items()
-            if keeper not in barred and ((bond[0] >= price and admits(keeper)) or keeper in members)
+            if keeper not in barred and (keeper in self._listed or keeper in members)
         }
         return self._obstacle(unique_by_peer_id(eligible, members)) or self._delay(state)
 
@@ -239,10 +239,7 @@ class SeatWaits:
         if state.selected:
             text += "; the next committee is selected"
         else:
-            staying = [bonds[member][0] for member in members if member in bonds]
-            wei = max(state.price_floor, seat_price(staying))
-            price = Decimal(wei) / 10**18
-            text += "; a successor needs a bond" + (f" of at least {price:f}" if price else "")
+            text += "; a successor needs a bond and a quorum's approval"
         if self._me in gone:
             text += "; keep this keeper running while it is a member"
         return Wait("successor", text)

@@ -25,6 +25,7 @@ RULE_NAMES: dict[str, str] = {
     TripRule.OUTFLOW: "large outflow",
     TripRule.EXPOSURE: "high bridge exposure",
     TripRule.PAUSE: "governance pause",
+    TripRule.MEMBERS: "pause by the members",
 }
 
 
@@ -75,8 +76,8 @@ def trip_condition(trip: Trip, prices: Mapping[bytes, AgreedPrice]) -> Condition
         cause += f"keepers also read {' and '.join(others)}; liquidations and withdrawals may wait"
     else:
         cause += f"the agreed price is {_dollars(price.price_e8)}"
-    advice = "Compare it with an exchange. If this feed stays wrong, the governor excludes it:"
-    command = f"keeper network governor exclude-feed {quote(name)} --chain {chain} --key FILE"
+    advice = "Compare it with an exchange. If this feed stays wrong, approve its exclusion:"
+    command = f"keeper network approve exclusion {quote(name)} --chain {chain}"
     return bad("breaker", subject, cause, Remedy(advice, command), tolerated=not price.in_doubt)
 
 

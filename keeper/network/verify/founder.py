@@ -1,12 +1,10 @@
 """Check the founder's choices that no contract's address proves."""
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
@@ -26,8 +24,6 @@ from keeper.network.deploy.provenance import genuine_successor, has_code
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.verify.tokens import existing_contracts
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.settings.parameters import Parameters
-from keeper.snapshot.governance import PROPOSED_TOPIC
 from p2p.types import Member
 
 UNCHECKED = "NOT CHECKED"
@@ -63,23 +59,6 @@ def unadmitted_members(spec: NetworkSpec, addresses: Sequence[object]) -> Iterat
     for address in map(read_address, addresses):
         if rotation is not None and not rotation.admits(address):
             yield f"the first member {to_checksum_address(address)} is not on the list"
-
-
-async def proposed_members(hub: EvmChain, spec: NetworkSpec) -> str:
-    """Return a remark if the governor has ever proposed another list of members."""
-    chain, first = spec.chain(spec.hub), Parameters.decode(spec.parameters).rotation.admitted
-    breaker, head = chain.contract("Breaker") or b"", (await hub.head()).ref
-    for log in await hub.history([breaker], BlockNumber(chain.start_block), head, [PROPOSED_TOPIC]):
-        with suppress(ValueError):  # a withdrawn proposal, or other data that is no parameter set
-            if (
-                Parameters.decode(decode(("uint64", "bytes"), log.data)[1]).rotation.admitted
-                != first
-            ):
-                return (
-                    ". The governor has PROPOSED ANOTHER LIST since; `keeper network parameters"
-                    " show` has the one in force"
-                )
-    return ""
 
 
 def shared_pools(spec: NetworkSpec) -> Iterator[str]:

@@ -19,7 +19,8 @@ class RotationParameters:
         settle_ticks: how long the candidate committee must be stable before key generation starts.
         ceremony_ticks: the timeout of key generation, far longer than its four message rounds.
         barred_ticks: how long a keeper that missed key generation is excluded from selection.
-        admitted: the operator addresses that may have seats; empty if every bonded keeper may.
+        admitted: the first list of members, or the last that a proposal gave. Without one, the
+            first committee is the list. A quorum can add and remove keepers since.
     """
 
     seats: int
@@ -30,5 +31,5 @@ class RotationParameters:
     admitted: OmitDefault[tuple[bytes, ...]] = ()
 
     def admits(self, keeper: bytes) -> bool:
-        """Return whether a keeper may have a seat."""
+        """Return whether a keeper may be in the first committee."""
         return not self.admitted or keeper in self.admitted

@@ -19,9 +19,9 @@ change could be submitted after the breaker has reset. The rule therefore rememb
 seals a newer change to supersede it.
 
 A curse (the stop after a chain broke finality) is not changed once the chain has it: governance
-lifts it there, and the board follows. A global pause on the hub pauses the network. On another
-chain it pauses only that chain, as does a pause of one scope there. A chain is not sent its own
-pauses. See docs/explanation/margin.md.
+lifts it there, and the board follows. A governor's pause stops its own chain, which is
+not sent that pause. Before contract version 7, a global pause on the hub pauses the network.
+See docs/explanation/margin.md.
 """
 
 from collections.abc import Mapping
@@ -42,9 +42,10 @@ from keeper.margin.breaker import (
     levels_on_chain,
     next_board,
 )
+from keeper.margin.feeds import EXCLUSION_PREFIX
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
-from keeper.snapshot import clock
+from keeper.snapshot import clock, governance
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import outflow, readings
@@ -89,7 +90,7 @@ class BreakerRule(DecisionRule):
         inputs = [
             *readings.lifted_curses(context, board, chain_levels, sealed),
             *readings.finality_breaks(context, cuts),
-            *readings.pauses(context),
+            *readings.pauses(context, board),
             *readings.feed_readings(context, board),
             *readings.readings_of(context, samples),
             *outflow.readings(context, windows),
@@ -178,6 +179,8 @@ def _within_slots(context: Context, changes: list[Decision]) -> list[Decision]:
 
 def _without_own_pauses(context: Context, board: Board, chain: ChainId) -> Board:
     """Return the board without the pauses that this chain declared itself."""
+    if context.network.chain(chain).ledger:
+        return board  # its pauses are in the hub's contract
     hub = chain == context.network.hub
     return tuple(
         trip
@@ -218,6 +221,10 @@ def _target_levels(
     for chain, scope in readings.curse_places(context, board).values():
         if chain == spec.id:
             levels[scope, RestrictedAction.SIGN] = BreakerLevel.CURSED
+    if spec.id == context.network.hub:  # clients read there which feeds the members exclude
+        for subject in governance.decode(context.governance_state).carried:
+            if subject.startswith(EXCLUSION_PREFIX):
+                levels[subject, RestrictedAction.OPEN] = BreakerLevel.STOP
     return levels
 
 

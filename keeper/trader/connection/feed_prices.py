@@ -1,10 +1,11 @@
 """Read all feeds, and compute each asset's price with the keepers' function."""
 
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 
 from keeper.common.clock import CLOCK
 from keeper.common.units import ChainId
+from keeper.margin.breaker import RestrictedAction
 from keeper.margin.feeds import (
     FeedAnswer,
     FeedComparison,
@@ -39,7 +40,12 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
     @cache
     def is_excluded(scope: bytes) -> bool:
         breaker = None if hub.id in connection.skipped else hub.contract("Breaker")
-        return bool(breaker and connection.read(hub.id, breaker, "Breaker", "paused", scope)[0])
+        if breaker is None:
+            return False
+        read = partial(connection.read, hub.id, breaker, "Breaker")
+        if not connection.spec.contracts_on(hub.id).pauses_expire and read("paused", scope)[0]:
+            return True
+        return bool(read("grades", scope, int(RestrictedAction.OPEN))[0][0])
 
     prices = {}
     for market, feeds in feeds_by_asset(listed, parameters).items():
