@@ -117,7 +117,9 @@ class IpcLink:
 
 
 @asynccontextmanager
-async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterator[MessageSocket]:
+async def open_websocket(
+    at: EndpointUrl, tls: ssl.SSLContext | None = None
+) -> AsyncIterator[MessageSocket]:
     """Open a websocket on our own stream, because the library leaks streams that the peer closed.
 
     The library's reader runs as a separate task. It raises an exception group if the peer rejects
@@ -183,7 +185,7 @@ class SocketRpc:
         if scheme in ("ws", "wss"):
             at = endpoint_url.parse(url, ("ws", "wss"))
             self.name, self._redact = at.name, at.redact
-            self._open = transport or partial(_websocket, at, tls)
+            self._open = transport or partial(open_websocket, at, tls)
         elif scheme in ("", "ipc"):
             path = url.removeprefix("ipc://")
             self.name = f"ipc://{endpoint_url.redact_url(path)}"

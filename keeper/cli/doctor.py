@@ -6,7 +6,7 @@ The checks of a network are imported only for a home that has one.
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, TextIO
 
 import typer
 
@@ -16,6 +16,7 @@ from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import new_session, session_of
 from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.common import formatting
+from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.node.doctor import (
     chains,
@@ -30,6 +31,8 @@ from keeper.node.doctor import (
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure
 from keeper.node.doctor.outages import CheckedEndpoint
+from keeper.settings import config
+from keeper.settings import network as network_file
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -52,13 +55,31 @@ def doctor(
     strict: Annotated[
         bool, typer.Option(help="Exit with status 1 on warnings too. Notes do not fail it.")
     ] = False,
+    record_books: Annotated[
+        Path | None,
+        typer.Option(
+            help="Check only the exchanges' books, and append each one's prices and age to this"
+            " CSV file every second."
+        ),
+    ] = None,
+    minutes: Annotated[
+        float, typer.Option(min=0.02, max=10**6, help="How long --record-books records.")
+    ] = 60,
     as_json: JsonFlag = False,
 ) -> None:
     """Check the machine, home, chains and funds, and suggest a fix for each problem.
 
     Nothing is changed or sent. The exit status is 1 if a problem prevents the keeper from working.
     """
-    findings = examine(at.resolve(), offline=offline, show=(lambda _: None) if as_json else _print)
+    show: Callable[[Finding], None] = (lambda _: None) if as_json else _print
+    if record_books is None:
+        findings = examine(at.resolve(), offline=offline, show=show)
+    elif offline:
+        raise typer.BadParameter("--record-books contacts the exchanges", param_hint="'--offline'")
+    else:
+        findings = _record_books(config.load(at.resolve()), record_books, round(60 * minutes))
+        for finding in findings:
+            show(finding)
     grades = Counter(finding.grade for finding in findings if not finding.is_note)
     if as_json:
         print_json(
@@ -74,6 +95,28 @@ def doctor(
         )
     failed = not can_start(findings) or (strict and grades[Grade.WARNING] > 0)
     raise typer.Exit(int(failed))
+
+
+def _record_books(settings: Config, path: Path, seconds: int) -> list[Finding]:
+    from keeper.network.books.service import quoted_markets
+    from keeper.network.doctor.books import check_books
+
+    spec = network_file.load(settings.network_file)
+    if not (settings.quotes.exchanges and quoted_markets(spec)):
+        raise ConfigError(
+            "this keeper reads no exchange",
+            where=str(settings.home / "keeper.toml"),
+            remedy="name three or four under [quotes], in a network with contract version 7",
+        )
+
+    async def listen(record: TextIO) -> list[Finding]:
+        return await check_books(session_of(settings), spec, settings.quotes, seconds, record)
+
+    try:
+        with path.expanduser().open("a", newline="") as record:
+            return run_async(listen, record)
+    except OSError as error:
+        raise ConfigError(f"cannot write: {error.strerror}", where=str(path)) from error
 
 
 def _print(finding: Finding) -> None:
@@ -150,6 +193,10 @@ async def _examine_services(
             # Gloas is a hard fork of the beacon chain.
             add(await light_clients.check_gloas(ChainId(chain), client))
         add(machine.clock(on_chains.sampled_at, on_chains.head_timestamps))
+    if spec is not None and not settings.standalone:
+        from keeper.network.doctor.books import check_books
+
+        add(*await check_books(session_of(settings), spec, settings.quotes))
     if spec is not None or settings.standalone:
         session = session_of(settings)
         add(*await guard.examine(session, settings, keys, is_running(settings.home), status))

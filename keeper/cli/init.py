@@ -16,6 +16,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.cli.common.amounts import known_chain
+from keeper.cli.common.exchanges import Exchanges, exchanges_section
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import new_session, read_secret
 from keeper.cli.common.output import MODE_HELP, JsonFlag, print_json, print_rows
@@ -122,6 +123,7 @@ def init(
     bootstrap: Annotated[
         list[str] | None, typer.Option(help="Multiaddr of a bootstrap peer; repeatable.")
     ] = None,
+    exchanges: Exchanges = None,
     password_file: Annotated[
         Path | None, typer.Option(help="File whose first line is the keys' password.")
     ] = None,
@@ -166,6 +168,7 @@ def init(
     if len(bridged) > 1:
         row = known.section("cctp", "USDC", bridged)
         bridge = known.section_text(known.section_name("cctp", "USDC", bridged), row)
+    quotes = exchanges_section(exchanges, network_file, may_ask=not as_json)
     new_keys = home_folder.create(
         home,
         network_file,
@@ -174,7 +177,7 @@ def init(
         mode=mode,
         p2p_port=None if standalone else p2p_port,
         address=address,
-        sections=bridge,
+        sections=bridge + quotes,
         http_port=http_port,
         bootstrap=tuple(bootstrap or ()),
         password_file=password_file,

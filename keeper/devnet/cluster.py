@@ -158,6 +158,8 @@ class Cluster:
     bridges: str = ""
     """The `[bridges]` settings of every keeper."""
     bridge: DevBridge | None = None
+    exchanges_port: int = 0
+    """The port of the stand-in exchanges, or 0 if there are none."""
     strategies: Sequence[Strategy] = ()
     """The keepers take these in turn. Without any, all run the default policy."""
     lending: Lending | None = None

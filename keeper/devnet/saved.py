@@ -24,7 +24,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.cluster import Cluster, DevBridge, KeeperProcess
 from keeper.devnet.control import SETUP, new_start
-from keeper.devnet.launch import PASSWORD, Announce, state_file, stop_keepers
+from keeper.devnet.launch import PASSWORD, Announce, serving_exchanges, state_file, stop_keepers
 from keeper.devnet.playground import run_attester
 from keeper.devnet.reaper import run_reaper
 from keeper.settings import keys, network
@@ -53,12 +53,14 @@ class Setup(msgspec.Struct, frozen=True):
         chains: the hub first.
         keepers: each keeper's HTTP port and peer-to-peer port.
         bridge: the bridge between the chains.
+        exchanges_port: the port of the stand-in exchanges, or 0 if there are none.
     """
 
     options: dict[str, Option]
     chains: tuple[SavedChain, ...]
     keepers: tuple[tuple[int, int], ...]
     bridge: DevBridge
+    exchanges_port: int = 0
 
 
 def write(cluster: Cluster, options: Mapping[str, Option]) -> None:
@@ -72,6 +74,7 @@ def write(cluster: Cluster, options: Mapping[str, Option]) -> None:
         ),
         tuple((keeper.http_port, keeper.p2p_port) for keeper in cluster.keepers),
         cluster.bridge,
+        cluster.exchanges_port,
     )
     replace_file(cluster.folder / SETUP, msgspec.json.encode(setup))
 
@@ -96,7 +99,7 @@ def read(folder: Path) -> Setup | None:
 
 def check(folder: Path, setup: Setup) -> None:
     """Raise a `ConfigError` if a port of the devnet is in use, or a chain was not saved."""
-    ports = [chain.port for chain in setup.chains] + [setup.bridge.port]
+    ports = [chain.port for chain in setup.chains] + [setup.bridge.port, setup.exchanges_port]
     for port in (*ports, *(port for pair in setup.keepers for port in pair)):
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -145,6 +148,9 @@ async def continue_cluster(
         for row in setup.chains:
             state_file(folder, row.chain).unlink()
         await stack.enter_async_context(run_attester(cluster, setup.bridge))
+        if setup.exchanges_port:
+            cluster.exchanges_port = setup.exchanges_port
+            await stack.enter_async_context(serving_exchanges(cluster))
         stack.push_async_callback(stop_keepers, cluster)
         announce(f"starting {len(setup.keepers)} keepers")
         for index, (http_port, p2p_port) in enumerate(setup.keepers):

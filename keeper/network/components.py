@@ -10,6 +10,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.network.books.service import Books
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.recorder import CompetitionRecorder
 from keeper.network.runners.standby.service import StandbyService
@@ -17,6 +18,7 @@ from keeper.node.monitoring.restarts import Restarter
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.settings.sections import Quotes
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.breakers import is_cursed
 from keeper.snapshot.decisions import CutBlock
@@ -50,6 +52,7 @@ class NodeComponents:
         restarter: isolates the failures of components other than consensus.
         decided_flows: the flows that members still have to pay out.
         can_settle: whether the settlement account can sign and pay for a transaction on a chain.
+        books: the exchanges' prices.
     """
 
     home: Path
@@ -70,6 +73,7 @@ class NodeComponents:
     restarter: Restarter = field(default_factory=Restarter)
     decided_flows: DecidedFlows = field(default_factory=DecidedFlows)
     can_settle: Callable[[ChainId], bool] = lambda _: True
+    books: Books = field(default_factory=lambda: Books(Quotes(), ()))
 
     def require_cut(self, cut: Sequence[CutBlock]) -> None:
         """Let each watcher read its block of a final view's cut, which a derivation lacks."""

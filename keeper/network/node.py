@@ -25,6 +25,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import CHAINS
 from keeper.common.json_object import Json
 from keeper.common.units import PRICE_DECIMALS, ChainId, symbol
+from keeper.network.books.service import Books, quoted_markets
 from keeper.network.components import NodeComponents
 from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher
@@ -200,6 +201,7 @@ class Node(BaseNode):
             self._record,
             restarter=self.restarter,
             can_settle=self._can_settle,
+            books=Books(config.quotes, quoted_markets(network)),
         )
         # Liquidates on the external venues in the settings, such as Aave.
         self.venues = self._venue_manager(config, evm_chains, keys.address)
@@ -272,6 +274,7 @@ class Node(BaseNode):
             ),
             CoverReport(lambda: self.epochs.snapshots, self.metrics),
             self._standby_report,
+            self.parts.books,
             self.gas,
         )
 
@@ -351,6 +354,8 @@ class Node(BaseNode):
                 nursery.start_soon(self.recorder.run)
                 nursery.start_soon(restarting, "slasher", self.slasher.run)
                 nursery.start_soon(self._backlog.run)
+                if self.parts.books.readers:
+                    nursery.start_soon(restarting, "exchanges' books", self.parts.books.run)
                 nursery.start_soon(restarting, "gas monitor", self.gas.run)
                 nursery.start_soon(restarting, "dashboard", self.overview.run)
                 nursery.start_soon(self.venues.run)

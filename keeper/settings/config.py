@@ -40,6 +40,7 @@ from keeper.settings.sections import (
     NodeSection,
     Notify,
     P2p,
+    Quotes,
     RoutingLimits,
     Section,
     SignerSection,
@@ -125,6 +126,7 @@ class Config(Section, frozen=True, kw_only=True):
         ),
     ] = msgspec.field(default_factory=dict)
     guard: GuardSection = GuardSection()
+    quotes: Quotes = Quotes()
     filling: FillingLimits = FillingLimits()
     routing: RoutingLimits = RoutingLimits()
     notify: Notify = Notify()

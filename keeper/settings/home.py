@@ -210,6 +210,7 @@ def join_network(
     p2p_port: int,
     bootstrap: tuple[str, ...],
     address: str = "",
+    sections: str = "",
 ) -> None:
     """Convert a standalone keeper into a network keeper with the same keys.
 
@@ -223,6 +224,7 @@ def join_network(
         p2p_port: the port for peer connections.
         bootstrap: the addresses of bootstrap peers.
         address: the public address of this keeper; empty for loopback only.
+        sections: TOML to append with the peer-to-peer settings.
 
     Raises:
         ConfigError: the keeper is already in a network, or a chain has no endpoint.
@@ -246,7 +248,7 @@ def join_network(
     if not listens:
         if not settings.settings_of("liquidation"):  # tuned settings show a deliberate choice
             parts[0] = template.with_member_policy(parts[0])
-        parts.append(template.p2p_text(p2p_port, bootstrap, address))
+        parts.append(template.p2p_text(p2p_port, bootstrap, address) + sections)
     parts += [
         template.chain_text(chain, urls)
         for chain, urls in known.items()

@@ -23,6 +23,9 @@ SENDER_ROLES = ("urgent", "settlement", "housekeeping")
 """A keeper sends from three accounts, so that a stuck nonce in one does not delay the others."""
 POLICY_KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging", "protection")
 """Kinds of policies that a node runs; other kinds can only be checked and backtested."""
+BOOK_EXCHANGES = ("coinbase", "kraken", "bitstamp", "crypto.com")
+MIN_BOOKS = 3
+"""With fewer books, one wrong exchange would decide a member's price."""
 
 
 def is_url(url: str, schemes: str = "https?") -> bool:
@@ -329,6 +332,37 @@ class GuardSection(Section, frozen=True):
             "most are chosen.",
         ),
     ] = 50
+
+
+class Quotes(Section, frozen=True):
+    """The exchanges from whose order books a member prices traders' orders."""
+
+    exchanges: Annotated[
+        tuple[str, ...],
+        msgspec.Meta(
+            description="Three or four of coinbase, kraken, bitstamp and crypto.com. Their terms "
+            "restrict commercial use, so name only those that you may use. Without any, this "
+            "member votes for the feed's price."
+        ),
+    ] = ()
+    urls: Annotated[
+        dict[str, str],
+        msgspec.Meta(
+            description="WebSocket addresses that replace the exchanges' own, like "
+            '{ kraken = "wss://…" }.'
+        ),
+    ] = msgspec.field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        names = tuple(dict.fromkeys(name.strip().lower() for name in self.exchanges))
+        msgspec.structs.force_setattr(self, "exchanges", names)
+        if unknown := {*names, *self.urls} - set(BOOK_EXCHANGES):
+            raise ValueError(f"{min(unknown)!r} is not one of {', '.join(BOOK_EXCHANGES)}")
+        if 0 < len(names) < MIN_BOOKS:
+            raise ValueError(f"a price needs {MIN_BOOKS} books: name as many exchanges, or none")
+        for url in self.urls.values():
+            if not is_url(url, "wss?"):
+                raise ValueError(f"{redact_url(url)!r} is not a ws:// or wss:// URL")
 
 
 class FillingLimits(Section, frozen=True):

@@ -20,6 +20,7 @@ from typing import Annotated
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.cli.common.exchanges import Exchanges, exchanges_section
 from keeper.cli.common.keeper_api import dashboard_url
 from keeper.cli.common.loop import run_async
 from keeper.cli.common.onchain import read_secret, session_of
@@ -41,6 +42,7 @@ from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
+from keeper.devnet.book_server import books_section
 from keeper.devnet.chains import free_port
 from keeper.devnet.launch import LIGHT_CLIENTS, PASSWORD
 from keeper.devnet.lending import VENUES
@@ -112,6 +114,7 @@ def join(
             " policy gets the built-in filler, unless you name one."
         ),
     ] = None,
+    exchanges: Exchanges = None,
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
 ) -> None:
     """Post a bond and run the keeper, in a network (--home) or in a local devnet.
@@ -133,6 +136,13 @@ def join(
             "--policy skips shadow and dry mode, so it is for devnets only",
             remedy="keeper policy promote POLICY --home HOME",
         )
+    if exchanges is not None and (
+        existing_home is None or not config.load(existing_home.expanduser()).standalone
+    ):
+        raise ConfigError(
+            "--exchanges is for a standalone home that joins a network",
+            remedy="name them under [quotes] in keeper.toml; a devnet has exchanges of its own",
+        )
     log_threshold(log_level)  # refuse a mistake before anything is sent
     chains, peers = parse_endpoints(rpc or []), tuple(map(str.strip, bootstrap or ()))
     if existing_home is not None:
@@ -140,7 +150,13 @@ def join(
         descriptor = folder / "network.json" if folder.is_dir() else folder
         if not bond or not config.load(home).network_file.exists():
             home_folder.join_network(
-                home, descriptor, chains, p2p_port=p2p_port, bootstrap=peers, address=address
+                home,
+                descriptor,
+                chains,
+                p2p_port=p2p_port,
+                bootstrap=peers,
+                address=address,
+                sections=exchanges_section(exchanges, descriptor),
             )
         else:
             _check_repeated_options(home, chains, peers, address, p2p_port)
@@ -337,5 +353,6 @@ def _create_devnet_home(
         address=address,
         password_file=running.folder / "password",
         work=TEST_KDF_COST,
-        sections="".join(path.read_text() for path in shared if path.exists()),
+        sections="".join(path.read_text() for path in shared if path.exists())
+        + books_section(running.folder),
     )

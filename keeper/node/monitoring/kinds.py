@@ -437,6 +437,12 @@ _NETWORK = {
         "`keeper doctor` tests each endpoint. Other members take over meanwhile.",
         raise_after_s=3.0,
     ),
+    "books": AlertKind(
+        SOON, NOTE, "books", "Exchanges cannot be read.", "The exchanges are read again",
+        "This member has had fewer than three live books of a market for 30 s. If a quorum lacks"
+        " them, orders wait for the feed.",
+        "Run `keeper doctor`, which shows each book's age, and check this machine's clock.",
+    ),
     "head_logs": AlertKind(
         SOON, NOTE, "head_logs", "New logs cannot be read.", "New logs are read again",
         "This member cannot read a chain's unfinalized logs. It fills no new orders there, and"

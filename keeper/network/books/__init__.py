@@ -1,0 +1,1 @@
+"""Read exchanges' order books, from which a member prices traders' orders."""
