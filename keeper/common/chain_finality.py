@@ -39,3 +39,7 @@ FINALITY: dict[int, Finality] = {
     for chain in chains
 }
 """By chain id."""
+TESTNETS = frozenset(
+    (97, 9746, 10_200, 43_113, 80_002, 84_532, 421_614, 560_048, 11_155_111, 11_155_420)
+)
+"""The testnets among them."""

@@ -1,4 +1,4 @@
-"""The contract version that this release deploys and proves, and a check of deployed code.
+"""The contract versions that this release deploys and proves, and a check of deployed code.
 
 Deployed Vyper code is the compiled runtime code followed by the constructor's immutable values.
 Members and the client also serve earlier versions (keeper/settings/contract_versions.py).
@@ -7,6 +7,14 @@ Members and the client also serve earlier versions (keeper/settings/contract_ver
 from keeper.contracts import artifact
 
 CURRENT_VERSION = 7
+PROVEN_VERSIONS = (6, CURRENT_VERSION)
+CHANGED_SINCE_6 = frozenset({"Awards", "Bonds", "Breaker", "Perps", "Rounds"})
+"""artifacts/version_6 has the released creation code and the constructor of these contracts."""
+
+
+def artifact_name(name: str, version: int) -> str:
+    """Return the artifact with a contract's creation code in one of `PROVEN_VERSIONS`."""
+    return f"version_6/{name}" if version == 6 and name in CHANGED_SINCE_6 else name
 
 
 def _cbor_head(data: bytes, at: int) -> tuple[int, int]:
@@ -33,7 +41,7 @@ def runtime_layout(creation: bytes) -> tuple[bytes, int]:
     return creation[end - length : end], _cbor_head(creation, at)[0]
 
 
-def is_released(name: str, code: bytes) -> bool:
-    """Return whether deployed code is this release's contract of that name, with any arguments."""
-    runtime, immutables = runtime_layout(artifact(name).bytecode)
+def is_released(name: str, code: bytes, version: int = CURRENT_VERSION) -> bool:
+    """Return whether deployed code is the released contract of that name, with any arguments."""
+    runtime, immutables = runtime_layout(artifact(artifact_name(name, version)).bytecode)
     return len(code) == len(runtime) + immutables and code.startswith(runtime)

@@ -91,7 +91,6 @@ class Rehearsal:
         text = template.replace("tick_ms = 1000", f"tick_ms = {tick_ms}")
         text = text.replace("# payout_s = 86_400", f"payout_s = {wait_s}")
         text = text.replace("# timelock_s = 172_800", f"timelock_s = {wait_s}")
-        text = text.replace("# order_delay_s = 30", "order_delay_s = 10")
         for chain in self.contracts:
             feeds = {
                 symbol_text(feed.market): to_checksum_address(feed.address) for feed in chain.feeds

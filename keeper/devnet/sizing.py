@@ -9,10 +9,8 @@ from keeper.devnet.batch_sender import RECEIPT_TIMEOUT_S
 from keeper.devnet.chains import AnvilSpec
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
-from keeper.network.deploy.creation import GAP_PPM
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings.parameters import ChainParameters, MarginParameters, Parameters
-from keeper.settings.parameters.capacity import Pool, with_liquidation_limit
 
 MAX_TRADERS, MAX_FINALITY_S = 20_000, 600
 """With slower finality, margins are so high that a fall of 12 % liquidates almost nobody."""
@@ -123,17 +121,14 @@ class DevnetSize:
         )
 
     def parameters(self, chains: Sequence[ChainId]) -> Parameters:
-        """Return the set "devnet", or with slow finality the time limits of the set "main".
-
-        The limit on liquidated value follows from the pools, by the rule of a deployment plan.
-        """
+        """Return the set "devnet", or with slow finality the time limits of the set "main"."""
         base, factor = Parameters.devnet(chains), self.factor
         if self.finality_s:
             timing = BlockTiming(1000 * self.block_s, self.final_blocks * self.block_s)
             base = main_set(base, dict.fromkeys(chains, timing))
         depths = tuple(replace(it, depth=it.depth * factor) for it in base.margin.underlyings)
         turns = base.competition
-        sized = replace(
+        return replace(
             base,
             competition=replace(
                 turns,
@@ -149,5 +144,3 @@ class DevnetSize:
                 netting_ticks=ceil_div(base.clearing.netting_ticks, factor),
             ),
         )
-        value = len(chains) * pool_funds(self.traders)
-        return with_liquidation_limit(sized, [Pool(chain, value, GAP_PPM) for chain in chains[1:]])

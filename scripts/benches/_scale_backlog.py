@@ -19,7 +19,7 @@ REQUESTS = 6_000
 
 
 def _network(pool_usd: int) -> SlowNetwork:
-    parameters = main_parameters(FINAL_S, pool_usd * USD)
+    parameters = main_parameters(FINAL_S)
     return SlowNetwork(FINAL_S, pool_usd=pool_usd, parameters=parameters)
 
 

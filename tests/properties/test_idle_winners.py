@@ -38,7 +38,7 @@ def outbid(random):
 
 def crash(seed, members=4, outsiders=1, idle_members=0):
     """Return a network after a fall, in which the idle keepers bid the most."""
-    parameters = main_parameters(FINAL_S, 10**9 * USD)
+    parameters = main_parameters(FINAL_S)
     competition = replace(parameters.competition, open_awards=OPEN_AWARDS)
     network = SlowNetwork(
         FINAL_S, members=members, parameters=replace(parameters, competition=competition)

@@ -28,7 +28,7 @@ class ReportingNetwork(SlowNetwork):
     """A network with a new plan's margins, whose members report every block."""
 
     def __init__(self) -> None:
-        parameters = with_margin_terms(main_parameters(FINAL_S, POOL_USD * USD), [B])
+        parameters = with_margin_terms(main_parameters(FINAL_S), [B])
         super().__init__(FINAL_S, pool_usd=POOL_USD, parameters=parameters)
         self.events = [RecentEvents(spec, 0) for spec in self.network.chains]
         self.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)

@@ -5,10 +5,8 @@ from dataclasses import replace
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.calls import execute
 from keeper.contracts.releases import CURRENT_VERSION
-from keeper.network.deploy.creation import GAP_PPM
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.capacity import Pool, with_liquidation_limit
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.decisions import Decision
 from tests.support.campaign_committee import FOUNDERS
@@ -25,8 +23,7 @@ class FrozenFeed(FeedEconomy):
     """A network with three feeds and a new plan's margins."""
 
     def _parameters(self) -> Parameters:
-        planned = with_margin_terms(super()._parameters(), [ChainId(at + 1) for at in VENUES])
-        return with_liquidation_limit(planned, [Pool(ChainId(LARGE + 1), POOL_USD * USD, GAP_PPM)])
+        return with_margin_terms(super()._parameters(), [ChainId(at + 1) for at in VENUES])
 
     def credit(self, at: int, who: str, notional: float) -> None:
         """Request the credit for a position's margin and fee."""

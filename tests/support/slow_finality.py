@@ -33,7 +33,6 @@ from keeper.network.epoch.member import rules
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.capacity import Pool, with_liquidation_limit
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Decision
@@ -47,11 +46,10 @@ _GAS = tuple(api.Gas(chain, 10**7, 2_000 * E8) for chain in (A, B))
 Strategy = Callable[[Iterable[LiquidationTask]], list[DesiredBid]]
 
 
-def main_parameters(final_s: int, pool_uusd: int = 0) -> Parameters:
-    """Return the set "main" for two chains, with the liquidation limit that a pool gives."""
+def main_parameters(final_s: int) -> Parameters:
+    """Return the set "main" for two chains."""
     timing = BlockTiming(block_ms=1_000, final_s=final_s)
-    parameters = main_set(Parameters.devnet([A, B]), {A: timing, B: timing})
-    return with_liquidation_limit(parameters, [Pool(B, pool_uusd, GAP_PPM)])
+    return main_set(Parameters.devnet([A, B]), {A: timing, B: timing})
 
 
 def planned_parameters(final_s: int, pool_usd: int, rate: int, tick_ms: int = 1_000) -> Parameters:
@@ -126,7 +124,7 @@ class SlowNetwork(model.ClearingEnv):
         bond_usd: int = 250_000,
         parameters: Parameters | None = None,
     ) -> None:
-        parameters = parameters or main_parameters(final_s, pool_usd * USD)
+        parameters = parameters or main_parameters(final_s)
         super().__init__(members, rules=rules(), parameters=parameters)
         self.slow_chains = {chain: SlowChain(chain, final_s) for chain in (A, B)}
         self.chains = dict(self.slow_chains)

@@ -22,7 +22,7 @@ from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import new_session, read_secret
 from keeper.cli.common.options import chain_option
-from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
+from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.cli.network.costs import costs
 from keeper.common.errors import ConfigError
 from keeper.network.deploy import (
@@ -30,27 +30,24 @@ from keeper.network.deploy import (
     first_committee,
     network_plan,
     plan_capacity,
-    plan_parameters,
 )
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.network.deploy.provenance import refuse_older_contracts
-from keeper.network.verify.advice import advice_rows, bond_rows
 from keeper.network.verify.deployed import (
+    deployed_risks,
     deployed_rows,
-    is_unfit,
+    is_founded,
     members_text,
-    needs_record,
 )
-from keeper.network.verify.founder import ASK_FOR_RECORD, unadmitted_members
+from keeper.network.verify.founder import unadmitted_members
 from keeper.network.verify.keepers_api import api_rows
 from keeper.network.verify.plan import (
     check_pins,
     check_plan,
-    feed_rows,
     plan_rows,
-    untimed_rows,
 )
+from keeper.network.verify.risks import plan_risks
 from keeper.network.verify.terms import terms_rows
 from keeper.settings import network as descriptor
 from keeper.transactions.session import Session
@@ -69,7 +66,7 @@ def new(
     hub: Annotated[int, chain_option("Chain that holds the bonds; the first by default.")] = 0,
     members: Annotated[
         str | None,
-        typer.Option(help="The operator addresses that may have seats, with commas. Recommended."),
+        typer.Option(help="The operator addresses that may have seats, with commas."),
     ] = None,
     empty: Annotated[
         bool, typer.Option("--empty", help="Leave out the known tokens and feeds.")
@@ -118,10 +115,7 @@ async def verify(
         bool,
         typer.Option(
             "--strict",
-            help="Exit with status 1 for a warning about the plan, undeployed"
-            " contracts, a chain without a committee, a stale endpoint, a member with no bond left"
-            " to slash, a feed without times of observation, or a network without its record."
-            " Advice does not fail it.",
+            help="Also exit with status 1 unless the network is deployed and has its committee.",
         ),
     ] = False,
     record: Annotated[
@@ -130,9 +124,9 @@ async def verify(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Measure the chains and check that the network can work there; status 1 if it cannot.
+    """Measure the chains and check the plan; status 1 if it cannot work, or can lose funds.
 
-    After `deploy`, it also recomputes the contracts' addresses. It refuses older contracts.
+    After `deploy`, it also recomputes the contracts' addresses. It refuses those before version 6.
     """
     plan = network_plan.read(path)
     pins = await check_pins(plan)
@@ -144,9 +138,13 @@ async def verify(
     timings, parameters, tokens = await check_plan(session, plan, deployed)
     rows = plan_rows(plan, timings, parameters, tokens, pins)
     rows |= terms_rows(plan, timings, parameters, deployed)
-    rows |= await untimed_rows(session, plan, timings) | await feed_rows(session, plan)
     rows |= plan_capacity.describe(plan, timings, parameters)
-    rows |= bond_rows(plan, timings, parameters) | advice_rows(plan, parameters, deployed)
+    risks = await plan_risks(session, plan, timings, parameters)
+    risks += [
+        f"the pin of chain {ledger.spec.id} is not checked: give that chain an rpc"
+        for ledger in plan.ledgers
+        if ledger.spec.start_block and not ledger.rpc
+    ]
     rows["deployment"] = "not deployed yet"
     if deployment.progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
@@ -155,19 +153,14 @@ async def verify(
             record = deployment.record_file(path)
         rows |= await deployed_rows(session, plan, timings, parameters, deployed, record)
         rows |= await api_rows(deployed.id, descriptor.listed_api(written), plan.api)
-    warning = plan_parameters.bond_value_warning(plan, timings)
-    warning = f"{plan_parameters.free_coins_warning(plan)} {warning}".strip()
+        risks += deployed_risks(rows)
     if as_json:
-        print_json(rows | ({"warning": warning} if warning else {}))
+        print_json(rows | ({"warning": "; ".join(risks)} if risks else {}))
     else:
         print_rows(plan.name, list(rows.items()))
-    if warning:
-        console(err=as_json).print(f"[bold yellow]WARNING: {warning}[/]", soft_wrap=True)
-    unchecked_pin = any(ledger.spec.start_block and not ledger.rpc for ledger in plan.ledgers)
-    if strict and needs_record(rows):
-        typer.echo(f"The first group key is not checked. {ASK_FOR_RECORD}.", err=True)
-        raise typer.Exit(1)
-    if strict and (is_unfit(rows) or warning or unchecked_pin):
+    for risk in risks:
+        typer.echo(f"UNSAFE: {risk}", err=True)
+    if risks or (strict and not is_founded(rows)):
         raise typer.Exit(1)
 
 
@@ -187,9 +180,9 @@ async def deploy(
 ) -> None:
     """Deploy the contracts on every chain, and write the network's JSON file next to the plan.
 
-    The deployer pays for the deployment and becomes the governor, which sets the circuit breakers'
-    limits. It also registers the first committee, and has no other role. The command prints each
-    chain's cost first, and sends nothing unless the deployer can pay for all of them.
+    The deployer pays for the deployment and registers the first committee. It then remains the
+    governor, which can only propose parameters and pause for six hours a week. The command prints
+    each chain's cost first, and sends nothing unless the deployer can pay for all of them.
     """
     plan, descriptor_file = network_plan.read(path), deployment.descriptor_file(path)
     session = _session(path, plan)
@@ -217,6 +210,8 @@ async def deploy(
             remedy="remove the chain, or accept this risk with --quorum-can-take-bitcoin",
         )
     timings, parameters, _ = await check_plan(session, plan)
+    if risks := await plan_risks(session, plan, timings, parameters):
+        raise ConfigError(f"this plan can lose funds: {'; '.join(risks)}", where=str(path))
     typer.echo(f"members: {members_text(parameters)}", err=True)
     typer.echo("insurance: a deposit into the fund is a gift, which nothing returns", err=True)
     await deployment.deploy(session, path, plan, timings, parameters, read_secret(key))

@@ -56,12 +56,11 @@ JOIN = "keeper network join mine.json --home home --bond $BOND --admin $ADMIN --
 DOCTOR = "keeper doctor --home home"
 FOUND = "keeper network found mine.toml --key deployer.key --record recovery-1.bin"
 STATUS = "keeper status --home home"
-POST = "keeper network bond post --home home --amount $MORE"
+APPROVE = "keeper network approve member $NEWCOMER --home home"
 LEAVE = "keeper network bond leave --home home --admin-key admin.key"
 
 MEMBERS, TRADERS = 4, 8
-MEMBER_BOND, SMALL_BOND = 4, 1
-"""A seat needs half of the median bond, so the small one competes without a seat."""
+BOND = 4
 USED_MARGIN_PPM = 870_000
 """A trader's initial margin as a share of its deposit. The fall then makes it liquidatable."""
 FURTHER_FALLS, FURTHER_FALL_PPM = 2, 30_000
@@ -153,7 +152,7 @@ async def _run_concurrently(
 
 
 def _waiting_for(code: str) -> Callable[[KeeperStatuses], bool]:
-    # A keeper's `waits` list its pending conditions, such as a bond large enough for a seat.
+    # A keeper's `waits` list its pending conditions, such as its admission as a member.
     return lambda seen: all(
         any(wait["code"] == code for wait in value["waits"]) for value in seen.values()
     )
@@ -176,16 +175,14 @@ async def prepared(
             home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
             home.parent.mkdir()
             chains.write_keys(home.parent)
-            bond = MEMBER_BOND if at < MEMBERS else SMALL_BOND
-            variables = chains.variables | {"HOST": machine.address}
-            variables |= {"BOND": str(bond), "MORE": str(MEMBER_BOND - SMALL_BOND)}
+            variables = chains.variables | {"HOST": machine.address, "BOND": str(BOND)}
             if at <= MEMBERS:
                 key = os.urandom(32)
                 (home.parent / "operator.key").touch(0o600)
                 (home.parent / "operator.key").write_text(key.hex())
                 listed.append("0x" + address_of(key).hex())
             else:
-                variables["MEMBERS"] = ",".join(listed)
+                variables["MEMBERS"] = ",".join(listed[:MEMBERS])
             ports = free_port(), free_port()
             operators.append(
                 Operator(
@@ -223,7 +220,7 @@ async def run(
         async with publishing_prices(cluster) as (feeds, _):
             report["founding_commands"] = await scenario.found(cluster, announce)
             *members, fifth = scenario.operators
-            announce("a fifth keeper joins with a bond that is too small for a seat")
+            announce("a fifth keeper joins, which the members have not approved")
             await scenario.prepare(fifth)
             with (fifth.home / "keeper.toml").open("a") as file:
                 file.write(OUTBID)
@@ -237,7 +234,7 @@ async def run(
             traders = TraderActions(cluster, leveraged)
             await take_positions(cluster, traders, traders, options, announce)
             await cluster.wait(
-                "the fifth bond", _waiting_for("seat_price"), options.timeout_s(60), [fifth]
+                "the fifth bond", _waiting_for("admission"), options.timeout_s(60), [fifth]
             )
             await scenario.check(fifth)
             report["further_falls"] = await _fall_until_awarded(feeds, fifth, options, announce)
@@ -310,11 +307,13 @@ async def _earnings(
 async def _handover(
     cluster: Cluster, members: list[Operator], fifth: Operator, options: Options, announce: Announce
 ) -> dict[str, Any]:
-    """Let the fifth keeper buy a seat and a member leave; wait until the new committee seals."""
-    announce("the fifth keeper raises its bond, and a member leaves")
+    """Let members approve the fifth keeper, and one leave; wait until the next committee seals."""
+    announce("a quorum approves the fifth keeper, and a member leaves")
     leaver, next_ = members[1], [members[0], *members[2:], fifth]
     await leaver.run(LEAVE)
-    await fifth.run(POST)
+    for member in next_[:-1]:
+        member.variables["NEWCOMER"] = fifth.address
+        await member.run(APPROVE)
     await cluster.wait("the timelock", _waiting_for("timelock"), options.timeout_s(180), [fifth])
     await fifth.run(STATUS)
 

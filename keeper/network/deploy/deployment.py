@@ -26,7 +26,7 @@ from keeper.network.deploy import plan_capacity, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import Deployer, deploy_chain, missing_calls
-from keeper.network.deploy.creation import Arguments
+from keeper.network.deploy.creation import ORDER_DELAY_S, Arguments
 from keeper.network.deploy.deployer import SessionDeployer
 from keeper.network.deploy.deployment_cost import DryRun, check_funds, estimate
 from keeper.network.deploy.descriptor import (
@@ -87,23 +87,17 @@ def record_file(path: Path) -> Path:
 
 def plan_digest(plan: NetworkPlan) -> str:
     """Return a hash of everything in a plan that a deployment depends on."""
-    chains = tuple(_without_default_delay(replace(one, rpc=())) for one in plan.chains)
+    chains = tuple(replace(one, rpc=(), order_delay_s=None) for one in plan.chains)
     ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
     plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
     rows = tuple(map(_hashed_fields, chains))
     values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
     del values["api"]
-    for newer in ("members", "slow_window_ppm"):
-        if not values[newer]:
-            del values[newer]
+    if not values["members"]:
+        del values["members"]
     if rate := values.pop("liquidations_per_s"):  # with its name, so it differs from another key
         values["liquidations_per_s"] = "liquidations_per_s", rate
     return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
-
-
-def _without_default_delay(chain: ChainPlan) -> ChainPlan:
-    unset = replace(chain, order_delay_s=None)
-    return unset if unset.order_delay == chain.order_delay else chain
 
 
 def _hashed_fields(chain: ChainPlan) -> tuple[object, ...]:
@@ -151,10 +145,6 @@ async def deploy(
     # The parameters depend on measurements, and sent contracts contain some of them.
     parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
     report(f"bond value: {plan_parameters.describe_bond_value(plan, timings, parameters)}")
-    if warning := plan_parameters.bond_value_warning(plan, timings):
-        report(f"WARNING: {warning}")
-    if warning := plan_parameters.feed_warning(plan, timings):
-        report(f"WARNING: {warning}")
     for label, text in plan_capacity.describe(plan, timings, parameters).items():
         report(f"{label}: {text}")
     begun = _Deployment(session, plan, timings, parameters, secret, started, progress)
@@ -287,7 +277,7 @@ class _Deployment:
             finality_depth=finality_depth(self.timings[chain.id]),
             sequencer=chain.sequencer,
             fill_fee=chain.fill_fee,
-            order_delay_s=chain.order_delay,
+            order_delay_s=ORDER_DELAY_S,
         )
 
 

@@ -86,6 +86,7 @@ def unplanned_fields(
             depth = deployed.finality_depth
         chain = listed_chain(planned.id, existing[planned.id], depth, deployed.arguments)
         chain = replace(chain, contracts=deployed.contracts, start_block=deployed.start_block)
+        chain = replace(chain, version=deployed.version)  # the addresses prove it
         chains.append(with_plan(plan, planned, chain))
     network, genesis_ms = network_id(plan, founder, starts), genesis_time_ms(starts)
     wanted = network_of(plan, network, genesis_ms, chains, spec.parameters)

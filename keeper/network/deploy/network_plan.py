@@ -24,8 +24,8 @@ from keeper.network.deploy.creation import (
     FILL_FEE,
     GAP_PPM,
     MAX_GAP_PPM,
-    MAX_ORDER_DELAY_S,
     MIN_BOND_WEI,
+    ORDER_DELAY_6_S,
     ORDER_DELAY_S,
     THRESHOLD_PPM,
     Delays,
@@ -33,6 +33,7 @@ from keeper.network.deploy.creation import (
 )
 from keeper.network.deploy.known_feeds import known_rows
 from keeper.network.deploy.ledger_plan import LedgerPlan, read_ledger
+from keeper.settings.contract_versions import Contracts
 from keeper.settings.network import Feed
 from keeper.settings.parameters.checks import MAX_ROWS
 
@@ -49,7 +50,7 @@ _OPTIONAL = {
     "timelock_s",
     "native_usd",
     "members",
-    "slow_window_ppm",
+    "slow_window_ppm",  # earlier plans have it; breakers no longer slow liquidations
     "liquidations_per_s",
 }
 
@@ -65,8 +66,8 @@ set = "main"
 tick_ms = 1000
 # The number of committee members, from 4 to 31.
 committee_size = 4
-# Recommended. The operator addresses that may have seats; the governor can change the list. Without
-# it, anyone can buy a quorum with refundable bonds. Every bonded keeper may bid either way.
+# Optional. The operator addresses that may have seats; by default, those of the first committee.
+# A quorum can change it later, and every bonded keeper may bid.
 {members}
 # Recommended. The public URLs of two to four keepers of different operators, at which traders read
 # their accounts. You can add them later, and run `keeper network deploy` again.
@@ -82,10 +83,6 @@ hub = {hub}
 # Optional. The price of the hub's native token in dollars, at which bonds are valued. By default it
 # is read from this plan's feed for that token, such as the feed of ETH-USD or WETH.
 # native_usd = "3000"
-# Recommended. The share of the limit on liquidated value that remains while a breaker slows
-# liquidations. The sets have 250_000, which limits the harm of a wrong price, but can leave bad
-# debt in a crash.
-# slow_window_ppm = 1_000_000
 # Optional. The liquidations a second that all venues together must sustain. Without it, four
 # members reach at most 21. A higher rate also lets one keeper hold more awards that it does not
 # execute. `keeper network verify` gives the bonds that the rate needs.
@@ -109,9 +106,6 @@ rpc = ["{url}"]
 # The fee that a trader pays to the keeper that executes an order, in millionths of a dollar. It
 # should cover about 250,000 gas.
 # fill_fee = 100_000
-# An order gets a price that its feed observed more than this many seconds later, at most 30. It
-# must exceed the time by which the feeds' prices are older than their `startedAt`.
-# order_delay_s = 30
 # The cost of 110,000 gas on this chain, in millionths of a dollar. Members are refunded this amount
 # for each decision that they relay, and keepers defer transfers below 20 times this amount. The
 # default is 500_000 for blocks of 10 s or more, and 20_000 for faster chains.
@@ -119,19 +113,20 @@ rpc = ["{url}"]
 # The largest penalty for a missed standby duty of which the owner gets half, in dollars. Keep it
 # below the cost of filling this chain's blocks for 30 seconds, or owners can force penalties.
 # max_penalty = "200"
-# The value that you expect this chain's liquidity pool to reach, in dollars. It sets the limit on
-# liquidated value, which governance can change only in small steps. The default suits $50 million.
-# pool_usd = "50000000"
+# The value that you expect this chain's liquidity pool to reach, in dollars. It scales funding.
+# pool_usd = "5000000"
 # Optional, and both or neither. A deposit with this many blocks on top backs credit before it is
 # final, up to the allowance for all accounts together. A deeper reorg can cost insurance that much.
 # confirmations = 5
 # allowance_usd = "50000"
 # The tokens that are accepted as collateral, each with the feed of its price in dollars.
 # heartbeat_s is the time after which the feed republishes an unchanged price, as stated by its
-# operator. Keepers cannot detect a failed feed sooner, so prefer a feed with a short heartbeat.
+# operator. On a main network, a volatile asset needs a feed on three chains, each with a heartbeat
+# of at most 3_600.
 [chains.{chain}.tokens]
 {tokens}
 # The markets that are traded on this chain, each with its price feed. The hub must have none.
+# A market other than ETH-USD, BTC-USD and SOL-USD gets twice the margins of SOL-USD.
 # threshold_ppm is the feed's deviation threshold. If the feed does not update soon after an order,
 # the order's price is worsened by this share, so prefer a feed with a small threshold.
 # gap_ppm is the price jump that the liquidity pool must be able to cover. The venue refuses orders
@@ -188,15 +183,16 @@ class ChainPlan:
     pool_usd: int = 0
     """The expected value of the chain's liquidity pool in dollars; 0 if the plan states none."""
     order_delay_s: int | None = None
-    """None selects the default; see `order_delay`."""
+    """Only a venue of contract version 6 has this delay; see `order_delay`."""
     confirmations: int = 0
     allowance_usd: int = 0
     """The dollars of confirmed, unfinalized deposits that may back credit at once."""
 
-    @property
-    def order_delay(self) -> int:
-        """The order delay of the chain's venue in seconds."""
-        return ORDER_DELAY_S if self.order_delay_s is None else self.order_delay_s
+    def order_delay(self, contracts: Contracts) -> int:
+        """Return the order delay of the chain's venue in seconds."""
+        if contracts.quotes_orders:
+            return ORDER_DELAY_S
+        return ORDER_DELAY_6_S if self.order_delay_s is None else self.order_delay_s
 
     def new_markets(self, prices_e8: Sequence[int]) -> tuple[NewMarket, ...]:
         """Return the markets as a deployment takes them, given their prices in the same order."""
@@ -235,8 +231,6 @@ class NetworkPlan:
     ledgers: tuple[LedgerPlan, ...] = ()
     members: tuple[bytes, ...] = ()
     """The admitted operators, sorted; empty if the plan has no list."""
-    slow_window_ppm: int = 0
-    """Replaces the set's parameter of this name, unless it is 0."""
     api: tuple[str, ...] = ()
     """The keepers' URLs for traders. No digest covers them."""
     liquidations_per_s: int = 0
@@ -334,8 +328,8 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
     if pool_usd > MAX_POOL_USD:
         raise ValueError(f"pool_usd of chain {chain} is above {MAX_POOL_USD:,} dollars")
     order_delay_s = row.get("order_delay_s", ORDER_DELAY_S)
-    if type(order_delay_s) is not int or not 0 <= order_delay_s <= MAX_ORDER_DELAY_S:
-        raise ValueError(f"order_delay_s of chain {chain} must be from 0 to {MAX_ORDER_DELAY_S}")
+    if type(order_delay_s) is not int or not 0 <= order_delay_s <= ORDER_DELAY_S:
+        raise ValueError(f"order_delay_s of chain {chain} must be from 0 to {ORDER_DELAY_S}")
     return ChainPlan(
         ChainId(int(chain)),
         tuple(map(str, rpc)),
@@ -363,14 +357,6 @@ def _allowance(chain: str, row: Mapping[str, Any]) -> tuple[int, int]:
     if dollars and not row.get("tokens"):
         raise ValueError(f"chain {chain} has an allowance_usd, but no tokens to deposit")
     return confirmations, dollars
-
-
-def _slow_window_ppm(raw: Mapping[str, Any]) -> int:
-    if (share := raw.get("slow_window_ppm")) is None:
-        return 0
-    if type(share) is not int or not 0 < share <= PPM:
-        raise ValueError(f"slow_window_ppm {share!r} is not a number from 1 to {PPM}")
-    return share
 
 
 def _liquidations_per_s(raw: Mapping[str, Any], chains: Sequence[ChainPlan]) -> int:
@@ -447,7 +433,6 @@ def read(path: Path) -> NetworkPlan:
             _amount(raw, "native_usd", PRICE_DECIMALS, 0),
             ledgers,
             read_members(raw["members"], int(raw["committee_size"])) if "members" in raw else (),
-            _slow_window_ppm(raw),
             _api(raw.get("api", [])),
             _liquidations_per_s(raw, chains),
         )

@@ -1,14 +1,12 @@
 """Describe how many liquidations, credits and withdrawals a planned network can decide an hour.
 
 Each figure is the lowest of the protocol's limits. It assumes that every member bids and relays,
-with enough gas and processor time. The limit on liquidated value and the bonds depend on the size
-of the liquidations, so further rows give them for `EXAMPLE_UUSD`.
-
-A plan's `liquidations_per_s` raises the parameters among these limits. The limit on liquidated
-value is an exception: it protects traders from a wrong price, so only the pools raise it.
+with enough gas and processor time. The locked bonds depend on the size of the liquidations, so
+further rows give them for `EXAMPLE_UUSD`. A plan's `liquidations_per_s` raises the parameters among
+these limits.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
 from keeper.common.errors import ConfigError
@@ -18,12 +16,11 @@ from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.capacity import (
     HOUR_S,
-    Pool,
     queue_size,
-    with_liquidation_limit,
 )
 from keeper.snapshot import clock
 from keeper.snapshot.clearing import credit, release, transfer
+from keeper.snapshot.clearing.open_interest import liquidatable_value
 from keeper.snapshot.competition.bids import MAX_BIDS
 from keeper.snapshot.competition.task import bond_lock
 from keeper.snapshot.competition.turns import sends_in_turn
@@ -139,38 +136,27 @@ def _venues(
     return [(chain.id, timings[chain.id]) for chain in plan.chains if chain.markets]
 
 
-def _locked_usd(
-    awards_per_hour: int, in_flight_s: int, parameters: Parameters, size_uusd: int = EXAMPLE_UUSD
-) -> int:
+def _locked_usd(awards_per_hour: int, in_flight_s: int, parameters: Parameters) -> int:
     """Return the bonds that a rate of awards locks if each winner bids the highest bonus."""
-    price = size_uusd * parameters.liquidation.bonus_max_ppm // PPM
-    lock = bond_lock(size_uusd, price, parameters) // parameters.competition.bond_per_unit
+    price = EXAMPLE_UUSD * parameters.liquidation.bonus_max_ppm // PPM
+    lock = bond_lock(EXAMPLE_UUSD, price, parameters) // parameters.competition.bond_per_unit
     return ceil_div(lock * awards_per_hour * in_flight_s, HOUR_S * PPM)
 
 
 def _rate_rows(
     plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], parameters: Parameters
 ) -> dict[str, str]:
-    """Return the bonds that the plan's rate needs, and the sizes and times up to which it holds."""
+    """Return the bonds that the plan's rate needs, and whether transfers keep up with it."""
     if not (rate := plan.liquidations_per_s):
         return {}
     in_flight_s = max(_in_flight_s(timing, parameters) for _, timing in _venues(plan, timings))
-    liquidation = parameters.liquidation
-    mean_usd = liquidation.window_value // (liquidation.window_blocks * rate * PPM)
-    markets = sum(len(chain.markets) for chain in plan.chains)
-    size_uusd = min(EXAMPLE_UUSD, mean_usd * markets * PPM)
-    dollars = _locked_usd(rate * HOUR_S, in_flight_s, parameters, size_uusd)
+    dollars = _locked_usd(rate * HOUR_S, in_flight_s, parameters)
     wei = dollars * PPM * parameters.competition.bond_per_unit
     rows = {
         "bonds for the planned rate": (
-            f"{rate} liquidations a second of ${size_uusd // PPM:,} each lock up to"
+            f"{rate} liquidations a second of ${EXAMPLE_UUSD // PPM:,} each lock up to"
             f" ${dollars:,}, so each of {plan.committee_size} members needs a bond of"
             f" {ceil_div(wei, plan.committee_size * 10**18):,} in the hub's native token"
-        ),
-        "sizes at the planned rate": (
-            f"the liquidation limit allows {rate} a second in one market up to a mean of"
-            f" ${mean_usd:,}, or ${mean_usd * parameters.breakers.slow_window_ppm // PPM:,} while a"
-            " breaker slows them"
         ),
     }
     transfers_per_hour = sum(
@@ -186,29 +172,19 @@ def _rate_rows(
 
 
 def _example(awards_per_hour: int, timing: BlockTiming, parameters: Parameters) -> str:
-    """Return what the limit on liquidated value and the bonds make of a chain's rate of awards."""
-    liquidation = parameters.liquidation
-    by_value = liquidation.window_value * HOUR_S // (liquidation.window_blocks * EXAMPLE_UUSD)
-    slowed = by_value * parameters.breakers.slow_window_ppm // PPM
-    rate = min(awards_per_hour, by_value)
-    bonds = _locked_usd(rate, _in_flight_s(timing, parameters), parameters)
+    bonds = _locked_usd(awards_per_hour, _in_flight_s(timing, parameters), parameters)
     return (
-        f"{rate:,} an hour in one market at ${EXAMPLE_UUSD // PPM:,} each, or"
-        f" {min(rate, slowed):,} while a breaker slows them; that rate locks up to ${bonds:,} of"
-        " the keepers' bonds"
+        f"{awards_per_hour:,} an hour at ${EXAMPLE_UUSD // PPM:,} each lock up to ${bonds:,} of the"
+        " keepers' bonds"
     )
 
 
-def _smaller_pools(plan: NetworkPlan, parameters: Parameters) -> Iterator[tuple[ChainId, int]]:
-    """Yield each venue whose own pool would give at most half the limit, with that limit."""
-    default = Parameters.devnet().liquidation.window_value
-    least = replace(parameters, liquidation=replace(parameters.liquidation, window_value=default))
-    for chain in plan.chains:
-        if chain.markets and chain.id in parameters.margin.chain_of:
-            gap_ppm = min(market.gap_ppm for market in chain.markets)
-            own = with_liquidation_limit(least, [Pool(chain.id, chain.pool_usd * PPM, gap_ppm)])
-            if 2 * own.liquidation.window_value <= parameters.liquidation.window_value:
-                yield chain.id, own.liquidation.window_value
+def _open_interest_text(plan: NetworkPlan, parameters: Parameters) -> str:
+    least = liquidatable_value(parameters, [plan.min_bond] * plan.committee_size) // PPM
+    return (
+        f"${least:,} with {plan.committee_size} minimum bonds. Keepers allow no more open interest"
+        " than the members' bonds can liquidate, whatever the pools hold"
+    )
 
 
 def describe(
@@ -216,7 +192,7 @@ def describe(
     timings: Mapping[ChainId, BlockTiming],
     parameters: Parameters,
 ) -> dict[str, str]:
-    """Return a row for each chain's capacity, and one for the limit on liquidated value."""
+    """Return a row for each chain's capacity, and one for the limit on open interest."""
     rows = {}
     for chain in plan.chains:
         rates = per_hour(plan, timings[chain.id], parameters, chain.id)
@@ -228,23 +204,6 @@ def describe(
         if chain.markets:
             example = _example(rates["Award"], timings[chain.id], parameters)
             rows[f"liquidations on chain {chain.id}"] = example
-    liquidation = parameters.liquidation
-    dollars = liquidation.window_value // PPM
-    slowed = dollars * parameters.breakers.slow_window_ppm // PPM
-    if plan.set not in ("main", "devnet"):
-        source = "the set's window_value"
-    elif any(chain.pool_usd for chain in plan.chains):
-        source = "enough to close what pool_usd can back within the latency that margins cover"
-    else:
-        source = "the default: set pool_usd to raise it"
-    rows["liquidation limit"] = (
-        f"${dollars:,} a market in {liquidation.window_blocks:,} s, or ${slowed:,} while a breaker"
-        f" slows liquidations; {source}"
-    )
-    for chain_id, own in _smaller_pools(plan, parameters):
-        rows[f"warning for chain {chain_id}"] = (
-            f"all chains share the liquidation limit, which is {liquidation.window_value // own:,}"
-            f" times the ${own // PPM:,} that this chain's pool_usd gives, so it protects this"
-            " chain's traders less from a wrong price"
-        )
+    if _venues(plan, timings):
+        rows["bonds can liquidate"] = _open_interest_text(plan, parameters)
     return rows | _rate_rows(plan, timings, parameters)

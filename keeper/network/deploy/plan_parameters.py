@@ -19,6 +19,12 @@ from keeper.common.chain_facts import FACTS
 from keeper.common.errors import ConfigError
 from keeper.common.files import finite_number, parse_json, parse_toml, read_text
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, symbol_text
+from keeper.network.deploy.added_markets import (
+    added_markets,
+    as_deployed,
+    market_faults,
+    with_added_markets,
+)
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import with_ledger
 from keeper.network.deploy.margin_terms import (
@@ -30,7 +36,7 @@ from keeper.network.deploy.network_plan import NetworkPlan
 from keeper.network.deploy.plan_capacity import with_liquidation_rate
 from keeper.settings.feed_check import DOLLAR, DOLLAR_RANGE_E8, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
-from keeper.settings.parameters.capacity import DELIVERY_S, Pool, with_liquidation_limit
+from keeper.settings.parameters.capacity import DELIVERY_S
 from keeper.settings.parameters.json_format import parse
 
 SLOW_BLOCK_MS = 10_000
@@ -51,6 +57,8 @@ _MEASURED = {"bond_per_unit": 10} | dict.fromkeys((
     "release_blocks", "transfer_blocks",
 ), 4)  # fmt: skip
 """The parameters that the set "main" computes from measurements → the factor by which they vary."""
+_FORMER_KEYS = {"liquidation.window_value", "breakers.slow_window_ppm"}
+"""Earlier releases derived these from a plan. They no longer limit liquidations."""
 
 
 def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
@@ -62,11 +70,10 @@ def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
     has_terms = plan.set == "main"
     named = _named_set(plan, with_known_finality(timings) if has_terms else timings)
     named = reduce(with_ledger, plan.ledgers, named)
+    if plan.set in ("main", "devnet"):
+        named = with_added_markets(named, added_markets(plan, timings))
     if has_terms:
-        named = with_liquidation_limit(with_margin_terms(named, _venues(plan)), _pools(plan))
-    if plan.slow_window_ppm:
-        breakers = dataclasses.replace(named.breakers, slow_window_ppm=plan.slow_window_ppm)
-        named = dataclasses.replace(named, breakers=breakers)
+        named = with_margin_terms(named, _venues(plan))
     named = with_liquidation_rate(named, plan)
     rotation = dataclasses.replace(named.rotation, admitted=plan.members or named.rotation.admitted)
     return dataclasses.replace(_with_allowances(named, plan), rotation=rotation)
@@ -90,20 +97,12 @@ def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> l
     """Return the names of the deployed parameters that no measurement would give for the plan."""
     names = {
         name
-        for name, wanted, actual in _differences("", planned, deployed)
+        for name, wanted, actual in _differences("", as_deployed(planned, deployed), deployed)
         if plan.set != "main" or not could_be_measured(name, wanted, actual)
-    }
-    if plan.set == "main":  # the limit follows from the deployed latencies
-        least = Parameters.devnet().liquidation
-        liquidation = dataclasses.replace(deployed.liquidation, window_value=least.window_value)
-        pools = (pool for pool in _pools(plan) if pool.chain in deployed.margin.chain_of)
-        ruled = with_liquidation_limit(
-            dataclasses.replace(deployed, liquidation=liquidation), pools
-        )
-        if ruled.liquidation == deployed.liquidation:
-            names.discard("liquidation.window_value")
-        if with_venue_ratios(deployed, _venues(plan)) == deployed:  # so do the venues' ratios
-            names = {name for name in names if not name.endswith(".venue_initial_ppm")}
+    } - _FORMER_KEYS
+    if plan.set == "main" and with_venue_ratios(deployed, _venues(plan)) == deployed:
+        # The venues' ratios follow from the deployed latencies.
+        names = {name for name in names if not name.endswith(".venue_initial_ppm")}
     if plan.set == "main" and deployed.liquidation.public_after_blocks < _MIN_OUTAGE_S:
         names.add("liquidation.public_after_blocks")
     return sorted(names)
@@ -140,10 +139,9 @@ def _differences(name: str, one: object, other: object) -> Iterator[tuple[str, A
 def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     base = Parameters.devnet([chain.id for chain in plan.chains])
     if plan.set == "devnet":
-        return with_liquidation_limit(base, _pools(plan))
+        return base
     if plan.set == "main":
-        main = _with_costs(main_set(base, timings), plan, timings)
-        return with_liquidation_limit(main, _pools(plan))
+        return _with_costs(main_set(base, timings), plan, timings)
     path = plan.folder / plan.set
     try:
         return parse(parse_toml(read_text(path)) if path.suffix == ".toml" else _json(path))
@@ -153,14 +151,6 @@ def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
 
 def _venues(plan: NetworkPlan) -> list[ChainId]:
     return [chain.id for chain in plan.chains if chain.markets]
-
-
-def _pools(plan: NetworkPlan) -> list[Pool]:
-    return [
-        Pool(chain.id, chain.pool_usd * PPM, min(market.gap_ppm for market in chain.markets))
-        for chain in plan.chains
-        if chain.pool_usd
-    ]
 
 
 def _json(path: Path) -> Any:
@@ -194,7 +184,7 @@ def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parame
             state_hard_age_s=outage,  # older state has no value for initial margin
             negative_gate_blocks=600,  # withdrawals stop this long after uninsured bad debt
         ),
-        # Liquidations are rate-limited per window. Once the keepers have been gone for
+        # Flows are rate-limited per window. Once the keepers have been gone for
         # `public_after_blocks`, anyone may liquidate.
         liquidation=dataclasses.replace(
             base.liquidation, window_blocks=300, public_after_blocks=outage
@@ -312,20 +302,6 @@ def equal_venues(plan: NetworkPlan) -> Iterator[str]:
             )
 
 
-def feed_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> str:
-    """Return a warning if traders may be able to front-run a market's feed, or an empty text."""
-    markets = ", ".join(
-        f"{symbol_text(market.symbol)} on chain {chain.id}"
-        for chain in plan.chains
-        for market in chain.markets
-        if market.feed in timings[chain.id].untimed_feeds
-    )
-    return markets and (
-        f"the last round has no startedAt before its updatedAt for {markets}. If that holds for"
-        " every round, traders can front-run the feed at the pool's expense: choose another feed."
-    )
-
-
 def bond_value(parameter_set: Parameters) -> str:
     """Return the price at which a parameter set values bonds; `bond_per_unit` is wei per µUSD."""
     dollars = 10**18 / PPM / parameter_set.competition.bond_per_unit
@@ -393,9 +369,8 @@ def faults(
         for token in chain.tokens:
             if symbol(token.symbol) not in assets:
                 yield f"{where}: the set has no collateral {token.symbol}"
-        for market in chain.markets:
-            if market.symbol not in parameter_set.margin.market_of:
-                yield f"{where}: the set has no market {symbol_text(market.symbol)}"
+        for fault in market_faults(chain, timing, parameter_set):
+            yield f"{where}: {fault}"
         feeds = [(listed.symbol, listed.feed, listed.heartbeat_s) for listed in chain.tokens]
         feeds += [
             (symbol_text(listed.symbol), listed.feed, listed.heartbeat_s)

@@ -11,7 +11,7 @@ from eth_abi.exceptions import EncodingError
 from keeper.chain.evm import codec
 from keeper.common.errors import LocalError
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.releases import CURRENT_VERSION
+from keeper.contracts.releases import CURRENT_VERSION, PROVEN_VERSIONS
 from keeper.network.deploy.creation import VaultRules, chain_creations, successor_creations
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -20,7 +20,7 @@ RpcCall = Callable[..., Awaitable[Any]]
 """Takes a JSON-RPC method and its parameters."""
 OLDER_CONTRACTS = (
     f"this network's contracts are older than version {CURRENT_VERSION}. They have defects that can"
-    " lose funds, and this release does not prove their code"
+    " lose funds"
 )
 END_NETWORK = "end it; see docs/how-to/upgrade.md#end-a-network-with-older-contracts"
 
@@ -30,10 +30,16 @@ def has_older_contracts(network: NetworkSpec) -> bool:
     return any(chain.version < CURRENT_VERSION for chain in network.chains if not chain.ledger)
 
 
+def is_provable(network: NetworkSpec) -> bool:
+    """Return whether this release has the creation code of a network's contracts."""
+    return all(chain.version in PROVEN_VERSIONS for chain in network.chains if not chain.ledger)
+
+
 def refuse_older_contracts(network: NetworkSpec) -> None:
-    """Raise `LocalError` for a network whose contracts this release neither deploys nor proves."""
-    if has_older_contracts(network):
-        raise LocalError(OLDER_CONTRACTS, remedy=END_NETWORK)
+    """Raise `LocalError` for a network whose contracts are too old for this release to prove."""
+    if has_older_contracts(network) and not is_provable(network):
+        problem = f"{OLDER_CONTRACTS}, and this release does not prove their code"
+        raise LocalError(problem, remedy=END_NETWORK)
 
 
 async def _read_vault(call: RpcCall, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
@@ -80,7 +86,7 @@ async def genuine_successor(call: RpcCall, chain: ChainSpec, vault: bytes) -> by
 
 async def creation_fault(call: RpcCall, network: NetworkSpec, chain: ChainSpec) -> str:
     """Return why a chain does not have the released contracts, or ""."""
-    if chain.version != CURRENT_VERSION:
+    if chain.version not in PROVEN_VERSIONS:
         return f"this release does not have the creation code of contract version {chain.version}"
     try:
         parameters = Parameters.decode(network.parameters)

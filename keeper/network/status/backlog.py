@@ -251,15 +251,4 @@ def _limit(
         return f"a circuit breaker stops liquidations of {place}", _BREAKERS
     if ("Award", leg.chain) in _full(setting, snapshot):
         return f"the queue of liquidations on {chain_name(leg.chain)} is full", _AUCTIONS
-    liquidation, is_slowed = parameters.liquidation, level == BreakerLevel.SLOW
-    limit = liquidation.window_value * (parameters.breakers.slow_window_ppm if is_slowed else PPM)
-    current = now_s // liquidation.window_blocks
-    for chain, symbol, window, used in decode_awards(snapshot.state.rules["award"]).windows:
-        is_current = window >= current and (chain, symbol) == (leg.chain, leg.market)
-        if is_current and 10 * used >= 9 * limit // PPM:  # the rest may be too small for a task
-            text = f"{place} has reached its limit of {truncated_dollars(limit // PPM)}"
-            text += f" liquidated in {liquidation.window_blocks} s"
-            if is_slowed:
-                return f"{text}, which a circuit breaker has lowered", _BREAKERS
-            return text, _raise("liquidation.window_value")
     return None

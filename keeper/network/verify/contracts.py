@@ -26,11 +26,18 @@ from keeper.contracts.releases import is_released
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import wrapped_native
-from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD, NOBODY, Arguments
+from keeper.network.deploy.creation import (
+    EXIT_6_S,
+    HAND_OVER_6_S,
+    HOURLY_LIMIT_UUSD,
+    NOBODY,
+    Arguments,
+)
 from keeper.network.deploy.descriptor import unplanned_fields
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.provenance import creation_fault, vault_in_use
 from keeper.network.verify.tokens import existing_contracts, market_prices
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -66,7 +73,9 @@ async def prove_contracts(rpc: Rpc, spec: NetworkSpec, chain: ChainSpec) -> None
             remedy="check the descriptor and the endpoints; if a reorg has undone a part of the"
             " deployment, the founder repeats `keeper network deploy`",
         )
-    if unknown := sorted(name for name, code in codes.items() if not is_released(name, code)):
+    if unknown := sorted(
+        name for name, code in codes.items() if not is_released(name, code, chain.version)
+    ):
         raise LocalError(
             f"the code of {', '.join(f'{name} on {where}' for name in unknown)} is not that of"
             " this release",
@@ -89,8 +98,12 @@ async def argument_changes(
         LocalError: an argument that no plan can set is not the released one.
     """
     published, is_hub = Arguments.of(chain), chain.id == plan.hub
+    contracts = CONTRACT_VERSIONS[chain.version]
+    delays = replace(plan.delays, timelock=published.delays.timelock)
+    if not contracts.quotes_orders:
+        delays = replace(delays, exit=EXIT_6_S, hand_over_s=HAND_OVER_6_S)
     released = {
-        "delays": replace(plan.delays, timelock=published.delays.timelock),
+        "delays": delays,
         "hourly": HOURLY_LIMIT_UUSD,
         "wrapped": wrapped_native(chain.id, chain.tokens) if is_hub else NOBODY,
     }
@@ -107,7 +120,7 @@ async def argument_changes(
         "sequencer": (published.sequencer, planned.sequencer),
         "fill_fee": (published.fill_fee, planned.fill_fee),
         "timelock_s": (published.delays.timelock, plan.timelock_s),
-        "order_delay_s": (published.order_delay_s, planned.order_delay),
+        "order_delay_s": (published.order_delay_s, planned.order_delay(contracts)),
     }
     changes = [
         f"chain {chain.id} has a different value of {name}"
@@ -169,10 +182,14 @@ async def guard_changes(rpc: Rpc, chain: ChainSpec, now_s: int) -> list[str]:
 
 
 async def breaker_changes(rpc: Rpc, chain: ChainSpec, parameters: Parameters) -> list[str]:
-    """Return the breaker's limits that are missing, or looser than the initial parameters say."""
+    """Return the breaker's limits that are missing, or looser than the initial parameters say.
+
+    A tighter limit could lock funds in. From contract version 7 on, only a quorum can undo it.
+    """
     read = partial(view, rpc, "Breaker", chain.contract("Breaker"))
     limits, changes = parameters.breakers, []
     for token in chain.tokens:
+        name = symbol_text(token.asset)
         worth = partial(Arguments.of(chain).tokens_worth, token)
         capacity, rate, *_ = await read("lanes", word(token.address), False)
         window_s, retained_ppm, begin, *_ = await read("outflows", word(token.address))
@@ -183,8 +200,14 @@ async def breaker_changes(rpc: Rpc, chain: ChainSpec, parameters: Parameters) ->
             and retained_ppm >= limits.outflow_retained_ppm
             and begin <= worth(limits.outflow_begin)
         ):
-            name = symbol_text(token.asset)
             changes.append(f"the breaker of chain {chain.id} has looser limits for {name}")
+        elif (capacity, rate, window_s, retained_ppm) != (
+            worth(limits.lane_capacity),
+            worth(limits.lane_rate),
+            limits.outflow_window_s,
+            limits.outflow_retained_ppm,
+        ) and CONTRACT_VERSIONS[chain.version].pauses_expire:
+            changes.append(f"the breaker of chain {chain.id} has tighter limits for {name}")
     return changes
 
 

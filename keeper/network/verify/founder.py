@@ -72,7 +72,7 @@ def shared_pools(spec: NetworkSpec) -> Iterator[str]:
 async def planted_in_breaker(client: EvmChain, rpc: Rpc, chain: ChainSpec) -> list[str]:
     """Return the breaker's guards that are no vaults, and its holdings that no vault has.
 
-    Either lets more leave a vault than the outflow limit says. `rpc` is pinned to one block.
+    Either changes how much can leave a vault. `rpc` is pinned to one block.
     """
 
     async def call(method: str, *params: object) -> Any:

@@ -3,10 +3,12 @@
 from collections.abc import Mapping
 
 from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import FEE_PPM
 from keeper.network.deploy.network_plan import MarketPlan, NetworkPlan
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.waits import Waits, chain_waits, wait_text
@@ -22,6 +24,7 @@ def terms_rows(
     """Return each chain's rows. A deployed network is described by its founding parameters."""
     if deployed:
         parameters = Parameters.decode(deployed.parameters)
+    contracts = deployed.contracts_on(plan.hub) if deployed else CONTRACT_VERSIONS[CURRENT_VERSION]
     waits = {one.chain: chain_waits(one, counts_reports=True) for one in parameters.margin.chains}
     prices = {
         market.symbol: price
@@ -39,7 +42,7 @@ def terms_rows(
         if terms.confirmations and terms.allowance:
             rows[f"allowance on chain {chain.id}"] = _allowance_text(terms, timings[chain.id], own)
         if chain.markets:
-            own = own.with_order_delay(chain.order_delay)
+            own = own.with_order_delay(chain.order_delay(contracts))
             rows[f"trading on chain {chain.id}"] = _trading_text(own)
             rows[f"leverage on chain {chain.id}"] = "; ".join(
                 _leverage_text(parameters, prices, chain.id, market, own)

@@ -9,7 +9,7 @@
 
     parameter_set.py  canonical bytes, digest          checks.py  validation
     change_limits.py  size and delay of changes        devnet.py  values for a devnet only
-    json_format.py    the editable JSON form             capacity.py  queues, liquidation limit
+    json_format.py    the editable JSON form             capacity.py  queues
 
 Keepers compare the digest, which every vote signs, and never a local file.
 Volatilities are part of the signed set and are never computed from a keeper's own prices. Rates are

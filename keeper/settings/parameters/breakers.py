@@ -29,12 +29,12 @@ class BreakerParameters:
             price drop, relative to the insurance fund. Less than `bad_debt_begin` µUSD never trips.
         step_ppm, step_delay_s, step_expiry_s: the maximum size, minimum delay and expiry of a
             parameter change.
-        slow_window_ppm: the share of the liquidation rate limit that remains while throttled.
+        slow_window_ppm: unused, because breakers no longer slow liquidations.
         slow_initial_ppm: the surcharge on a new credit, as a share of its limit, while position
             increases are throttled.
         hold_s: a price, block age, cascade or bridge exposure must be normal this long before its
             breaker resets, because every change costs a transaction on every chain.
-        grace_s: no liquidation this long after an un-pause.
+        grace_s: before contract version 7, no liquidation this long after a pause.
         class_cap_ppm: largest share of all collateral reachable over each bridge class.
     """
 

@@ -1,4 +1,4 @@
-"""Compute how much a network can do with a parameter set: its queues and its liquidation limit.
+"""Compute the size of a network's queues from its parameter set.
 
 A decision is in flight from the view that makes it until a final block shows it executed or
 expired. Each chain has a queue for each kind of decision in flight:
@@ -6,11 +6,9 @@ expired. Each chain has a queue for each kind of decision in flight:
     size of a queue = its kind's rate · (the chain's finality + the time to deliver a decision)
 """
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
 
-from keeper.common.units import PPM, ChainId
-from keeper.settings.parameters.checks import MAX_VALUE
+from keeper.common.units import ChainId
 from keeper.settings.parameters.parameter_set import Parameters
 
 MAX_IN_FLIGHT: Mapping[str, int] = {
@@ -60,29 +58,3 @@ def queue_size(parameters: Parameters, kind: str, chain: ChainId) -> int:
         rate, most = rates.get(kind, 0), MAX_QUEUED // max(1, len(chains))
     in_flight_s = (chains[chain].finality_s if chain in chains else 0) + DELIVERY_S
     return max(MAX_IN_FLIGHT[kind], min(rate * in_flight_s // HOUR_S, most))
-
-
-@dataclass(frozen=True, slots=True)
-class Pool:
-    """A venue's liquidity pool: its value, and the smallest price gap that a market must cover."""
-
-    chain: ChainId
-    value_uusd: int
-    gap_ppm: int
-
-
-def with_liquidation_limit(parameters: Parameters, pools: Iterable[Pool]) -> Parameters:
-    """Return the parameters with the limit on liquidated value that these pools need.
-
-    A pool backs positions worth its value divided by the gap, on each side. The limit lets keepers
-    close all of them within the latency that margins cover on the pool's chain. It protects traders
-    from a wrong price. All chains share one limit: the highest, and at least the set's own.
-    """
-    liquidation = parameters.liquidation
-    limit = liquidation.window_value
-    for pool in pools:
-        chain = parameters.margin.chain_of[pool.chain]
-        latency_s = max(1, chain.finality_s + chain.bridge_p95_s + chain.execution_s)
-        backed = pool.value_uusd * PPM // pool.gap_ppm
-        limit = max(limit, min(backed * liquidation.window_blocks // latency_s, MAX_VALUE))
-    return replace(parameters, liquidation=replace(liquidation, window_value=limit))

@@ -103,7 +103,7 @@ LIQUIDATION = LiquidationParameters(
     bonus_ppm=5_000,
     bonus_slope_ppm=200_000,
     bonus_max_ppm=25_000,
-    window_blocks=30,  # rate limit: `window_value` per market in this time
+    window_blocks=30,  # flows may trade `window_value` per market in this time
     window_value=10_000_000 * _USD,
     public_after_blocks=300,  # without keepers for this long, anyone may liquidate
 )
@@ -127,7 +127,7 @@ BREAKERS = BreakerParameters(
     step_ppm=100_000,  # size, delay and expiry of a parameter change
     step_delay_s=259_200,
     step_expiry_s=21_600,
-    slow_window_ppm=250_000,  # share of the liquidation rate limit while throttled
+    slow_window_ppm=250_000,
     slow_initial_ppm=250_000,  # surcharge on new credit while throttled
     hold_s=10,  # time until a breaker resets
     grace_s=300,  # no liquidations for this long after a pause

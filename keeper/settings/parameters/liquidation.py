@@ -1,11 +1,11 @@
-"""Liquidation parameters: close factor, bonus and rate limit."""
+"""Liquidation parameters: close factor and bonus."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class LiquidationParameters:
-    """The close factor, bonus and rate limit of liquidations.
+    """The close factor and bonus of liquidations, and the rate limit of flows.
 
     Ratios are in parts per million (ppm), and values in millionths of a dollar (µUSD). Fields that
     end in `_blocks` are in seconds, or in blocks for the first release of the contracts.
@@ -18,8 +18,8 @@ class LiquidationParameters:
         dust_value: µUSD; a smaller remainder is closed too.
         bonus_ppm, bonus_slope_ppm, bonus_max_ppm: the bonus is
             min(bonus_max_ppm, bonus_ppm + bonus_slope_ppm · (1 − health factor)).
-        window_blocks, window_value: the rate limit. Per market, `window_value` µUSD of notional may
-            be closed in each window of `window_blocks` seconds.
+        window_blocks, window_value: per market, flows may trade `window_value` µUSD of notional
+            in each window of `window_blocks` seconds.
         public_after_blocks: the seconds for which the keepers must be gone before anyone may
             liquidate without an award.
     """

@@ -162,7 +162,6 @@ class CompetitionStep:
             awards=tuple(awards),
             recent=tuple(self.recent[-self.rules.recent_awards :]),
             missed=tuple(record for _, record in sorted(penalties.missed.items())),
-            windows=tuple((*key, *value) for key, value in sorted(self.sizer.window_usage.items())),
             charges=tuple(penalties.due),
             in_flight=tuple(penalties.in_flight),
             nonce=self.before.nonce + len(issued),
@@ -203,7 +202,6 @@ class CompetitionStep:
                 held.add([award])
                 free_bonds.lock(award.ranks[0], award.lock)
                 self.recent.append(award.ranks[0])
-                self.sizer.add_to_window(task)
             return remaining
 
         tasks = auction(tasks, must_back=True)

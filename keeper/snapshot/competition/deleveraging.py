@@ -16,7 +16,7 @@ do not wait for the first check.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import cached_property
@@ -33,6 +33,7 @@ from keeper.margin.cover import (
     move_ppm,
 )
 from keeper.snapshot import clock
+from keeper.snapshot.bounds import Queues
 from keeper.snapshot.clearing.pool_value import holdings_at, requirement_of
 from keeper.snapshot.competition.close_plan import after_close, least_bonus, notional_of
 from keeper.snapshot.competition.deleveraging_shares import Excess, RankedPosition, share_excesses
@@ -45,7 +46,6 @@ from keeper.snapshot.competition.task import (
     Position,
     RequiredClose,
     Target,
-    capacity_of,
 )
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.feed_prices import FeedKey, feed_readings
@@ -77,7 +77,6 @@ class Deleveraging:
 
     Args:
         context: the view's inputs.
-        windows: the µUSD that may still be closed per (chain, market). The closes are deducted.
         awarded: the tasks of the open awards.
         max_value: a task's maximum µUSD.
         doublings: by account, how often its bonus is doubled because no keeper has bid.
@@ -87,15 +86,14 @@ class Deleveraging:
     def __init__(
         self,
         context: Context,
-        windows: MutableMapping[tuple[ChainId, bytes], int],
         awarded: AwardedTasks,
         max_value: Callable[[Target], int | None],
         doublings: Mapping[bytes, int],
         briefly_stale: AbstractSet[bytes],
     ) -> None:
         self._context, self._engine, self._stale = context, context.engine, briefly_stale
-        self._windows, self._max_value, self._doublings = windows, max_value, doublings
-        self._awarded = awarded
+        self._max_value, self._doublings = max_value, doublings
+        self._awarded, self._queues = awarded, Queues(context, "Award", 1)
 
     @cached_property
     def _markets(self) -> AbstractSet[Market]:
@@ -147,9 +145,8 @@ class Deleveraging:
         most = max(1, MAX_TASKS // max(1, len(excesses)))
         shared = defaultdict[ChainId, dict[Market, Excess]](dict)
         for market, excess in excesses.items():
-            chain, _, symbol = market
-            if market in self._markets and self._windows[chain, symbol] >= self._min_value(chain):
-                shared[chain][market] = excess
+            if market in self._markets and not self._queues.is_full(market[0]):
+                shared[market[0]][market] = excess
             else:
                 yield from islice(self._reduce(market, excess), most)
         for chain, markets in shared.items():
@@ -223,7 +220,7 @@ class Deleveraging:
         if not context.pool_pays(hedge.pool) and self._becomes_weak(account):
             first_sides = ()
         if any(clock.now_on(context, at.task.target.chain) > at.last for at in first_sides):
-            return  # a final block will tell, and a waiting task would use up the market's window
+            return  # a final block will tell
         for leg in _positions(context.legs[account], market):
             size = min(left, abs(leg.size))
             if (
@@ -240,13 +237,13 @@ class Deleveraging:
     def _close(self, account: bytes, leg: Leg, size: int, pool: ChainId) -> RequiredClose | None:
         """Return the close of as much of a size as the limits allow, or None if they allow none."""
         target = Target(leg.chain, account, leg.venue, leg.market)
-        if (capacity := capacity_of(target, self._windows, self._max_value)) is not None:
+        capacity = 0 if self._queues.is_full(leg.chain) else self._max_value(target)
+        if capacity is not None:
             rate = self._engine.marks.rate(leg)
             size = min(size, capacity * rate.divisor // rate.price)
         if size <= 0:
             return None
         value = notional_of(self._engine, leg, size)
-        self._windows[leg.chain, leg.market] -= value
         rules, doublings = self._context.parameters.liquidation, self._doublings.get(account, 0)
         for_gas = ceil_div((least_bonus(self._engine, leg.chain) << doublings) * PPM, value)
         bonus = max(min(BONUS_PPM << doublings, rules.bonus_ppm), for_gas)

@@ -151,8 +151,7 @@ class AwardState:
         awards: open awards, oldest first.
         recent: winners of the last awards, newest last.
         missed: each keeper's recent failures to execute an award or to reveal a bid.
-        windows: usage of the rate limit on liquidations, as (chain, market, period number, µUSD
-            awarded in that period), sorted.
+        unused_windows: holds the place of a field in stored states.
         charges: penalties that did not fit into the view they were due in, oldest first.
         in_flight: penalties in flight to the hub, oldest first; one that expires is due again.
         nonce: the number of the next penalty.
@@ -172,7 +171,7 @@ class AwardState:
     awards: CacheItems[tuple[OpenAward, ...]] = ()
     recent: tuple[bytes, ...] = ()
     missed: tuple[MissedTurns, ...] = ()
-    windows: tuple[tuple[ChainId, bytes, int, BigInt], ...] = ()
+    unused_windows: tuple[tuple[ChainId, bytes, int, BigInt], ...] = ()
     charges: tuple[Charge, ...] = ()
     in_flight: tuple[SealedCharge, ...] = ()
     nonce: int = 0

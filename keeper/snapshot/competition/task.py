@@ -14,7 +14,7 @@ health factor that a liquidation restores. A task's price is the winner's bid. W
 its value in µUSD is size · price / divisor.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import lru_cache
@@ -180,16 +180,6 @@ def is_closable(leg: Leg, markets: AbstractSet[Market]) -> bool:
 def target_of(account: bytes, leg: Leg) -> Target:
     """Return an account's position as the object of a task."""
     return Target(leg.chain, account, leg.venue, leg.market)
-
-
-def capacity_of(
-    target: Target,
-    capacity_left: Mapping[tuple[ChainId, bytes], int],
-    max_value: Callable[[Target], int | None],
-) -> int | None:
-    """Return the largest value of a position's task, µUSD; None if unlimited."""
-    limits = capacity_left.get((target.chain, target.market)), max_value(target)
-    return min((limit for limit in limits if limit is not None), default=None)
 
 
 def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTask:

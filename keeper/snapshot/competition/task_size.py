@@ -1,16 +1,12 @@
-"""List the liquidation tasks of a view, sized for the keepers' bonds and the rate limit."""
+"""List the liquidation tasks of a view, sized for the keepers' bonds."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import cached_property
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
-from keeper.margin.breaker import RestrictedAction
-from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
-from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.deleveraging import Deleveraging, awaits_feed, lagging_markets
 from keeper.snapshot.competition.outvoted import expected_advantage
@@ -33,6 +29,8 @@ from keeper.snapshot.reports.answers import Charges, reported_size, with_answers
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
 """A task's limit halves after the views of a slow round. It starts again after the last halving, so
 that a task does not stay too small to pay its gas."""
+MAX_HALVED_UUSD = 10_000_000 * PPM
+"""Halving starts from at most this value, so that one very large bond cannot make it useless."""
 SPARE_STALE_VIEWS = 2
 """Tasks outlast the stale views of f faulty leaders, and this many more for late observations."""
 MAX_RATES = 1024
@@ -78,7 +76,7 @@ def _expected_charges(context: Context, awards: Sequence[OpenAward]) -> Charges:
 
 
 class TaskSizer:
-    """Sizes the tasks of one view. `window_usage` counts awards against the rate limit."""
+    """Sizes the tasks of one view."""
 
     def __init__(self, context: Context, before: AwardState) -> None:
         self.context, self.before = context, before
@@ -87,9 +85,6 @@ class TaskSizer:
         """The inputs with the reported deposits and reductions, which size liquidations."""
         self.rules = context.parameters.competition
         self._queues = Queues(context, "Award", 1)
-        self.window_usage = {
-            (chain, market): (window, amount) for chain, market, window, amount in before.windows
-        }
 
     def tasks(
         self,
@@ -109,7 +104,7 @@ class TaskSizer:
             task.target.account: min(task.age // HALVING_VIEWS, MAX_HALVINGS)
             for task in sorted(self.before.tasks, key=lambda task: task.age)
         }
-        context, windows, stale = self.context, self._window_capacity(), self.stale_views().keys()
+        context, stale = self.context, self.stale_views().keys()
         lagging = lagging_markets(context, self.before.tasks)
 
         def max_value(target: Target) -> int | None:
@@ -127,12 +122,12 @@ class TaskSizer:
                 task = replace(task, reserve=min(task.reserve, old.reserve), age=age)
             return task
 
-        deleveraging = Deleveraging(context, windows, awarded, max_value, gas_doublings, stale)
+        deleveraging = Deleveraging(context, awarded, max_value, gas_doublings, stale)
         tasks = list(map(task_of, deleveraging.closes(hedges, awards)))
         # These cost an account nothing, so it is liquidated only as far as they are not enough.
         pending = pending_tasks(context, self.judged.book, awards)
         pending |= {task.target.position: task for task in tasks}
-        limits = windows, pending, max_value, gas_doublings
+        limits = pending, max_value, gas_doublings
         closes = required_closes(self.judged, context.engine, *limits, self.before.rates, stale)
         return tasks + list(map(task_of, closes[: MAX_TASKS - len(tasks)]))
 
@@ -201,7 +196,7 @@ class TaskSizer:
         halvings = old.age // HALVING_VIEWS % (MAX_HALVINGS + 1) if old else 0
         if largest is None or not halvings:
             return largest
-        halved = min(largest, self.context.parameters.liquidation.window_value) >> halvings
+        halved = min(largest, MAX_HALVED_UUSD) >> halvings
         smallest = self._covered_value(min(free_bonds.eligible().values(), default=0))
         return max(halved, smallest or 1)
 
@@ -211,53 +206,3 @@ class TaskSizer:
         if bond_uusd < self.rules.lock_minimum or not self.rules.lock_value_ppm:
             return None  # no keeper can win, or locks do not depend on the value
         return bond_uusd * PPM // self.rules.lock_value_ppm
-
-    def _window_number(self, chain: ChainId) -> int:
-        blocks = self.context.parameters.liquidation.window_blocks
-        # A chain that finalizes nothing still executes awards, so the limit must refill meanwhile.
-        return clock.now_on(self.context, chain) // blocks
-
-    def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
-        """Return the µUSD per chain and market left under this window's liquidation rate limit.
-
-        A chain whose queue of awards is full has none, so its positions take no place among tasks.
-        """
-        limit = self.context.parameters.liquidation.window_value
-        capacity = {}
-        for chain in self.context.cut:
-            for market in self.context.parameters.margin.markets:
-                window, amount = self.window_usage.get((chain, market.symbol), (0, 0))
-                used = amount if amount and window == self._window_number(chain) else 0
-                slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
-                slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
-                left = max(0, (slowed_limit if slow else limit) - used)
-                capacity[chain, market.symbol] = 0 if self._queues.is_full(chain) else left
-        return capacity
-
-    def add_to_window(self, task: LiquidationTask) -> None:
-        """Count an awarded task against its market's liquidation limit for this period."""
-        chain = task.target.chain
-        key, now = (chain, task.target.market), self._window_number(chain)
-        window, amount = self.window_usage.get(key, (now, 0))
-        value = task.value - self._counted_value(task, now)
-        self.window_usage[key] = (now, value + (amount if window == now else 0))
-
-    def _counted_value(self, task: LiquidationTask, window: int) -> int:
-        """Return the µUSD of a task that its position's last award has counted in this period.
-
-        An owner could otherwise use up the limit by having one award after another voided.
-        """
-        if not task.seen_size:
-            return 0
-        last = self._last_awards.get(task.target.position)
-        blocks = self.context.parameters.liquidation.window_blocks
-        if last is None or (last.start - self.rules.start_blocks) // blocks != window:
-            return 0
-        if abs(task.seen_size) > abs(last.task.seen_size):
-            return 0  # both can close their whole size
-        shared = min(task.size, last.task.left_to_close(task.seen_size))
-        return task.value * shared // max(1, task.size)
-
-    @cached_property
-    def _last_awards(self) -> dict[Position, OpenAward]:
-        return {award.task.target.position: award for award in self.before.awards}

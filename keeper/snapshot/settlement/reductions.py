@@ -5,7 +5,7 @@
                                                 └─ fits                         ─▶ taken
 
 An owner can trade at a venue at any time. Flows let many owners trade at once, and the venue fills
-any amount at the oracle price, so flows have the same limit as liquidations
+any amount at the oracle price, so flows have a limit
 (`liquidation.window_value`). The venue reserves the credit for a new position when the leg that
 opens it is locked in escrow. An account that has become liquidatable since then opens nothing.
 """

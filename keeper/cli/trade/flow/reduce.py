@@ -97,7 +97,7 @@ async def reduce(
         )
     if not reduction.closes:
         raise ConfigError("the account already has that health factor", where="--health")
-    # The liquidation rate limit: µUSD of notional per market in each `window_blocks` seconds.
+    # The flows' rate limit: µUSD of notional per market in each `window_blocks` seconds.
     limit = state.parameters.liquidation.window_value
     for (chain, name), value in reduction.values(engine).items():
         if value > limit:

@@ -23,7 +23,7 @@ def act_on(task, dollars, fixed=False):
 
 def live(prices, asked, fixed, bond, rival):
     """Return (whether the keeper won, its bid as it counted, the price) for one trader's task."""
-    planned = main_parameters(FINALITY_S, pool_uusd=10**8 * USD)
+    planned = main_parameters(FINALITY_S)
     env = ClearingEnv(parameters=with_margin_terms(planned, planned.margin.chain_of))
     env.deposit(HOUSE, A, 10**8 * USD)
     env.deposit(trader(1), A, 10_000 * USD)

@@ -1,0 +1,54 @@
+"""Keep open interest within what the members' bonds can liquidate.
+
+An award locks a part of its winner's bond until it is final. If all bonds are locked in a crash,
+the remaining positions wait, and their losses can become bad debt. Only the members' bonds count,
+because no outsider has to bid. A crash liquidates one side of each market, on all venues at once,
+so the venues share the limit in proportion to their pools.
+"""
+
+from collections.abc import Iterable
+
+from keeper.common.units import PPM, ChainId, ppm_ceil
+from keeper.contracts.records import perps
+from keeper.contracts.records.bonds import bonds
+from keeper.settings.network import ChainSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.venue_gaps import ASSUMED_GAP_PPM, gap_ppm
+from keeper.snapshot.decisions import Context
+
+
+def liquidatable_value(parameters: Parameters, bonds_wei: Iterable[int]) -> int:
+    """Return the µUSD of positions whose awards lock these bonds at the reserve price."""
+    rules = parameters.competition
+    reserve_ppm = ppm_ceil(parameters.liquidation.bonus_max_ppm, rules.reserve_ppm)
+    lock_ppm = max(1, rules.lock_value_ppm, ppm_ceil(reserve_ppm, rules.lock_price_ppm))
+    return sum(bonds_wei) // rules.bond_per_unit * PPM // lock_ppm
+
+
+def within_bonds(context: Context, chain: ChainId, free: int) -> int:
+    """Return the part of a pool's free value that may back positions, µUSD."""
+    hub = context.network.chain(context.network.hub)
+    if hub.contract("Bonds") is None or hub.id not in context.tables:
+        return free
+    posted = bonds(hub, context.tables[hub.id])
+    own = (posted[member] for member in context.members if member in posted)
+    amounts = (bond.amount for bond in own if bond.status.can_compete)
+    total = liquidatable_value(context.parameters, amounts)
+    own_gap_ppm = _least_gap_ppm(context, context.network.chain(chain))
+    backed = free * PPM // own_gap_ppm
+    backed_elsewhere = open_elsewhere = 0
+    for spec, records in context.chains_at_cut():
+        if spec.id != chain and spec.contract("Perps") is not None:
+            gap, cover = _least_gap_ppm(context, spec), context.covers.get(spec.id)
+            backed_elsewhere += max(0, cover.value) * PPM // gap if cover else 0
+            open_elsewhere += perps.at_risk(spec, records) * PPM // gap
+    share = total * backed // max(1, backed + backed_elsewhere)
+    allowed = max(0, min(share, total - open_elsewhere))
+    return free if backed <= allowed else allowed * own_gap_ppm // PPM
+
+
+def _least_gap_ppm(context: Context, spec: ChainSpec) -> int:
+    """Return the gap of the market in which a venue's credit backs the most open interest."""
+    markets = context.parameters.margin.market_of
+    gaps = (gap_ppm(spec, feed.market) for feed in spec.feeds if feed.market in markets)
+    return min(gaps, default=ASSUMED_GAP_PPM)
