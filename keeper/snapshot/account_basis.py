@@ -15,6 +15,7 @@ from keeper.contracts.records.positions import LEDGER_STATE, unsettled
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot import account_requests
+from keeper.snapshot.bitcoin import stranded_balance
 from keeper.snapshot.breaker_levels import reliable_legs
 from keeper.snapshot.clearing.balances import available_balances
 from keeper.snapshot.clearing.budget import Budget
@@ -184,8 +185,9 @@ def _balances(context: Context, account: bytes) -> Iterator[CutBalance]:
     for spec, records in context.vaults_at_cut():
         for token in spec.tokens:
             if amount := balance(spec, records, account, token.address):
-                leg = Leg(spec.id, spec.vault, token.asset, LegKind.COLLATERAL, amount)
-                counted = reliable_legs(context, context.engine, account, (leg,))
+                spendable = amount - stranded_balance(context, spec, account)
+                leg = Leg(spec.id, spec.vault, token.asset, LegKind.COLLATERAL, spendable)
+                counted = reliable_legs(context, context.engine, (leg,))
                 yield CutBalance(
                     spec.id,
                     "0x" + spec.vault.hex(),

@@ -9,7 +9,8 @@ Bitcoin has no events, so the keeper derives them: the vault's current committee
 coins, and their total (held).
 """
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from keeper.chain.index.table import Table
@@ -18,8 +19,10 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.committee import group_key_of
 from keeper.contracts.records.vault import balance
-from keeper.settings.network import ChainSpec
-from keeper.snapshot.decisions import Context
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.snapshot.decision_fields import payment_of
+from keeper.snapshot.decisions import Context, Decision
+from keeper.snapshot.outstanding import is_used
 
 
 def min_payment(spec: ChainSpec) -> int:
@@ -71,12 +74,14 @@ def has_unmoved_coins(
     )
 
 
-def signing_keys(context: Context, spec: ChainSpec, table: Table) -> frozenset[bytes] | None:
+def signing_keys(
+    network: NetworkSpec, tables: Mapping[ChainId, Table], epoch: int, spec: ChainSpec
+) -> frozenset[bytes] | None:
     """Return a ledger's keys that are not retired, or None while the hub does not show them."""
     from keeper.chain.bitcoin.ledger import VAULT_KEY_TOPIC  # slow import
 
-    keys = [group_key_of(context.network, context.tables, context.epoch - age) for age in (0, 1)]
-    newest = (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
+    keys = [group_key_of(network, tables, epoch - age) for age in (0, 1)]
+    newest = (tables[spec.id].get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
     return frozenset((*keys, newest)) if all(keys) else None
 
 
@@ -84,11 +89,14 @@ def stranded_balance(context: Context, spec: ChainSpec, account: bytes) -> int:
     """Return the part of an account's balance that only coins under a retired key could pay."""
     if not spec.ledger or (table := context.tables.get(spec.id)) is None:
         return 0
+    keys = signing_keys(context.network, context.tables, context.epoch, spec)
+    return 0 if keys is None else _stranded(spec, table, keys, account)
+
+
+def _stranded(spec: ChainSpec, table: Table, keys: frozenset[bytes], account: bytes) -> int:
     from keeper.chain.bitcoin.ledger import COINS_TOPIC, INPUT_VSIZE, SPEND_VSIZE, decode_coins
     from keeper.chain.bitcoin.networks import NETWORKS
 
-    if (keys := signing_keys(context, spec, table)) is None:
-        return 0
     rate = NETWORKS[spec.ledger].stress_rate
     coins = decode_coins(table.get(spec.vault, COINS_TOPIC, account) or b"")
     worth = sum(max(0, coin.value - INPUT_VSIZE * rate) for coin in coins if coin.committee in keys)
@@ -96,12 +104,28 @@ def stranded_balance(context: Context, spec: ChainSpec, account: bytes) -> int:
     return max(0, balance(spec, table, account, spec.tokens[0].address) - payable)
 
 
-def without_stranded(context: Context, account: bytes, leg: Leg) -> Leg:
-    """Return a leg without the collateral that members can no longer spend."""
-    if leg.kind is not LegKind.COLLATERAL:
-        return leg
-    stranded = stranded_balance(context, context.network.chain(leg.chain), account)
-    return replace(leg, size=max(0, leg.size - stranded)) if stranded else leg
+def stranded_collateral(
+    network: NetworkSpec, tables: Mapping[ChainId, Table], epoch: int, in_flight: Sequence[Decision]
+) -> Iterator[tuple[bytes, Leg]]:
+    """Yield each account with the negative collateral that removes its stranded coins.
+
+    They can pay no loss, so they must neither secure a position nor keep a debt from being bad.
+    The coins of a payment in flight stay, because it may have been signed in time.
+    """
+    for spec in network.chains:
+        if not spec.ledger or (table := tables.get(spec.id)) is None:
+            continue
+        from keeper.chain.bitcoin.ledger import COINS_TOPIC  # slow import
+
+        keys, paying = signing_keys(network, tables, epoch, spec), Counter[bytes]()
+        for decision in in_flight:
+            is_payment = decision.chain == spec.id and decision.kind in ("Release", "Transfer")
+            if is_payment and not is_used(decision, tables):
+                paying[payment_of(decision).account] += payment_of(decision).amount
+        for (account,), _ in table.records(spec.vault, COINS_TOPIC):
+            if keys and (lost := _stranded(spec, table, keys, account) - paying[account]) > 0:
+                asset = spec.tokens[0].asset
+                yield account, Leg(spec.id, spec.vault, asset, LegKind.COLLATERAL, -lost)
 
 
 def usual_age_s(spec: ChainSpec) -> int:

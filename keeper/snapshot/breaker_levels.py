@@ -33,7 +33,7 @@ from keeper.margin.breaker import (
     chain_scope,
 )
 from keeper.margin.engine import Engine
-from keeper.snapshot.bitcoin import age_s, capped_by_bonds, without_stranded
+from keeper.snapshot.bitcoin import age_s, capped_by_bonds
 from keeper.snapshot.clearing.outstanding import Limits, free_collateral, without_gain
 from keeper.snapshot.clearing.pool_value import is_insolvent
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
@@ -91,14 +91,12 @@ def _changes_among(decisions: tuple[Decision, ...]) -> tuple[Decision, ...]:
     return tuple(decision for decision in decisions if decision.kind == "BreakerChange")
 
 
-def reliable_legs(
-    context: Context, engine: Engine, account: bytes, legs: Iterable[Leg]
-) -> tuple[Leg, ...]:
+def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Leg, ...]:
     """Return the legs without the collateral and gains on unreliable chains.
 
     A chain is unreliable if it broke finality or its cut is older than `state_hard_age_s`. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
-    counts only as far as the members can spend it and their bonds cover it. The engine counts the
+    counts only as far as the members' bonds cover it. The engine counts the
     payable share of a gain at an insolvent pool. With the contracts whose pools have no cover, such
     a gain secures nothing.
     """
@@ -108,7 +106,7 @@ def reliable_legs(
         if drops_gains and _has_unpayable_gain(context, engine, leg):
             reliable.append(without_gain(engine, leg))
         elif leg.chain not in unreliable:
-            reliable.append(capped_by_bonds(context, without_stranded(context, account, leg)))
+            reliable.append(capped_by_bonds(context, leg))
         elif leg.kind is LegKind.PERP:
             reliable.append(without_gain(engine, leg))
         elif leg.kind is LegKind.DEBT:
@@ -123,7 +121,7 @@ def is_free_without_breakers(
     unreliable = _unreliable_chains(context)
     restored = [leg for leg in legs if leg.chain in unreliable]
     others = (leg for leg in legs if leg.chain not in unreliable)
-    restored += reliable_legs(context, context.engine, account, others)
+    restored += reliable_legs(context, context.engine, others)
     restored.sort(key=lambda leg: leg.key)
     free = free_collateral(context.engine, restored, limits)
     return free is not None and free >= needed

@@ -1,6 +1,7 @@
 """Agree on each feed's answer, and then compare the feeds of each asset.
 
     members' readings ─▶ median per feed ─▶ fresh and not excluded ─▶ keeper.margin.feeds ─▶ price
+    a token's price ─▶ divided by that of the unit (keeper.margin.unit)
 
 A price needs a quorum of members that each have a fresh reading of some feed. A feed counts if more
 than f of them read it, so Byzantine members can neither invent a feed nor hide one. A member that
@@ -28,6 +29,7 @@ from keeper.margin.feeds import (
     feeds_by_asset,
     next_gaps,
 )
+from keeper.margin.unit import in_unit, unit_of
 from keeper.settings.network import Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
@@ -120,7 +122,7 @@ def agree_feed_prices(
                 ignored.append(_median(chain, feed, votes))
         before = parent.get(market)
         if counted:
-            result = compare(counted, before.price_e8 if before else 0)
+            result = compare(counted, before.dollars_e8 if before else 0)
             answers = counted + [answer for answer in ignored if answer.price_e8]
             price_e8, other_e8 = result.median.price_e8, result.other.price_e8
             agreed[market] = AgreedPrice(
@@ -136,7 +138,36 @@ def agree_feed_prices(
             )
         elif before:
             agreed[market] = replace(before, stale=True, spread_ppm=0)
-    return agreed
+    if (unit := agreed.get(unit_of(parameters))) is None:
+        return agreed
+    return {
+        market: price if price.stale else _in_unit(parameters, price, unit)
+        for market, price in agreed.items()
+    }
+
+
+def _in_unit(parameters: Parameters, price: AgreedPrice, unit: AgreedPrice) -> AgreedPrice:
+    """Return a fresh price in dollars as margins count it. A stale unit has its last price.
+
+    A token's price depends on the unit's feeds too, so it inherits their doubt and other answer.
+    """
+    if price.market not in parameters.margin.asset_of:
+        return price
+    convert = partial(in_unit, parameters, price.market)
+    price_e8 = other_e8 = convert(price.price_e8, unit.dollars_e8)
+    if price.market != unit.market:
+        other_e8 = max(
+            convert(price.other_e8 or price.price_e8, unit.dollars_e8),
+            convert(price.price_e8, unit.other_e8 or unit.dollars_e8),
+            key=lambda answer_e8: abs(answer_e8 - price_e8),
+        )
+    return replace(
+        price,
+        price_e8=price_e8,
+        other_e8=0 if other_e8 == price_e8 else other_e8,
+        in_doubt=price.in_doubt or unit.in_doubt,
+        feeds_e8=0 if price_e8 == price.price_e8 else price.price_e8,
+    )
 
 
 def feed_readings(

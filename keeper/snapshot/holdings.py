@@ -5,8 +5,9 @@ Legs are read at the cut, the final block of each chain that the keepers agreed 
     parent's tables ─┐
     tables at the cut ┴─▶ changed records ─▶ accounts ─▶ legs ─▶ corrections ─▶ dust filter
 
-Corrections undo forged transfers (clearing/recovery.py), and the dust filter drops accounts that
-hold almost nothing (dust.py). The incremental read gives the same legs as a full read.
+Corrections undo forged transfers (clearing/recovery.py) and remove stranded coins (bitcoin.py). The
+dust filter drops accounts that hold almost nothing (dust.py). The incremental read gives the same
+legs as a full read.
 A transfer is forged if it was signed with a stolen committee key and not agreed in consensus.
 """
 

@@ -147,10 +147,6 @@ class Coins:
             amount += deposits[account] * max(0, total - limit) // total
         return amount
 
-    def stranded(self, account: bytes) -> int:
-        """Return an account's coins under retired keys."""
-        return sum(at.value for at in self._coins(account) if at.committee not in self.ledger.keys)
-
     def _coins(self, account: bytes) -> Sequence[VaultUtxo]:
         return decode_coins(self.table.get(self.spec.vault, COINS_TOPIC, account) or b"")
 

@@ -14,7 +14,7 @@
 | recovery | Forged credits and breaker levels end. |
 | seats | A party with more than f seats has at least a tenth of the members' bonds. |
 | liquidation | The public path closes no healthy account while keepers are alive. |
-| debt | A debt without a position that is worth closing is written off, unless coins may pay it. |
+| debt | A debt without a position that is worth closing is written off. |
 | backing | No view commits more than an account is worth (campaign_backing.py). |
 | insurance | Insurance pays only for listed risks, within their bounds (campaign_insurance.py). |
 | fills | A cancelled order costs only its fees, and a fill keeps its terms (campaign_fills.py). |
@@ -172,8 +172,6 @@ class Invariants:
             margin = run.snapshot.margins.get(account)
             if margin is None or margin.equity > -SMALL_DEBT:
                 run.counts["written off"] += account in known
-            elif self._waits_for_stranded_coins(account):
-                continue
             elif sum(run.size(at, actor) for at in range(2)) * run.price < 10 * E8:
                 # No rule can settle a debt while the coins that pay it wait to be mined.
                 is_held_up = run.coins and run.coins.holds_up(account)
@@ -183,17 +181,6 @@ class Invariants:
                 require(
                     waited <= DEBT_S, "debt", f"{actor} has owed {-margin.equity} for {waited} s"
                 )
-
-    def _waits_for_stranded_coins(self, account: bytes) -> bool:
-        """Return whether coins under a retired key are worth as much as an account's debt.
-
-        A signed move of them may still be mined, so the rules do not write that debt off.
-        """
-        run = self.run
-        if not run.coins or not (stranded := run.coins.stranded(account)):
-            return False
-        result = sum(leg.quote for leg in run.snapshot.legs[account] if not leg.size)
-        return result + run.token_value(run.coins.spec.id, stranded) > -SMALL_DEBT
 
     def _forgeries(self) -> None:
         run = self.run

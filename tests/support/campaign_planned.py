@@ -154,7 +154,7 @@ class PlannedEconomy(Economy):
             self.let_pass(5)
         for who, notional in positions:
             self.open(at, who, notional)
-        self.let_pass(32)
+        self.fill_orders()
         self.wait()
 
     def close_all(self, *people: str) -> None:
@@ -162,7 +162,14 @@ class PlannedEconomy(Economy):
         for who in people:
             self.close(SMALL, who)
             self.close(LARGE, who)
-        self.let_pass(32)
+        self.fill_orders()
+
+    def fill_orders(self) -> None:
+        """Wait until the pending orders have ended."""
+        self.let_pass(4)
+        self.let_pass(2)
+        if self.ordered:
+            self.let_pass(ORDER_DELAY_S)
 
     # --- readings
 

@@ -73,9 +73,10 @@ class GovernorRun(_Run):
         net.start(("long", size), ("short", -size))
         waited_s = self._longest_delay(net.copy())
         move = self.draw.choice([-0.35, 0.45])
-        for _ in range(12):  # within one pause, and more slowly than a jump beyond the margin
+        for _ in range(23):  # within one pause, and more slowly than a jump beyond the margin
             self._pause(net)
-            net.pass_hours(0.5, (1 + move) ** (1 / 12) - 1, step=0.25)
+            net.pass_hours(0.25, (1 + move) ** (1 / 23) - 1, step=0.25)
+            self._stay_neutral()
         net.close_all("long", "short")
         net.pass_hours(8)
         net.settle()
@@ -87,6 +88,13 @@ class GovernorRun(_Run):
         self.figures["bad debt"] = -debts
         is_brief = waited_s <= PAUSE_S + LEAVE_S
         return self._judged("only a brake", self.figures["gain"] <= 0 and is_brief and not debts)
+
+    def _stay_neutral(self) -> None:
+        """Close as much of the winning side as keepers have closed of the other."""
+        net = self.net
+        excess = net.position(LARGE, "long") + net.position(LARGE, "short")
+        if net.order(LARGE, "long" if excess > 0 else "short", abs(excess), closes=True):
+            net.fill_orders()
 
     def _with_legs(self) -> list[str]:
         return [who for who in ("long", "short") if self.net.id(who) in self.net.snapshot.margins]

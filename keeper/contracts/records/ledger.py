@@ -63,6 +63,8 @@ class LossLedger:
         borrowing: venue's chain → the state of its pool's borrowing fee.
         owed_in_kind: the µUSD of lenders' claims that volatile tokens pay, and that have no
             transfer because it has expired, was stopped or found no place.
+        closed_by: debtor → a time by which it had closed its positions, if its write-off has had
+            to wait for a chain. Flood: each entry takes an account that has lost all its money.
     """
 
     settled: Mapping[Inline[Key], BigInt] = field(default_factory=SettledAmounts)
@@ -75,6 +77,7 @@ class LossLedger:
     default_market: OmitDefault[bytes] = b""
     borrowing: OmitDefault[Mapping[ChainId, BorrowingIndex]] = field(default_factory=dict)
     owed_in_kind: OmitDefault[Mapping[Inline[Key], BigInt]] = field(default_factory=dict)
+    closed_by: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "settled", self.amounts)

@@ -109,7 +109,7 @@ def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, in
         return True
     if any(leg.quote < 0 for leg in legs):
         # A profit that may never be paid offsets no loss.
-        legs = reliable_legs(context, context.engine, account, legs)
+        legs = reliable_legs(context, context.engine, legs)
     # A perp leg of size 0 holds unsettled profit or loss in its quote.
     results = (leg for leg in legs if leg.kind is LegKind.PERP)
     unsettled = sum(leg.quote for leg in results if leg.quote < 0 or context.pool_pays(leg.chain))

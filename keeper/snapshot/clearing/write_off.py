@@ -5,6 +5,9 @@ other traders bear what is written off (transfer.py).
 
 A holding, position or incoming payment postpones the write-off of only its own value, so dust
 cannot keep a bad debt open.
+
+A deposit that is not final can prevent a liquidation (reports/answers.py), so it must also pay the
+loss. A write-off therefore waits until every chain is final past the debtor's last close.
 """
 
 from collections import Counter
@@ -12,9 +15,62 @@ from collections import Counter
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.ledger import LossLedger
+from keeper.contracts.records.positions import unsettled
 from keeper.margin.marks import Unpriced
 from keeper.snapshot.clearing.balances import PAR_E8
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.reports.answers import deposit_leg, is_priced
+from keeper.snapshot.reports.facts import FactKind
+
+MAX_WAIT_S = 86_400
+"""After this time, a chain that finalizes nothing postpones only the value of the deposits that
+members report there. An uninsured debt stops all withdrawals until it is written off."""
+
+
+class LastCloses:
+    """The waits of one netting's debtors for the chains. `times` is the next `closed_by`."""
+
+    def __init__(self, context: Context, ledger: LossLedger) -> None:
+        self._context = context
+        venues = [
+            (spec, table) for spec, table in context.chains_at_cut() if spec.contract("Perps")
+        ]
+        self.times = {
+            account: ledger.closed_by[account]
+            for spec, records in venues
+            for account, amount in unsettled(spec, records, ledger, ledger.closed_by).items()
+            if amount < 0
+        }
+        newest = max((context.cut[spec.id].timestamp for spec, _ in venues), default=0)
+        self._closed_by = min(newest, context.now_ms // 1000)
+        self._final_until = min((block.timestamp for block in context.cut.values()), default=0)
+
+    def forget(self, account: bytes) -> None:
+        """Note that a debtor has a position or credit, so its last close is yet to come."""
+        self.times.pop(account, None)
+
+    def postponed(self, account: bytes, debt: int) -> int:
+        """Return how much of a debt without a position unfinalized deposits may pay, µUSD."""
+        closed_by = self.times.get(account, self._closed_by)
+        if closed_by <= self._final_until:
+            return 0
+        self.times[account] = closed_by
+        if self._context.now_ms // 1000 < closed_by + MAX_WAIT_S:
+            return debt
+        return min(debt, _reported_deposits(self._context, account))
+
+
+def _reported_deposits(context: Context, account: bytes) -> int:
+    """Return the µUSD of an account's reported deposits, without haircuts."""
+    total, marks = 0, context.book.marks
+    for spec, _ in context.vaults_at_cut():
+        for token in spec.tokens:
+            key = FactKind.DEPOSITS, spec.id, account, spec.vault, token.address
+            fact = context.unfinalized.facts.get(key)
+            if fact and is_priced(marks, leg := deposit_leg(context, key, fact.level)):
+                rate = marks.rate(leg)
+                total += leg.size * rate.price // rate.divisor
+    return total
 
 
 def has_positions(context: Context, account: bytes) -> bool:

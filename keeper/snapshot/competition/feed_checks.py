@@ -31,13 +31,18 @@ Prices = Mapping[bytes, AgreedPrice]
 def _other_marks(marks: Marks, prices: Sequence[AgreedPrice]) -> Iterator[Marks]:
     """Yield the marks with one asset at its other answer, and with all at their lower or higher.
 
-    Symbols with the same two answers are one asset.
+    Symbols with the same price in dollars, and their other answer on the same side, are one asset.
     """
-    pairs = {price.market: (price.price_e8, price.other_e8) for price in prices if price.other_e8}
-    choices = {frozenset(m for m in pairs if pairs[m] == pair) for pair in pairs.values()}
-    higher = frozenset(market for market, (price, other) in pairs.items() if other > price)
-    for markets in filter(None, choices | {higher, frozenset(pairs) - higher}):
-        yield marks.replace(prices={**marks.prices, **{m: pairs[m][1] for m in markets}})
+    others = {price.market: price.other_e8 for price in prices if price.other_e8}
+    assets = {
+        price.market: (price.dollars_e8, price.other_e8 > price.price_e8)
+        for price in prices
+        if price.other_e8
+    }
+    choices = {frozenset(m for m in assets if assets[m] == asset) for asset in assets.values()}
+    higher = frozenset(market for market, (_, is_higher) in assets.items() if is_higher)
+    for markets in filter(None, choices | {higher, frozenset(assets) - higher}):
+        yield marks.replace(prices={**marks.prices, **{m: others[m] for m in markets}})
 
 
 def unhealthy_at_all_feeds(book: Book, prices: Prices, unhealthy: Bools) -> Bools:

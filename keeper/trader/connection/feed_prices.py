@@ -14,6 +14,7 @@ from keeper.margin.feeds import (
     feeds_by_asset,
     halted_chains,
 )
+from keeper.margin.unit import in_unit, unit_of
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.prices import is_recent
 from keeper.trader.connection.errors import RefusedError
@@ -25,6 +26,7 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
 
     Stale and excluded feeds, and those of halted chains, count only if an asset has no others. The
     client has no previous price, so of two feeds that disagree the lower is the `median`.
+    A token's answers are in the unit (keeper/margin/unit.py).
     """
     hub, age_s = connection.spec.chain(connection.spec.hub), parameters.breakers.oracle_age_s
     listed = [(chain.id, feed) for chain in connection.chains for feed in chain.feeds]
@@ -67,4 +69,14 @@ def read_prices(connection: Connection, parameters: Parameters) -> dict[bytes, F
             ]
         if answers:
             prices[market] = compare(counted or list(answers))
-    return prices
+    unit = prices.get(unit_of(parameters))
+    unit_e8 = unit.median.price_e8 if unit else 0
+
+    def converted(market: bytes, answer: FeedAnswer) -> FeedAnswer:
+        own_e8 = answer.price_e8 if market == unit_of(parameters) else unit_e8
+        return answer._replace(price_e8=in_unit(parameters, market, answer.price_e8, own_e8))
+
+    return {
+        market: FeedComparison(converted(market, median), converted(market, other), in_doubt)
+        for market, (median, other, in_doubt) in prices.items()
+    }

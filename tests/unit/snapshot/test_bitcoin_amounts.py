@@ -17,7 +17,7 @@ from keeper.common.units import symbol
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot import bitcoin
-from keeper.snapshot.decisions import AgreedPrice
+from keeper.snapshot.decisions import AgreedPrice, Decision
 from tests.support.bitcoin_model import CHAIN
 from tests.support.clearing_model import (
     E8,
@@ -87,12 +87,18 @@ def test_the_fee_reserve_pays_298_virtual_bytes_at_200_satoshis():
 def test_a_balance_counts_as_far_as_coins_with_a_signing_key_can_pay_it(coins, view, counted):
     inputs = holding(*(coin(*entry) for entry in coins), **view)
     assert bitcoin.stranded_balance(inputs, LEDGER, trader(0)) == LEG.size - counted
-    assert bitcoin.without_stranded(inputs, trader(0), LEG).size == counted
+    removed = bitcoin.stranded_collateral(NETWORK, inputs.tables, inputs.epoch, ())
+    lost = [(trader(0), replace(LEG, size=counted - LEG.size))]
+    assert list(removed) == (lost if counted < LEG.size else [])
 
 
-@pytest.mark.parametrize("leg", [replace(LEG, chain=A), replace(LEG, kind=LegKind.DEBT)])
-def test_only_collateral_on_a_ledger_is_stranded(leg):
-    assert bitcoin.without_stranded(holding(), trader(0), leg) == leg
+@pytest.mark.parametrize(("paid", "removed"), [(30_000, [-70_000]), (100_000, [])])
+def test_the_coins_of_a_payment_in_flight_are_not_removed_as_stranded(paid, removed):
+    inputs, token = holding(coin(200_000, 4)), LEDGER.tokens[0].address
+    payment = (trader(0), trader(1), token, paid, 0, NOW)
+    transfer = Decision("Transfer", CHAIN, LEDGER.vault, b"", bytes(32), payment)
+    found = bitcoin.stranded_collateral(NETWORK, inputs.tables, inputs.epoch, [transfer])
+    assert [leg.size for _, leg in found] == removed
 
 
 @pytest.mark.parametrize(
@@ -142,7 +148,3 @@ def test_coins_worth_60000_dollars_count_in_proportion_to_the_bonds(bonded, coun
     assert bitcoin.capped_by_bonds(view, LEG).size == counted
     assert bitcoin.capped_by_bonds(replace(view, prices={}), LEG) == LEG
     assert bitcoin.capped_by_bonds(view, replace(LEG, kind=LegKind.DEBT)).size == LEG.size
-
-
-def test_a_leg_that_is_smaller_than_the_stranded_balance_counts_as_nothing():
-    assert bitcoin.without_stranded(holding(), trader(0), replace(LEG, size=70_000)).size == 0

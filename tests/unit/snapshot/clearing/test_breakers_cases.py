@@ -211,7 +211,7 @@ def test_only_debts_count_on_an_old_or_cursed_chain(scene, age_s, signing, equit
     scene.hold(ALICE, 100)
     scene.position(ALICE, UNIT, 30)
     context, debt = scene.context(), Leg(scene.here, scene.vault, USDC, LegKind.DEBT, 7)
-    legs = reliable_legs(context, context.engine, ALICE, [*context.legs[ALICE], debt])
+    legs = reliable_legs(context, context.engine, [*context.legs[ALICE], debt])
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 
 
@@ -225,7 +225,7 @@ def test_a_gain_at_an_insolvent_pool_is_dropped_whole_only_without_a_cover(
     scene.hold(ALICE, 100)
     scene.position(ALICE, UNIT, 30)
     context = scene.context(covers={scene.here: PoolCover(-1, 0)} if has_cover else {})
-    legs = reliable_legs(context, context.engine, ALICE, context.legs[ALICE])
+    legs = reliable_legs(context, context.engine, context.legs[ALICE])
     assert context.engine.margin(context.engine.rows(legs)).equity == equity
 
 
