@@ -94,6 +94,15 @@ class FlowOutcomeFields(NamedTuple):
     late: int
 
 
+class QuoteFields(NamedTuple):
+    """The fields of a `Quote`."""
+
+    account: bytes
+    number: int
+    terms: bytes
+    price_e8: int
+
+
 _LAYOUTS: dict[str, type] = {
     "Credit": CreditFields,
     "Heartbeat": HeartbeatFields,
@@ -103,6 +112,7 @@ _LAYOUTS: dict[str, type] = {
     "Penalty": PenaltyFields,
     "BreakerChange": BreakerChangeFields,
     "FlowOutcome": FlowOutcomeFields,
+    "Quote": QuoteFields,
 }
 
 

@@ -303,6 +303,44 @@ class PoolStatus(ApiObject):
     joining_uusd: int | UnsetType = UNSET  # its deposits that have no shares yet
 
 
+class QuotedMarket(ApiObject):
+    """What the committee would quote in one market of a venue."""
+
+    chain: int  # that of the venue
+    market: str  # its name, such as `ETH-USD`
+    has_exchanges: bool  # enough members have exchange prices; otherwise orders wait for the feed
+    bid_e8: int | None  # the price for a seller before its impact; null if exchanges give none
+    ask_e8: int | None  # the same for a buyer
+    bought_uusd: int  # what buyers have traded in the last minute, which adds to their impact
+    sold_uusd: int  # the same for sellers
+    depth_uusd: int  # the traded value at which the impact would be 100 %
+
+
+class AccountQuote(ApiObject):
+    """The price of an account's order, with the arguments of `Perps.fill_quoted`."""
+
+    account: str  # the account's ID
+    number: int  # the order's number
+    terms: str  # its terms, as the venue logged them in `Due`
+    price_e8: int  # the quoted price
+    expiry: int  # the last second in which the venue takes it
+    epoch: int  # that of the view
+    view: int  # the view that contains the quote
+    proof: list[str]  # the Merkle proof under that view's root
+    votes: str  # the call data of `Snapshots.ensure_votes`, which stores that root once
+
+
+class NetworkQuotes(ApiObject):
+    """The quotes of the newest final view."""
+
+    network: str  # the network's ID
+    time: int  # the view's time, in Unix seconds
+    markets: list[Json[QuotedMarket]]  # none at venues before contract version 7
+    quote: (
+        Json[AccountQuote] | None
+    )  # the account's newest; null if this keeper has no votes for it
+
+
 class SealedPools(ApiObject):
     """The liquidity pools in the latest sealed snapshot."""
 

@@ -6,12 +6,16 @@ Snapshots contract stored on such votes, and `seal` then only identifies that ro
 """
 
 from collections import OrderedDict
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from keeper.common.merkle import MerkleTree
+from keeper.contracts import encode_call
 from keeper.contracts.leaves import seal_message
+from keeper.contracts.quotes import VotedQuote
 from keeper.margin.proof import SealedFact
 from keeper.snapshot.archive import Archive, ArchivedView
+from keeper.snapshot.decision_fields import QuoteFields, fields_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import decision_leaves
 from p2p.consensus.voting import FinalityArguments, finality_arguments
@@ -131,6 +135,15 @@ def voted_view(
         if votes is not None and block is not None:
             return SealedView(network, archived, finality_arguments(block, votes))
     return None
+
+
+def voted_quotes(view: SealedView, leaves: Iterable[bytes]) -> Iterator[VotedQuote]:
+    """Yield some quotes of a view that has its votes."""
+    assert view.votes is not None, "a seal does not prove a quote"
+    header, votes = view.archived.header, encode_call("Snapshots", "ensure_votes", *view.votes)
+    for proven in map(view.prove, leaves):
+        fields = fields_of(proven.decision, QuoteFields)
+        yield VotedQuote(*fields, header.epoch, header.view, proven.proof, votes)
 
 
 def is_sealed(fact: SealedFact) -> bool:

@@ -284,6 +284,7 @@ the keeper's `http.port`; [Monitor a keeper](../how-to/monitor.md) says how to r
 | `/account?id=&full=1` | also `AccountBasis`, `AccountDuties`; no index or margin if empty |
 | `/accounts?owner=` | a list of `SealedAccount`, status 400 for a bad address, or status 404 |
 | `/pools`, `/pools?id=` | `SealedPools`, or status 404 |
+| `/quotes`, `/quotes?chain=&id=` | `NetworkQuotes`, status 400 for a bad query, or status 404 |
 | `/standby?orders=ID,ID` | `SealedStandby`, status 400 for a bad ID, or status 404 |
 | `/proof?id=`, `/proof?at=` | a list of proof files, each as a string, or status 404 |
 | `/overview` | the [dashboard's sections](#dashboard), by name |

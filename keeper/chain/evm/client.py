@@ -198,6 +198,10 @@ class EvmChain:
         """Let `run` read the head only every few seconds if the chain's finality is slow."""
         self._follower.allow_sampling()
 
+    def hurry(self, until: float) -> None:
+        """Sample the head more often until a time."""
+        self._follower.hurry(until)
+
     @property
     def is_sampled(self) -> bool:
         """Return whether the follower skips the blocks between its samples."""

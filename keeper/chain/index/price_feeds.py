@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from keeper.chain.health import ChainHealth
-from keeper.chain.index.observation import SeenPrice
+from keeper.chain.index.observation import SeenPrice, SeenRound
 from keeper.chain.port import BlockRef, Call, Chain, Level, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -36,6 +36,7 @@ class _BlockPrices:
     prices: tuple[SeenPrice, ...] = ()
     unusable: str = ""
     time: int = 0
+    rounds: tuple[SeenRound, ...] = ()
 
 
 class PriceFeeds:
@@ -55,6 +56,11 @@ class PriceFeeds:
     def prices(self) -> tuple[SeenPrice, ...]:
         """The prices of the last successful read."""
         return self._last.prices
+
+    @property
+    def rounds(self) -> tuple[SeenRound, ...]:
+        """The same prices, with the times at which the oracles observed them."""
+        return self._last.rounds
 
     @property
     def block_time(self) -> int:
@@ -105,18 +111,22 @@ class PriceFeeds:
             return self._last
         await self._read_decimals(head)
         calls = [Call(feed.address, LATEST_ROUND) for feed in self._spec.feeds]
-        prices, errors = [], []
+        prices, rounds, errors = [], [], []
         for feed, answer in zip(
             self._spec.feeds, await self._chain.calls(calls, head), strict=True
         ):
             try:
-                prices.append(_decode_price(feed, answer, self._decimals.get(feed.address)))
+                price = _decode_price(feed, answer, self._decimals.get(feed.address))
             except ValueError as error:
                 errors.append(f"the {symbol_text(feed.market)} feed 0x{feed.address.hex()} {error}")
+                continue
+            started_at = min(int.from_bytes(answer.output[64:96]), price.published_at)
+            prices.append(price)
+            rounds.append(SeenRound(self._spec.id, feed.market, price.price_e8, started_at))
         feed_error = "; ".join(errors)
         if feed_error and feed_error != self.error:
             log.warning("feed_unusable", chain=self._spec.id, error=feed_error)
-        return _BlockPrices(head, tuple(prices), feed_error, time)
+        return _BlockPrices(head, tuple(prices), feed_error, time, tuple(rounds))
 
     async def _read_decimals(self, ref: BlockRef) -> None:
         """Read the decimals of the feeds that have not returned valid ones yet."""

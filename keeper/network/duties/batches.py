@@ -124,9 +124,10 @@ class ChainBatches:
         self._gas_per_call: dict[frozenset[bytes], tuple[int, float]] = {}
         """The functions of a batch → the gas for each of its calls, and until when it is tried."""
 
-    async def send(self, calls: Sequence[ContractCall]) -> SentBatch | None:
+    async def send(self, calls: Sequence[ContractCall], preparing: int = 0) -> SentBatch | None:
         """Send the calls that would succeed, and wait until they are mined.
 
+        The first `preparing` calls only enable the others, and are not sent without one of those.
         Return None if the chain has no Multicall3, or if this keeper is not live.
 
         Raises:
@@ -152,8 +153,9 @@ class ChainBatches:
                 gas = MAX_GAS  # a call that runs out of gas gives no reason
             if not results:
                 return None if ran.ok else SentBatch({})
-            if not (calls := [call for at, call in enumerate(calls) if at not in refusals]):
+            if all(at in refusals for at in range(preparing, len(calls))):
                 return SentBatch(refusals)
+            calls = [call for at, call in enumerate(calls) if at not in refusals]
             if gas == MAX_GAS:
                 strict = replace(batch, data=aggregate3(calls, may_fail=False))
                 if not (estimate := await chain.simulate(strict, head)).ok:

@@ -18,7 +18,7 @@ from keeper.common.formatting import count
 from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Schedule
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.perps import REALISED_TOPIC
+from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC, DUE_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC, vaults
 from keeper.flows.fill_fee import fill_fee
 from keeper.network.duties.venue_head import VENUE_TOPICS, VenueHead
@@ -28,6 +28,8 @@ from keeper.snapshot.reports.events import MAX_LOGS, REPORTED_TOPICS, RecentEven
 IDLE_CHECK_S, ACTIVE_S = 40.0, 600.0
 """The logs are read at every new head. The checks for a lagging endpoint and a reorg cost two more
 requests, so after `ACTIVE_S` without orders or events they wait for a log, or for this long."""
+IN_USE_S = 600.0
+"""A venue is in use for this long after an order has become due, or after a request for credit."""
 REREAD_S = 600.0
 """The interval for starting again at the final block, since an endpoint may have withheld a log.
 That waits while a flood is not final, because reading it again would hold up fills and reports."""
@@ -77,6 +79,8 @@ class HeadLogs:
         """The newest block whose logs were read. There were none after `_read`."""
         self._active_at, self._searched_at = now, -math.inf
         self._checks, self._rereads = Schedule(), Schedule()
+        self.in_use_until = -math.inf
+        self._used_block = -1
 
     def events(self, now: float) -> RecentEvents | None:
         """Return the events, or None if they are not current."""
@@ -167,6 +171,9 @@ class HeadLogs:
         for log in logs:
             if log.topics[0] in VENUE_TOPICS:
                 venue.apply(log.topics, log.data)
+            is_use = log.topics[0] in (DUE_TOPIC, CREDIT_REQUESTED_TOPIC)
+            if is_use and log.block.number > self._used_block:  # not when it is read again
+                self._used_block, self.in_use_until = log.block.number, now + IN_USE_S
             if log.topics[0] == WITHDRAW_REQUESTED_TOPIC:
                 if unsigned(log.data, 0):  # an amount of 0 ends a request
                     self._withdrawal_block = log.block.number

@@ -46,6 +46,7 @@ from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.seals import voted_view
 from keeper.transactions.request import Mode
 from p2p.consensus.wal import StoreLog
 from p2p.frost.aggregate import Signature, verify_signature
@@ -76,8 +77,13 @@ class FollowerWork:
         self._keygen = keygen
         self._group_key = TAPROOT_SUITE.group.decode(b"\x02" + epoch.group_key.to_bytes(32, "big"))
         self.setting = setting_of(parts, committee, rules)
+        self._log = StoreLog(parts.store)
         self.snapshots = SnapshotRoutes(
-            self.setting, parts.archive, epoch.group_key, parts.standby.known
+            self.setting,
+            parts.archive,
+            epoch.group_key,
+            parts.standby.known,
+            view_with_votes=partial(voted_view, parts.network.id, parts.archive, self._log),
         )
         self._derivation = DerivationThread()
         self.state = FinalState(
@@ -90,7 +96,6 @@ class FollowerWork:
             on_missing=parts.require_cut,
         )
         self._gauges = ViewGauges(parts.metrics)
-        self._log = StoreLog(parts.store)
         self._catch_up = EpochCatchUp(
             committee, parts.p2p, registry.newest_committee, lambda: self.state.view, self._follow
         )

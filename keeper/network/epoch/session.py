@@ -26,6 +26,7 @@ from keeper.common.clock import CLOCK
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.components import NodeComponents
+from keeper.network.duties.quotes.requests import QuoteInputs
 from keeper.network.epoch.derivation_thread import DerivationThread
 from keeper.network.epoch.final_state import FinalState, ViewGauges, epoch_start
 from keeper.network.epoch.member_clock import MemberClock
@@ -134,6 +135,7 @@ class Listeners:
         on_observations: receives the observations of every finalized view.
         reports: returns the unfinalized events, for the observation of a tick.
         approvals: returns the subjects that the operator approves, for observations.
+        quote_inputs: returns the exchange prices and due orders, for the observation of a tick.
     """
 
     bids: BidSource
@@ -144,6 +146,7 @@ class Listeners:
     on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
     reports: Callable[[int], bytes] = lambda _: b""
     approvals: Callable[[], tuple[bytes, ...]] = tuple
+    quote_inputs: Callable[[int], QuoteInputs] = lambda _: QuoteInputs()
 
 
 class ConsensusSession:
@@ -239,6 +242,7 @@ class ConsensusSession:
             self._clock,
         )
         self._observer.reports = listeners.reports
+        self._observer.quote_inputs = listeners.quote_inputs
         self._observer.approvals = listeners.approvals
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
             MAX_QUEUED_OBSERVATIONS

@@ -47,7 +47,7 @@ def _listed(
     workers += [work.auction, work.award_runner.executions]
     if isinstance(work, MemberWork):
         workers += [work.due_calls, work.payer, work.bridge_relayers, work.risk.conservation]
-        workers += [work.hedger, work.deleverage]
+        workers += [work.hedger, work.deleverage, work.quote_requests, work.quotes]
         yield from waiting_withdrawals(work.snapshots.setting.network, snapshot)
     for worker in workers:
         if worker is not None:

@@ -9,12 +9,13 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 
 from keeper.common.json_object import Json
-from keeper.common.units import symbol, symbol_text
+from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.flows.standing.margin_table import AccountOwner, MarginRow, MarginTable
 from keeper.margin.columns import EQUITY, IMR, MMR
 from keeper.margin.proof import dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
+from keeper.network.status.quotes import ViewQuotes, ViewWithVotes
 from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
@@ -61,6 +62,7 @@ class SnapshotRoutes:
         group_key: the x coordinate of the committee's threshold public key.
         orders: the standby orders of the final blocks.
         watched_chains: lists the chains on which this keeper fires triggers.
+        view_with_votes: finds the votes for a quote.
     """
 
     def __init__(
@@ -70,7 +72,10 @@ class SnapshotRoutes:
         group_key: int,
         orders: KnownOrders,
         watched_chains: Callable[[], list[int]] = list,
+        view_with_votes: ViewWithVotes = lambda _: None,
     ) -> None:
+        self._view_with_votes = view_with_votes
+        self._quotes: ViewQuotes | None = None
         self._watched_chains = watched_chains
         self._orders = orders
         self.setting, self._archive, self._group_key = setting, archive, group_key
@@ -164,6 +169,14 @@ class SnapshotRoutes:
             time=self._time_of(self.sealed),
             pools=[pool.json() for pool in pool_statuses(self.setting, self.sealed, lender)],
         ).json()
+
+    def quotes(self, chain: int | None, account: bytes | None) -> dict[str, Any] | None:
+        """Return the quotes of the newest final view; None unless this keeper derived it."""
+        if (newest := self.newest) is None or newest.cache is None:
+            return None
+        if self._quotes is None or self._quotes.snapshot is not newest:
+            self._quotes = ViewQuotes(newest, newest.cache.context, self._view_with_votes)
+        return self._quotes.answer(None if chain is None else ChainId(chain), account)
 
     def _time_of(self, snapshot: Snapshot) -> int:
         network = self.setting.network

@@ -8,6 +8,7 @@
 /accounts  the same for the accounts of one owner
 /standby   the duties of standby orders in that snapshot
 /pools     each liquidity pool's borrowing rate and yield in that snapshot
+/quotes    the prices at which orders would fill now, and an order's quote with its votes
 /proof     the Merkle proofs of an account, with the seal
 
 The data is injected, so this module does not depend on a committee or a network. A standalone
@@ -72,6 +73,10 @@ class SealedAccounts(Protocol):
         """Return the liquidity pools, with an account's shares."""
         ...
 
+    def quotes(self, chain: int | None, account: bytes | None) -> dict[str, Any] | None:
+        """Return the quoted markets, with an account's quote at a chain's venue."""
+        ...
+
     def proofs(self, account: bytes) -> list[str]:
         """Return the proof files of an account."""
         ...
@@ -116,6 +121,7 @@ class StatusRoutes:
             "/accounts": self._accounts,
             "/standby": self._standby,
             "/pools": self._pools,
+            "/quotes": self._quotes,
             "/proof": self._proof,
         }
 
@@ -175,6 +181,18 @@ class StatusRoutes:
         if pools is None:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
         return json_response(pools)
+
+    def _quotes(self, query: str) -> Response:
+        """Answer /quotes, and /quotes?chain=…&id=0x… with that account's quote."""
+        chain, account = parse_qs(query).get("chain", [""])[0], account_id(query)
+        is_number = chain.isascii() and chain.isdigit() and len(chain) <= 20
+        if query and not (is_number and account):
+            return Response(b'{"error": "a quote needs a chain and the id of an account"}', 400)
+        snapshots = self._snapshots()
+        quotes = snapshots and snapshots.quotes(int(chain) if query else None, account)
+        if not quotes:
+            return Response(b'{"error": "there is no final snapshot yet"}', 404)
+        return json_response(quotes)
 
     def _proof(self, query: str) -> Response:
         """Serve /proof?id=0x… with an account's proofs, or ?at= with the decisions at a time."""

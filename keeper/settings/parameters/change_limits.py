@@ -4,6 +4,7 @@
 
     each number   |new − old| ≤ step_ppm of old, or the minimum step
     rows          keep their order; new markets, assets and chains are appended; none is removed
+    depths        a new row has at most the default depth, so it can only raise the price impact
     identifiers   symbols, decimals, groups, chains and classes are fixed for the network
     admitted      any list, because a committee changes only a few seats in each epoch
 
@@ -18,6 +19,7 @@ from collections.abc import Iterator
 
 from keeper.common.units import PPM
 from keeper.settings.parameters.breakers import BreakerParameters
+from keeper.settings.parameters.clearing import DEFAULT_DEPTH_UUSD
 from keeper.settings.parameters.parameter_set import Parameters
 
 MIN_STEP_PPM = 1_000
@@ -37,7 +39,9 @@ DECREASE_ONLY_FIELDS = frozenset({"initial_ppm"})
 A venue's contract has a fixed initial margin ratio, and credit is safe only while that ratio is at
 least this one.
 """
-APPENDABLE_TABLES = frozenset({"underlyings", "assets", "markets", "chains", "settlement_assets"})
+APPENDABLE_TABLES = frozenset(
+    {"underlyings", "assets", "markets", "chains", "settlement_assets", "depths"}
+)
 """Tables to which rows may be appended, because no account has a position in a new row yet."""
 
 
@@ -59,6 +63,9 @@ def wait_s(proposed_at: int, now: int, limits: BreakerParameters) -> int | None:
 
 def refused_change(old: Parameters, new: Parameters) -> str | None:
     """Return the reason for the first change that exceeds its limit, or None."""
+    added = new.clearing.depths[len(old.clearing.depths) :]
+    if any(row.depth > DEFAULT_DEPTH_UUSD for row in added):
+        return f"clearing.depths: a new row has a depth above {DEFAULT_DEPTH_UUSD}"
     return next(_refusals("", old, new, old.breakers), None)
 
 

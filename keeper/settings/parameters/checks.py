@@ -187,6 +187,11 @@ def _clearing(section: ClearingParameters, margin: MarginParameters) -> Iterator
         0 < section.borrowing_period_s <= MAX_BORROWING_PERIOD_S,
         f"borrowing_period_s is not within 1 and {MAX_BORROWING_PERIOD_S}",
     )
+    yield _distinct([(row.chain, row.market) for row in section.depths], "depths")
+    for row in section.depths:
+        is_known = row.chain in margin.chain_of and row.market in margin.market_of
+        yield is_known, "a depth names no chain or no market"
+        yield row.depth > 0, "a depth is not positive"
 
 
 def _competition(section: CompetitionParameters) -> Iterator[Check]:

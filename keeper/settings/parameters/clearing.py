@@ -8,6 +8,25 @@ whose contracts count blocks.
 from dataclasses import dataclass
 
 from keeper.common.codec import OmitDefault
+from keeper.common.units import PPM, ChainId
+
+DEFAULT_DEPTH_UUSD = 10**9 * PPM
+"""The depth of a market without a row: a price impact of 1 bp for each $100,000."""
+
+
+@dataclass(frozen=True, slots=True)
+class MarketDepth:
+    """The depth of one venue's market, which sets the price impact of its quotes.
+
+    Args:
+        chain: that of the venue.
+        market: the market's symbol.
+        depth: µUSD that one side would have to trade in a minute to move its price by 100 %.
+    """
+
+    chain: ChainId
+    market: bytes
+    depth: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +44,7 @@ class ClearingParameters:
         borrowing_kink_rate_ppm, borrowing_max_rate_ppm: the yearly rate on a position's notional at
             that utilization, and at 100 %.
         borrowing_period_s: the time between two collections of the borrowing fee.
+        depths: the markets whose depth is not $1,000,000,000. A new row may have any lower one.
     """
 
     settlement_assets: tuple[bytes, ...]
@@ -42,3 +62,9 @@ class ClearingParameters:
     borrowing_kink_rate_ppm: OmitDefault[int] = 120_000
     borrowing_max_rate_ppm: OmitDefault[int] = 600_000
     borrowing_period_s: OmitDefault[int] = 3_600
+    depths: OmitDefault[tuple[MarketDepth, ...]] = ()
+
+    def depth_uusd(self, chain: ChainId, market: bytes) -> int:
+        """Return the depth of a venue's market."""
+        rows = (row for row in self.depths if (row.chain, row.market) == (chain, market))
+        return next((row.depth for row in rows), DEFAULT_DEPTH_UUSD)

@@ -60,6 +60,11 @@ def fills(
         )
 
 
+def paid_cap_uusd(value_uusd: int, *, is_trigger: bool) -> int:
+    """Return the most that a member pays to fill an order that pays its fee."""
+    return max(gas_cap_uusd(value_uusd), 0 if is_trigger else _ORDER_CAP_UUSD)
+
+
 def assumed_fees(
     orders: Sequence[UnfilledOrder | None], first_fee: int, full_fee: int
 ) -> list[int]:

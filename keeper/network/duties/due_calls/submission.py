@@ -15,15 +15,14 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.metrics import Metrics
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC
 from keeper.network.duties.batches import ChainBatches, aggregate3, batch_results
 from keeper.network.duties.due_calls.call import KINDS, DueCall, GasCap
+from keeper.network.duties.due_calls.ledger import CallLedger
 from keeper.network.duties.due_calls.orders import MAX_FILLS
-from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
 from keeper.transactions.executor import Executor
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import TransactionProfile
@@ -35,32 +34,18 @@ Outcomes = list[tuple[TaskOutcome, Sequence[bytes]]]
 class Submitter:
     """Submits one member's due calls. A call's `output` is its simulated result."""
 
-    def __init__(self, executor: Executor, budget: UnpaidBudget, metrics: Metrics) -> None:
-        self._executor = executor
-        self._budget = budget
-        self._unpaid_gas = metrics.counter(
-            "keeper_unpaid_orders_gas_usd_total",
-            "Dollars of gas that this member spent on orders that pay no fill fee.",
-            ("chain",),
-        )
+    def __init__(self, executor: Executor, ledger: CallLedger) -> None:
+        self._executor, self._ledger = executor, ledger
 
     async def submit_unpaid(
         self, watcher: Watcher, call: DueCall, cap: GasCap | None, output: bytes
     ) -> Outcomes:
         """Charge the cap to the budget before sending, and return the part that was not used."""
         assert cap is not None, "an unpaid fill without one is held"
-        budget, hour = self._budget, self._budget.hour
-        cap = replace(cap, uusd=min(cap.uusd, budget.left_uusd(call.chain)))
-        budget.charge(call.chain, hour, cap.uusd)
-        try:
+        cap = replace(cap, uusd=min(cap.uusd, self._ledger.budget.left_uusd(call.chain)))
+        with self._ledger.unpaid_gas(call.chain, cap.uusd) as spend:
             outcomes = await self.submit(watcher, call, cap, output)
-        except RemoteFault:
-            budget.charge(call.chain, hour, -cap.uusd)
-            raise
-        wei = sum(outcome.fee for outcome, _ in outcomes)
-        uusd = ceil_div(wei * PPM, self._executor.wei_per_usd(call.chain))
-        budget.charge(call.chain, hour, uusd - cap.uusd)
-        self._unpaid_gas.labels(call.chain).inc(uusd / PPM)
+            spend(sum(outcome.fee for outcome, _ in outcomes))
         return outcomes
 
     async def submit(

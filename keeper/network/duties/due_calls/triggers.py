@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from keeper.common.legs import Leg
+from keeper.common.units import PPM
 from keeper.contracts.triggers import DUST_UUSD, Trigger, gas_cap_uusd
 from keeper.network.duties.due_calls.call import DueCall, GasCap, first_for
 from keeper.network.duties.due_calls.orders import Valuation
@@ -18,6 +19,8 @@ from keeper.settings.parameters import BreakerParameters
 from keeper.snapshot.competition.feed_checks import Prices, closes_at_wrong_price
 
 FIRE_GAS = 106_000
+NEAR_PPM = 10_000
+"""The feed's next round can fire a trigger this near. A larger jump needs two rounds anyway."""
 
 
 def firings(
@@ -50,6 +53,21 @@ def firings(
                 value_uusd=uusd,
                 cap=GasCap(gas_cap_uusd(uusd), FIRE_GAS, is_for_trigger=True),
             )
+
+
+def has_near_trigger(venue: VenueHead, prices: Mapping[bytes, int], value: Valuation) -> bool:
+    """Return whether a trigger that is not dust is reached, or may be with the feed's next round."""
+    by_index = dict(enumerate(venue.markets))
+    for (account, _), trigger in venue.triggers.items():
+        market = by_index.get(trigger.market_index, b"")
+        if not (price := prices.get(market)):
+            continue
+        step = price * NEAR_PPM // PPM
+        if trigger.is_reached(price - step) or trigger.is_reached(price + step):
+            closed = trigger.closed_size(venue.size(account, market))
+            if value(market, closed) >= DUST_UUSD:
+                return True
+    return False
 
 
 def fires_at_wrong_price(

@@ -15,7 +15,7 @@ from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
 from keeper.network.duties.due_calls.orders import OrderAges, assumed_fees, fill_cap, fills
-from keeper.network.duties.due_calls.triggers import fires_at_wrong_price, firings
+from keeper.network.duties.due_calls.triggers import fires_at_wrong_price, firings, has_near_trigger
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -26,6 +26,7 @@ MAX_UNPAID = 64
 Flood: each account with $100 can queue closes that the venue cancels. The smallest wait, and no
 paid order does.
 """
+OVER_BUDGET = "the fee is more than the rest of the daily budget for unpaid orders"
 FIRST_VIEW_S = 30.0
 """A member that has just started waits this long for agreed prices before it fires without them."""
 OPENING_S = MIN_CREDIT_LEFT_S - 40
@@ -43,6 +44,8 @@ class VenueCalls:
         self._logs = logs
         self._payee = payee
         self._started_at = now
+        self.quotes_orders = setting.network.contracts_on(spec.id).quotes_orders
+        self.has_near_trigger = False
         self.order_delay_s = 0
         with suppress(ValueError):  # a venue without published arguments has no delay
             self.order_delay_s = Arguments.of(spec).order_delay_s
@@ -67,6 +70,7 @@ class VenueCalls:
             return
         self._listed_from = source
         self.firings = list(firings(self._spec, venue, prices, self._value))
+        self.has_near_trigger = self.quotes_orders and has_near_trigger(venue, prices, self._value)
         self.fills = []
         if self._logs.fee is not None:
             newest = 1 + max(self._ages.values(), default=0)

@@ -1,0 +1,34 @@
+"""Say which venues get quotes, and what is at stake in a due order."""
+
+from contextlib import suppress
+
+from keeper.chain.index.observation import SeenOrder
+from keeper.contracts.quotes import QUOTE_S, OrderTerms
+from keeper.network.deploy.creation import Arguments
+from keeper.network.duties.venue_head import VenueHead
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.snapshot.quotes.pricing import ViewPricing
+
+
+def quoted_chains(network: NetworkSpec) -> list[ChainSpec]:
+    """Return the chains whose venue gets quotes.
+
+    An order's age follows from the end of its delay. With another delay, the rule would take prices
+    that the order's owner knew.
+    """
+    chains = []
+    for spec in network.chains:
+        if spec.contract("Perps") and network.contracts_on(spec.id).quotes_orders:
+            with suppress(ValueError):  # its arguments are not published
+                if Arguments.of(spec).order_delay_s == QUOTE_S:
+                    chains.append(spec)
+    return chains
+
+
+def stake_uusd(pricing: ViewPricing, venue: VenueHead, order: SeenOrder) -> int:
+    """Return the value of a due order and of the orders that wait behind it."""
+    sizes = [(order.market, OrderTerms.decode(order.terms).size)]
+    if venue.waiting(order.account) > 1:
+        sizes += [(one.market, one.size) for one in venue.queue(order.account)[1:] if one]
+    markets = ((pricing.market(order.chain, market), size) for market, size in sizes)
+    return sum(market.value_uusd(size) for market, size in markets if market)
