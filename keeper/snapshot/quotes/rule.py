@@ -63,7 +63,7 @@ def quotes_in(state: bytes) -> tuple[Quote, ...]:
 
 
 class RecentTrades:
-    """The value that quotes have traded on each side, by the time at which their orders were due."""
+    """The value that quotes have traded on each side, by the time at which they were due."""
 
     def __init__(self, quotes: Iterable[Quote]) -> None:
         self._values = defaultdict[Side, Counter[int]](Counter)

@@ -56,7 +56,7 @@ def firings(
 
 
 def has_near_trigger(venue: VenueHead, prices: Mapping[bytes, int], value: Valuation) -> bool:
-    """Return whether a trigger that is not dust is reached, or may be with the feed's next round."""
+    """Return whether a trigger that is not dust is reached, or may be by the next round."""
     by_index = dict(enumerate(venue.markets))
     for (account, _), trigger in venue.triggers.items():
         market = by_index.get(trigger.market_index, b"")

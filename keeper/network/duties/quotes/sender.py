@@ -148,7 +148,7 @@ class QuoteSender:
         return order in self._chains[order.chain].held
 
     def could_send(self, chain: ChainId, terms: OrderTerms, stake_uusd: int) -> bool:
-        """Return whether this member would pay for an order's fill at the fees that it last read."""
+        """Return whether this member would pay for an order's fill at the last known fees."""
         quotes = self._chains[chain]
         quotes.wants_fees = True
         quotes.wake.set()
