@@ -99,6 +99,14 @@ class StubChain:
 
 class StubWatcher(SimpleNamespace):
     is_priced = True
+    hurried_until = 0.0
+
+    @property
+    def advanced(self) -> trio.Event:
+        return trio.Event()
+
+    def hurry(self, until: float) -> None:
+        self.hurried_until = until
 
     @property
     def head(self) -> Any:
