@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from keeper.common.second_price import scaled_bid
+from keeper.settings.network import NetworkSpec
 from keeper.snapshot.application import decode_payload
 from keeper.snapshot.competition.award import auction_parameters
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector, decode_reveal
@@ -25,6 +26,7 @@ from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.decision_fields import AwardFields, fields_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.header import Payload
+from keeper.snapshot.outstanding import is_new_award
 from policies.records.auction import AuctionBid, AuctionRecord, AuctionRules
 from policies.records.format import DUTIES, ORDERS
 
@@ -66,7 +68,7 @@ def auctions_of(
     missed = {record.keeper: record for record in after.missed}
     auctions = []
     for award in (
-        *_liquidations(before, after, blocks),
+        *_liquidations(network, before, after, blocks),
         *_orders(before, after),
         *(_duties(before, after, header.view) if previous else ()),
     ):
@@ -133,14 +135,15 @@ def _concluded_rounds(
 
 
 def _liquidations(
-    before: AwardState, after: AwardState, blocks: Sequence[Payload]
+    network: NetworkSpec, before: AwardState, after: AwardState, blocks: Sequence[Payload]
 ) -> Iterator[AuctionRecord]:
     """Yield the liquidation awards."""
     # An award of a skipped view may have ended. Its task is then taken from the previous state.
     tasks = {task.id: task for task in (*before.tasks, *(award.task for award in after.awards))}
     for header, decisions, _ in blocks:
         for decision in decisions:
-            if decision.kind != "Award" or (task := tasks.get(decision.key)) is None:
+            task = tasks.get(decision.key)
+            if task is None or not is_new_award(network, header.tick, decision):
                 continue
             award = fields_of(decision, AwardFields)
             yield AuctionRecord(

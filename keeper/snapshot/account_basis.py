@@ -22,7 +22,6 @@ from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import reserved_tokens
 from keeper.snapshot.competition import state as award_state
-from keeper.snapshot.competition.outvoted import expected_advantage
 from keeper.snapshot.competition.task import final_size
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.objects import (
@@ -35,6 +34,7 @@ from keeper.snapshot.objects import (
     FundingIndex,
     LockedLeg,
 )
+from keeper.snapshot.older_venues.outvoted import expected_advantage
 from keeper.snapshot.outcomes import RecentOutcomes
 
 MAX_FLOW_LEGS = 16

@@ -11,7 +11,7 @@ Without that quorum, the market is stale. It keeps its last agreed price, and th
 decide which actions stop.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from statistics import median_low
@@ -182,9 +182,17 @@ def median_round(
     network: NetworkSpec, observed: Sequence[AttachedObservation], feed: FeedKey
 ) -> Round:
     """Return the medians of the members' readings of a feed, however old; zeros without any."""
-    rounds = [_rounds_of(network, observation.body)[feed] for observation in observed]
-    prices, times = zip(*rounds or [(0, 0)], strict=True)
-    return median_low(prices), median_low(times)
+    return dict(median_rounds(network, observed, [feed]))[feed]
+
+
+def median_rounds(
+    network: NetworkSpec, observed: Sequence[AttachedObservation], feeds: Sequence[FeedKey]
+) -> Iterator[tuple[FeedKey, Round]]:
+    """Yield each of some feeds with its `median_round`."""
+    readings = [_rounds_of(network, observation.body) for observation in observed if feeds]
+    for feed in feeds:
+        prices, times = zip(*[rounds[feed] for rounds in readings] or [_UNREAD], strict=True)
+        yield feed, (median_low(prices), median_low(times))
 
 
 def _rounds_of(network: NetworkSpec, body: ObservationBody) -> dict[FeedKey, Round]:

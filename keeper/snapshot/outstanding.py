@@ -9,11 +9,14 @@ and execution.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from itertools import islice
 
 from keeper.chain.index.table import Table
 from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import (
+    AWARD_WITH_PRICE_LEAF,
     BREAKER_CHANGE,
     COMMITTEE_CHANGE,
     CREDIT_LEAF,
@@ -32,12 +35,14 @@ from keeper.contracts.records.vault import EXIT_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.breaker import BreakerLevel
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decision_fields import (
+    AwardFields,
     BreakerChangeFields,
     CreditFields,
     ReleaseFields,
     fields_of,
 )
 from keeper.snapshot.decisions import Context, Decision
+from keeper.snapshot.reports.facts import NO_FACT, FactKind
 
 KINDS_NEEDING_VOTES = {
     kind.name: kind
@@ -47,6 +52,8 @@ KINDS_NEEDING_VOTES = {
 which contains them. A revocation invalidates a stolen threshold key."""
 REPEAT_VIEWS = 16
 """Views between repeats of those. It is short, because a revocation stops a thief."""
+AWARD_REPEAT_VIEWS, MAX_REPEATED_AWARDS = 5, 48
+"""The same for awards that name their price, which end within 90 s, and one view's most awards."""
 _NUMEROUS_KINDS = frozenset({"Award", "Credit", "Release", "Transfer"})
 """The kinds that come in thousands. Only a new block of its chain ends such a decision."""
 
@@ -142,15 +149,46 @@ def _seal_suffices(context: Context, decision: Decision) -> bool:
     return granted.nonce == 0 or credit.limit <= granted.limit  # the first credit needs no votes
 
 
+def _is_overdue_award(context: Context, decision: Decision) -> bool:
+    """Return whether an award needs votes, and no reported trade shows that it has got them."""
+    now, network = context.now_ms // 1000, context.network
+    if decision.expiry <= now or decision.kind != "Award":
+        return False
+    award = fields_of(decision, AwardFields)
+    is_late = now > award.start + award.exclusive // 2
+    if not is_late or not network.contracts_on(decision.chain).award_names_price:
+        return False
+    trades = FactKind.TRADES, decision.chain, award.account, b"", b""
+    *_, seen_size, _ = decision.fields
+    for market, size, _, _ in context.unfinalized.facts.get(trades, NO_FACT).positions:
+        if market == award.market and size != seen_size:
+            return False
+    place = network.id, context.epoch, decision.chain, decision.contract
+    return decision.leaf == AWARD_WITH_PRICE_LEAF.leaf(*place, *decision.fields)
+
+
+def is_new_award(network: NetworkSpec, tick: int, decision: Decision) -> bool:
+    """Return whether a decision of the view at a tick is an award, and no repetition of one."""
+    if decision.kind != "Award":
+        return False
+    now = (network.genesis_time_ms + tick * network.tick_ms) // 1000
+    may_repeat = network.contracts_on(decision.chain).award_names_price
+    return not may_repeat or now <= fields_of(decision, AwardFields).start
+
+
 def decisions_to_repeat(context: Context) -> list[Decision]:
     """Return the outstanding decisions of this epoch that this view contains again.
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
     decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired. Flows'
-    outcomes, curses and pools' credits are repeated if they can need votes.
+    outcomes, curses, pools' credits and awards are repeated if they can need votes.
     """
+    candidates = () if context.view % AWARD_REPEAT_VIEWS else context.outstanding
+    awards = list(
+        islice(filter(partial(_is_overdue_award, context), candidates), MAX_REPEATED_AWARDS)
+    )
     if context.view % REPEAT_VIEWS:
-        return []
+        return awards
     network, epoch = context.network.id, context.epoch
     kinds = KINDS_NEEDING_VOTES | {
         kind.name: kind for kind in (FLOW_OUTCOME, BREAKER_CHANGE, CREDIT_LEAF)
@@ -167,4 +205,4 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
     )
     # A full view cuts off the last ones, and anyone can cause the decisions of these kinds.
     last = (STANDBY_CLAIM.name, STANDBY_WITHDRAWAL.name, FLOW_OUTCOME.name)
-    return sorted(repeats, key=lambda d: d.kind in last)
+    return sorted([*repeats, *awards], key=lambda d: d.kind in last)

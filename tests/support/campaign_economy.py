@@ -41,9 +41,9 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.bids import Bid
-from keeper.snapshot.competition.deleveraging import is_near
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.older_venues.lagging_feeds import is_near
 from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deploy
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_network import ModelledNetwork

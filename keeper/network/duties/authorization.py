@@ -6,7 +6,8 @@ key cannot produce them.
 
 a committee change, or the revocation of a stolen key ─▶ the votes
 the epoch's key is stolen, or the contract reverts ────▶ store the root on the chain with the votes,
-  with "seal: needs votes"                               then submit the decision under that root
+  with "seal: needs votes", or the view has had          then submit the decision under that root
+  no seal for `SEAL_WAIT_S`
 otherwise ─────────────────────────────────────────────▶ the seal
 """
 
@@ -31,6 +32,8 @@ from keeper.transactions.request import Status
 from p2p.consensus.wal import VoteLog
 
 FAILED_STATUSES = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
+SEAL_WAIT_S = 10
+"""A seal takes about a second. Members that have lost their key shares never make one."""
 
 
 def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
@@ -83,11 +86,13 @@ class Authorizations:
         self._watchers, self._executor = watchers, executor
         self._sealed = SealedViews(network.id, archive)
         self._stolen: tuple[int, ...] = ()
+        self._tick = 0
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Note the stolen keys. Chains refuse their seals long before the revocation is final."""
         rotation = rotation_of(snapshot.state)
         self._stolen = rotation.stolen if rotation else ()
+        self._tick = snapshot.header.tick
 
     def view(self, number: int) -> SealedView | None:
         """Return a view, or None while this node has no seal for it."""
@@ -102,7 +107,14 @@ class Authorizations:
             return self.view_with_votes(leaf, from_view)
         if epoch in self._stolen:
             return self.view_with_votes(leaf, from_view) or view
-        return view
+        return view or self._overdue_view(leaf, from_view)
+
+    def _overdue_view(self, leaf: bytes, from_view: int) -> SealedView | None:
+        """Return a view that decided a leaf, with its votes, if its seal is overdue."""
+        network = self._network
+        view = self.view_with_votes(leaf, from_view) if network.contracts.checks_votes else None
+        waited_ms = (self._tick - view.archived.header.tick) * network.tick_ms if view else 0
+        return view if waited_ms >= 1000 * SEAL_WAIT_S else None
 
     def view_for_decision(self, decision: Decision) -> SealedView | None:
         """Return the view that authorizes a decision, or None while it is not available."""

@@ -12,11 +12,13 @@ A collection visits a bounded number of accounts in each netting, in the order o
 state holds nothing for a position. As with hourly funding at an exchange, a position pays for the
 whole period if it is open at that moment, and otherwise nothing. Closing and reopening it costs far
 more in trading fees. Time is that of the venue's final block, so a finality delay adds no fee.
+
+A position pays nothing while its venue's feed has stopped, because its close may have to wait.
 """
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -30,6 +32,7 @@ from keeper.margin.book import Book
 from keeper.margin.borrowing import RateCurve, borrowing_fee, utilization_ppm
 from keeper.margin.columns import LEG_NOTIONAL, sum_by
 from keeper.margin.positions import Ints
+from keeper.snapshot.clearing.stopped_feeds import stopped_markets
 from keeper.snapshot.decisions import Context
 
 MAX_CHARGED = 128
@@ -67,8 +70,9 @@ def charge_borrowing(
         if index.collecting:
             pool = pool_account(context.network, chain)
             accounts = _next_accounts(context.book, chain, index.last_charged)
+            waived = stopped_markets(context, spec)
             for account in accounts:
-                fee = borrowing_fee(_notional(context, chain, account), index.collecting)
+                fee = borrowing_fee(_notional(context, chain, account, waived), index.collecting)
                 if (equity := context.book.equity(account)) is not None:
                     fee = min(fee, max(0, equity - charged[account]))  # insurance pays no fee
                 charged[account] += fee
@@ -136,15 +140,20 @@ def _next_accounts(book: Book, chain: ChainId, after: bytes) -> list[bytes]:
     return [book.accounts[first + at] for at in owners.tolist()]
 
 
-def _notional(context: Context, chain: ChainId, account: bytes) -> int:
-    """Return the value of an account's positions at a venue, µUSD.
+def _notional(context: Context, chain: ChainId, account: bytes, waived: Container[bytes]) -> int:
+    """Return the value of an account's positions at a venue, outside the `waived` markets, µUSD.
 
     Each counts at least at its entry cost, because lenders cannot withdraw a long's open loss
     either. It counts at only that cost while its price is missing or disputed.
     """
     total = 0
     for leg in context.legs[account]:
-        if leg.kind is LegKind.PERP and leg.chain == chain and leg.size:
+        if (
+            leg.kind is LegKind.PERP
+            and leg.chain == chain
+            and leg.size
+            and leg.market not in waived
+        ):
             rate = context.book.marks.rates.get((leg.kind, chain, leg.venue, leg.market))
             if rate is None or context.is_disputed(leg.market):
                 total += abs(leg.quote)

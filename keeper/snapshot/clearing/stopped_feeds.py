@@ -7,7 +7,8 @@ change the pool's value, at the newest price or at any that may value its shares
     a small swing   lenders are served: a newcomer pays it, and a leaver leaves it in the pool
     a large swing   lenders wait until the positions are closed, or the feed has resumed
 
-A retired feed's return must be final, because a position may have been closed just before it.
+A retired feed's return must be final, because a position may have been closed just before it. From
+contract version 7 on, keepers close the positions after a day (competition/silent_feeds.py).
 """
 
 from dataclasses import replace
@@ -18,7 +19,7 @@ from keeper.contracts.records.pool import PoolShares, StoppedFeed
 from keeper.settings.network import ChainSpec, Feed
 from keeper.snapshot.clearing.pool_value import STALE_HOLDBACK_MULTIPLE, holdings_at
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.feed_prices import FeedKey, median_round
+from keeper.snapshot.feed_prices import FeedKey, median_round, median_rounds
 from keeper.snapshot.prices import is_recent
 
 SWING_DIVISOR = 5_000
@@ -63,6 +64,14 @@ def awaits_wind_down(context: Context, shares: PoolShares) -> bool:
     """Return whether a pool's lenders wait because of a stopped feed."""
     now = context.now_ms // 1000
     return any(now < feed.since + MAX_WAIT_S for feed in shares.stopped_feeds.values())
+
+
+def stopped_markets(context: Context, spec: ChainSpec) -> set[bytes]:
+    """Return the priced markets whose feed on a venue's chain has stopped."""
+    markets = context.parameters.margin.market_of.keys() & context.prices.keys()
+    feeds = {(spec.id, feed.market): feed for feed in spec.feeds if feed.market in markets}
+    rounds = median_rounds(context.network, context.observed, list(feeds))
+    return {key[1] for key, (_, time) in rounds if _has_stopped(context, spec.id, feeds[key], time)}
 
 
 def _has_stopped(context: Context, chain: ChainId, feed: Feed, published_at: int) -> bool:

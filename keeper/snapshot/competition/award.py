@@ -27,7 +27,6 @@ from keeper.common.units import PPM
 from keeper.contracts.records.positions import system_accounts
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.competition import CompetitionParameters
-from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
@@ -40,7 +39,6 @@ from keeper.snapshot.competition.deleveraging import (
 from keeper.snapshot.competition.duties import DutyStep
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.open_awards import MAX_VOIDS_PER_VIEW, OpenAwards, max_bonus_ppm
-from keeper.snapshot.competition.outvoted import first_prices
 from keeper.snapshot.competition.penalties import Penalties
 from keeper.snapshot.competition.rounds import (
     MAX_REVEALING,
@@ -57,8 +55,9 @@ from keeper.snapshot.competition.state import (
 )
 from keeper.snapshot.competition.task import LiquidationTask, bond_lock, covered_price
 from keeper.snapshot.competition.task_size import TaskSizer
-from keeper.snapshot.competition.turns import HeldAwards, backed_ranks, backers_needed
+from keeper.snapshot.competition.turns import HeldAwards, award_times, backed_ranks, backers_needed
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.older_venues.outvoted import first_prices
 
 MAX_AWARDS_PER_VIEW = 48
 """With voids and penalties, these are 96 decisions a view, so all rules fit in one proposal.
@@ -172,6 +171,7 @@ class CompetitionStep:
             rates=self.sizer.awarded_rates(awards),
             stale_views=self.sizer.stale_views(),
             hedges=broken_hedges(self.context, hedges, won, awards),
+            last_rounds=self.sizer.last_rounds,
         )
         return state, self.decisions
 
@@ -248,11 +248,7 @@ class CompetitionStep:
         owed = max(task.reserve, min(outcome.price, limit))
         lock = bond_lock(task.value, owed, self.context.parameters)
         ranks = backed_ranks(self.context, outcome.ranks, backers) if backers else outcome.ranks
-        turn = clock.min_turn(self.context, chain)
-        # The winner has `exclusive` to itself, and each later rank has a head start of `step`.
-        exclusive, step = max(self.rules.exclusive_blocks, turn), max(self.rules.step_blocks, turn)
-        start = clock.now_on(self.context, chain) + self.rules.start_blocks
-        open_at = start + exclusive + max(0, len(ranks) - 1) * step
+        start, exclusive, step, open_at, last = award_times(self.context, chain, len(ranks))
         award = OpenAward(
             task=replace(task, lock=lock),
             leaf=b"",
@@ -263,7 +259,7 @@ class CompetitionStep:
             exclusive=exclusive,
             step=step,
             open_at=open_at,
-            last=open_at + max(self.rules.lapse_blocks, 10 * turn),
+            last=last,
             is_backed=bool(backers),
             prices=first_prices(self.context, task),
         )

@@ -1,6 +1,7 @@
 """Choose the positions to close before a pool runs out (automatic deleveraging).
 
     cover below 1 ─▶ tasks for the largest gains on each market's larger side ─▶ cover 1.5
+    a silent feed ─▶ tasks for all positions in its market (silent_feeds.py)
                        └─ awarded, and one side of a hedge ─▶ a task for the other side
 
 A pool's markets share one queue by gain per dollar (deleveraging_shares.py).
@@ -8,11 +9,9 @@ A pool's markets share one queue by gain per dollar (deleveraging_shares.py).
 These tasks are auctioned and executed like liquidations, and the pool refunds their bonuses
 (clearing/deleveraging_refunds.py). Open awards count as executed.
 
-The agreed state shows neither a venue's own price nor its newest blocks. A task is therefore
-awarded only if f + 1 members bid for it, and a member bids only after it has checked both
-(network/runners/auction/deleveraging_checks.py): the venue would close at about the agreed price,
-and the first side of a hedge is closed before the other. An insolvent pool and an unhealthy account
-do not wait for the first check.
+The agreed state does not show whether the first side of a hedge is closed yet. The task for the
+other side is therefore awarded only if f + 1 members bid for it, and a member bids only after it
+has seen that close (network/runners/auction/deleveraging_checks.py).
 """
 
 from collections import defaultdict
@@ -48,7 +47,7 @@ from keeper.snapshot.competition.task import (
     Target,
 )
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.feed_prices import FeedKey, feed_readings
+from keeper.snapshot.older_venues.lagging_feeds import needs_feed_check
 
 MAX_TASKS = 64
 """For the pools, and as many for hedges. Half of the places for tasks stay with liquidations.
@@ -63,8 +62,6 @@ HEDGE_HEALTH_PPM = 1_250_000
 the other side is closed even if no keeper can close that position."""
 HEDGE_S = 86_400
 """A broken hedge whose other side no keeper could close for this long is left to its owner."""
-MAX_FEED_GAP_PPM = 10_000
-"""Two correct feeds with the usual deviation threshold of 0.5 % can differ by this much."""
 MAX_HEDGES = 1_024
 """The broken hedges, each of which a view reads.
 
@@ -97,11 +94,17 @@ class Deleveraging:
 
     @cached_property
     def _markets(self) -> AbstractSet[Market]:
-        """The markets in which positions can be closed, at a feed that agrees with the others."""
+        """The markets in which positions can be closed at a price that the feeds agree on."""
+        context = self._context
         return {
             (chain, venue, market)
-            for chain, venue, market in liquidatable_markets(self._context, self._stale)
-            if all(gap.chain != chain for gap in self._context.prices[market].gaps)
+            for chain, venue, market in liquidatable_markets(context, self._stale)
+            for price in (context.prices[market],)
+            if (
+                not price.in_doubt
+                if context.network.contracts_on(chain).award_names_price
+                else all(gap.chain != chain for gap in price.gaps)
+            )
         }
 
     @cached_property
@@ -109,13 +112,20 @@ class Deleveraging:
         """The sizes of the open awards, and of the closes planned for the pools so far."""
         return {position: task.size for position, task in self._awarded.items()}
 
-    def closes(self, hedges: BrokenHedges, awards: Sequence[OpenAward]) -> list[RequiredClose]:
-        """Return the closes for the pools, and then for broken hedges. `awards` are open."""
+    def closes(
+        self, hedges: BrokenHedges, awards: Sequence[OpenAward], silent: Iterable[Market] = ()
+    ) -> list[RequiredClose]:
+        """Return the closes at silent feeds, for the pools, and then for broken hedges.
+
+        `awards` are the open ones.
+        """
         context, hedges = self._context, dict(hedges)
         excesses = [excess for chain in context.covers for excess in self._excesses(chain)]
-        if not (excesses or hedges):
+        at_silent_feeds = list(islice(self._whole_markets(silent), MAX_TASKS // 2))
+        if not (excesses or hedges or at_silent_feeds):
             return []
-        closes, certain = list[RequiredClose](), dict(self._closing)
+        closes, certain = at_silent_feeds, dict(self._closing)
+        self._closing.update({close.target.position: close.size for close in closes})
         for close in self._for_pools(dict(excesses)):
             target = close.target
             self._closing[target.position] = close.size
@@ -136,6 +146,22 @@ class Deleveraging:
             for close in self._other_side(account, symbol, hedge, first_sides[account, symbol])
         )
         return closes[:MAX_TASKS] + list(islice(others, MAX_TASKS))
+
+    def _whole_markets(self, markets: Iterable[Market]) -> Iterator[RequiredClose]:
+        """Yield the closes of all positions that are worth a task, each market's largest first."""
+        context, book = self._context, self._context.book
+        for chain, venue, symbol in markets:
+            if (chain, venue, symbol) not in self._markets or context.is_disputed(symbol):
+                continue
+            if self._queues.is_full(chain):
+                continue
+            key, values = (LegKind.PERP, chain, venue, symbol), book.columns.legs[LEG_NOTIONAL]
+            legs = book.open_positions(book.without(()), key.__eq__)
+            for account in book.largest(book.owners(legs[values[legs] >= self._min_value(chain)])):
+                position = chain, account, venue, symbol
+                leg = None if position in self._closing else _leg(context, *position)
+                if leg and (close := self._close(account, leg, abs(leg.size), chain)):
+                    yield close
 
     def _for_pools(self, excesses: Mapping[Market, Excess]) -> Iterator[RequiredClose]:
         """Yield the closes that remove the excesses.
@@ -264,33 +290,7 @@ class Deleveraging:
 
 def needs_members(context: Context, task: LiquidationTask) -> bool:
     """Return whether a task is awarded only if f + 1 members bid for it."""
-    if task.awaits or not task.pool:
-        return bool(task.awaits)
-    is_healthy = not context.book.is_unhealthy(task.target.account)
-    return is_healthy and context.pool_pays(ChainId(task.pool))
-
-
-def is_near(feed_price: int, agreed_price: int) -> bool:
-    """Return whether a venue with this price may close a healthy account's position."""
-    return abs(feed_price - agreed_price) * PPM <= agreed_price * MAX_FEED_GAP_PPM
-
-
-def lagging_markets(context: Context, tasks: Iterable[LiquidationTask]) -> set[FeedKey]:
-    """Return the tasks' markets in which more than f members wait for the venue's feed."""
-    markets = {(task.target.chain, task.target.market) for task in tasks if task.pool}
-    return {
-        (chain, market)
-        for (chain, market), readings in feed_readings(context.network, context.observed, markets)
-        if sum(not is_near(reading, context.prices[market].price_e8) for reading in readings)
-        > context.faults
-    }
-
-
-def awaits_feed(context: Context, task: LiquidationTask, lagging: AbstractSet[FeedKey]) -> bool:
-    """Return whether members withhold their bids for a task, whatever its bonus is."""
-    target = task.target
-    is_lagging = task.pool == target.chain and (target.chain, target.market) in lagging
-    return is_lagging and needs_members(context, task)
+    return bool(task.awaits) or needs_feed_check(context, task)
 
 
 def without_failed_closes(

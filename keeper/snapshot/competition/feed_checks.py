@@ -21,7 +21,7 @@ from keeper.snapshot.decisions import AgreedPrice
 
 MAX_ADVANTAGE_PPM = 500_000
 """A close may be this much better for its owner than the agreed price. A feed that froze before a
-crash is, and to wait for it would risk bad debt. The owner owes its advantage (outvoted.py)."""
+crash is, and to wait for it would risk bad debt. The owner owes its advantage (older_venues)."""
 _OWN_BOOK_RATIO = 16
 """Accounts get a book of their own if the whole one is this many times as large."""
 

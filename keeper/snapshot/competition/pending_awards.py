@@ -25,18 +25,24 @@ def pending_tasks(
 ) -> dict[Position, LiquidationTask]:
     """Return the task of each position's last award in `awards`, unless that has failed.
 
-    A void may have followed an execution that nobody reports. An account without any report
-    therefore waits while it would be healthy after its awards. `judged` includes the reports.
+    A void may have followed an execution that nobody reports. An account without a report, or
+    whose venue members cannot read, therefore waits while it would be healthy after its awards.
+    `judged` includes the reports.
     """
     newest = {award.task.target.position: award for award in awards}
     tasks = {position: award.task for position, award in newest.items()}
     reported = {account for _, _, account, _, _ in context.unfinalized.facts}
+
+    def is_known(position: Position) -> bool:
+        chain, account, _, _ = position
+        return account in reported and chain in context.unfinalized.current
+
     return {
         position: award.task
         for position, award in newest.items()
         if not _has_failed(context, position, award)
         or (
-            award.task.target.account not in reported
+            not is_known(position)
             and _is_healthy_after(context.engine, judged, award.task.target.account, tasks)
         )
     }

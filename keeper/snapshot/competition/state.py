@@ -19,8 +19,9 @@ from keeper.common.units import ChainId
 from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
-from keeper.snapshot.competition.outvoted import AwardPrices
+from keeper.snapshot.competition.silent_feeds import LastRounds
 from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
+from keeper.snapshot.older_venues.outvoted import AwardPrices
 
 MAX_MERGED_CHARGES = 8_192
 """No penalty is dropped. While this many wait, twice the most duties, the rule awards no
@@ -76,7 +77,7 @@ class OpenAward:
         void_until: the expiry of a pending decision that voids the award because the account has
             recovered, or 0 if there is none.
         is_backed: whether members have enough ranks to execute it in the winner's place (turns.py).
-        prices: what shows an execution at an outvoted feed (outvoted.py).
+        prices: what shows an execution at an outvoted feed (older_venues).
     """
 
     task: LiquidationTask
@@ -162,6 +163,7 @@ class AwardState:
         rates: the caps on the bonuses of hedged accounts (task_size.py).
         stale_views: for each market with tasks, the views since its price was last fresh.
         hedges: the hedges of which deleveraging has closed one side (deleveraging.py).
+        last_rounds: when each traded market's feed has last published (silent_feeds.py).
     """
 
     collecting: int = 0
@@ -182,6 +184,7 @@ class AwardState:
     rates: OmitDefault[AwardedRates] = field(default_factory=dict)
     stale_views: OmitDefault[Mapping[bytes, int]] = field(default_factory=dict)
     hedges: OmitDefault[BrokenHedges] = field(default_factory=dict)
+    last_rounds: OmitDefault[LastRounds] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

@@ -8,10 +8,10 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition.bond import FreeBonds
-from keeper.snapshot.competition.deleveraging import Deleveraging, awaits_feed, lagging_markets
-from keeper.snapshot.competition.outvoted import expected_advantage
+from keeper.snapshot.competition.deleveraging import Deleveraging
 from keeper.snapshot.competition.pending_awards import pending_tasks
 from keeper.snapshot.competition.selection import required_closes
+from keeper.snapshot.competition.silent_feeds import last_rounds, silent_markets
 from keeper.snapshot.competition.state import AwardState, BrokenHedges, OpenAward
 from keeper.snapshot.competition.task import (
     MAX_TASKS,
@@ -24,6 +24,8 @@ from keeper.snapshot.competition.task import (
 )
 from keeper.snapshot.competition.turns import HeldAwards
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.older_venues.lagging_feeds import awaits_feed, lagging_markets
+from keeper.snapshot.older_venues.outvoted import expected_advantage
 from keeper.snapshot.reports.answers import Charges, reported_size, with_answers
 
 HALVING_VIEWS, MAX_HALVINGS = 8, 7
@@ -84,6 +86,7 @@ class TaskSizer:
         self.judged = with_answers(context, _liquidated(context, before.awards), charges)
         """The inputs with the reported deposits and reductions, which size liquidations."""
         self.rules = context.parameters.competition
+        self.last_rounds = last_rounds(context, before.last_rounds)
         self._queues = Queues(context, "Award", 1)
 
     def tasks(
@@ -123,7 +126,8 @@ class TaskSizer:
             return task
 
         deleveraging = Deleveraging(context, awarded, max_value, gas_doublings, stale)
-        tasks = list(map(task_of, deleveraging.closes(hedges, awards)))
+        silent = silent_markets(context, self.last_rounds)
+        tasks = list(map(task_of, deleveraging.closes(hedges, awards, silent)))
         # These cost an account nothing, so it is liquidated only as far as they are not enough.
         pending = pending_tasks(context, self.judged.book, awards)
         pending |= {task.target.position: task for task in tasks}

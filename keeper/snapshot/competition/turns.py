@@ -1,4 +1,4 @@
-"""Count the awards that a keeper holds against its limit, `open_awards`.
+"""Time an award's turns, and count the awards that a keeper holds against its `open_awards`.
 
 Only a final block shows whether a winner has executed, so a keeper could win one award after
 another and execute none. An award is *backed* if its ranks include enough members that one of them
@@ -32,6 +32,23 @@ BUSY_AWARDS = 16
 one round's bids, so outsiders still step in when the members make little progress."""
 SENDS_PER_BLOCK = 16
 """The unmined transactions that one sending account may have."""
+MAX_PRICE_AGE_S = 89
+"""The life of an award that names its price. Its ranks can wait to see where the market moves, and
+even on a crash day that option is then worth less than the least bonus."""
+
+
+def award_times(context: Context, chain: ChainId, ranks: int) -> tuple[int, int, int, int, int]:
+    """Return an `OpenAward`'s start, exclusive, step, open_at and last."""
+    rules, now = context.parameters.competition, clock.now_on(context, chain)
+    turn = clock.min_turn(context, chain)
+    exclusive, step = max(rules.exclusive_blocks, turn), max(rules.step_blocks, turn)
+    start, later_ranks = now + rules.start_blocks, max(0, ranks - 1)
+    last = start + exclusive + later_ranks * step + max(rules.lapse_blocks, 10 * turn)
+    if context.network.contracts_on(chain).award_names_price:
+        # Only the winner is liable, so its turn stays whole, and the others share at least as long.
+        last = min(last, max(now + MAX_PRICE_AGE_S, start + 2 * exclusive))
+        step = min(step, (last - start - exclusive) // (later_ranks + 1))
+    return start, exclusive, step, start + exclusive + later_ranks * step, last
 
 
 def sends_in_turn(turn_s: int, block_ms: int) -> int:

@@ -4,17 +4,21 @@
                                    ├▶ the cut includes it ─▶ removed
                                    └▶ at most f confirm it for `DOUBT_S` ─▶ removed
 
-Trades must be reported identically. Of the sums of deposits, the (f + 1)-th largest counts, because
-anyone can raise an account's sum in every block. A request for credit counts only in its view.
+Trades and cancellations must be reported identically. Of the sums of deposits, the (f + 1)-th
+largest counts, because anyone can raise an account's sum in every block. A request for credit
+counts only in its view.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps
+from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import CreditRequest
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.book import Book
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.breakers import is_cursed
@@ -83,9 +87,16 @@ def with_reports(context: Context) -> tuple[Context, bytes]:
     before, requests = agreed_in(states), _agreed_requests(context, reports, chains)
     after = _agreed_facts(context, before, reports, chains)
     after = replace(after, advances=next_advances(context, after, requests))
-    unfinalized = with_advances(context, Unfinalized(after.facts, requests), after.advances)
+    confirming = Counter(chain for report in reports for chain in _confirmed_by(context, report))
+    current = frozenset(chain for chain in chains if confirming[chain] > context.faults)
+    unfinalized = Unfinalized(after.facts, requests, current=current)
+    unfinalized = with_advances(context, unfinalized, after.advances)
     state = states.get(STATE_KEY, b"") if after == before else encode_agreed(after)
     return replace(context, unfinalized=unfinalized), state
+
+
+def _confirmed_by(context: Context, report: MemberReport) -> set[ChainId]:
+    return set(report.confirms if report.view >= context.view - MAX_LAG_VIEWS else ())
 
 
 def _agreed_requests(
@@ -115,7 +126,7 @@ def _agreed_facts(
     named = defaultdict[FactKey, list[Fact]](list)
     confirming, correcting = Counter[ChainId](), Counter[FactKey]()
     for report in reports:
-        confirms = set(report.confirms if report.view >= context.view - MAX_LAG_VIEWS else ())
+        confirms = _confirmed_by(context, report)
         confirming.update(confirms)
         for key, fact in report.facts.items():
             named[key].append(fact)
@@ -145,17 +156,22 @@ def _reported(key: FactKey, votes: Sequence[Fact], faults: int) -> Fact:
     """Return the newest fact that f + 1 votes support, or `NO_FACT`. Votes are in member order."""
     if len(votes) <= faults:
         return NO_FACT
-    if key[0] is not FactKind.TRADES:
+    if key[0].is_sum:
         return Fact(sorted((vote.level for vote in votes), reverse=True)[faults])
     supported = (vote for vote, count in Counter(votes).items() if count > faults)
     return max(supported, key=lambda vote: vote.level, default=NO_FACT)
 
 
 def _supports(key: FactKey, vote: Fact, fact: Fact) -> bool:
-    return vote == fact if key[0] is FactKind.TRADES else vote.level >= fact.level
+    return vote.level >= fact.level if key[0].is_sum else vote == fact
 
 
 def _final_level(context: Context, key: FactKey) -> int:
+    if key[0] is FactKind.CANCELLED:
+        _, chain, account, vault, token = key
+        data = context.tables[chain].get(vault, WITHDRAW_REQUESTED_TOPIC, account, word(token))
+        amount, nonce = unsigned(data or b"", 0), unsigned(data or b"", 2)
+        return nonce - bool(amount)  # an open request has yet to be cancelled
     return context.cut[key[1]].number if key[0] is FactKind.TRADES else final_deposits(context, key)
 
 

@@ -1,4 +1,4 @@
-"""Count unfinalized deposits and reductions when an account is judged for liquidation.
+"""Count unfinalized deposits, reductions and cancelled withdrawals before a liquidation.
 
 An answer can only lessen a liquidation:
 
@@ -10,7 +10,7 @@ An answer can only lessen a liquidation:
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from keeper.chain.index.table import Table
@@ -19,12 +19,13 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.contracts.records.vault import DEPOSITED_TOPIC, balance
 from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, REQUIREMENT
 from keeper.margin.marks import Marks, Unpriced
 from keeper.margin.positions import Legs
 from keeper.snapshot.clearing.outstanding import asset_of
+from keeper.snapshot.decision_fields import ReleaseFields, fields_of
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.facts import NO_FACT, Fact, FactKey, FactKind
 
@@ -121,13 +122,32 @@ def _answered(
     context: Context, account: bytes, keys: Iterable[FactKey], charges: Charges
 ) -> tuple[Leg, ...]:
     facts, deposits, trades = context.unfinalized.facts, {}, []
+    kept: list[Leg] = []
     # A deposit can also be reported as confirmed. The larger sum comes last, and counts.
     for key in sorted(keys, key=lambda key: facts[key].level):
         if key[0] is FactKind.TRADES:
             trades.append(_venue_change(context, key, facts[key], charges))
+        elif key[0] is FactKind.CANCELLED:
+            kept += _cancelled_releases(context, key, facts[key].level)
         else:
             deposits[key[1:]] = deposit_leg(context, key, facts[key].level)
-    return answered_legs(context.book.marks, context.legs[account], deposits.values(), trades)
+    added = *deposits.values(), *kept
+    return answered_legs(context.book.marks, context.legs[account], added, trades)
+
+
+def _cancelled_releases(context: Context, key: FactKey, nonce: int) -> Iterator[Leg]:
+    """Yield the deducted collateral of the release whose request a cancellation has ended.
+
+    A cancellation logs the account's newest nonce. After a later request, it proves nothing.
+    """
+    _, chain, account, vault, token = key
+    for decision in context.deducted.get(account, ()):
+        release = fields_of(decision, ReleaseFields)
+        is_here = (decision.chain, decision.contract, release.token) == (chain, vault, token)
+        if is_here and release.nonce == nonce:
+            spec = context.network.chain(chain).with_vault(vault)
+            amount = min(release.amount, balance(spec, context.tables[chain], account, token))
+            yield Leg(chain, vault, asset_of(spec, token), LegKind.COLLATERAL, amount)
 
 
 def _venue_change(context: Context, key: FactKey, fact: Fact, charges: Charges) -> VenueChange:

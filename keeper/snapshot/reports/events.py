@@ -7,11 +7,12 @@ from keeper.chain.index.table import IndexedLog
 from keeper.common.abi import word
 from keeper.contracts.records.events import address, signed, unsigned
 from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
-from keeper.contracts.records.vault import DEPOSITED_TOPIC
+from keeper.contracts.records.vault import DEPOSITED_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.reports.facts import Fact, FactKey, FactKind, Facts, SeenRequest
 
-REPORTED_TOPICS = CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC, DEPOSITED_TOPIC
+_TOKEN_TOPICS = DEPOSITED_TOPIC, WITHDRAW_REQUESTED_TOPIC
+REPORTED_TOPICS = CREDIT_REQUESTED_TOPIC, POSITION_TOPIC, REALISED_TOPIC, *_TOKEN_TOPICS
 """The first indexed argument of each is the account."""
 MAX_LOGS = 200_000
 """About 100 MB: 40 trades a second for 20 minutes.
@@ -54,7 +55,7 @@ class RecentEvents:
         for log in logs:
             if log.topics[0] not in REPORTED_TOPICS or log.block <= self.since:
                 continue
-            if log.topics[0] != DEPOSITED_TOPIC or address(log.topics[2]) in self._decimals:
+            if log.topics[0] not in _TOKEN_TOPICS or address(log.topics[2]) in self._decimals:
                 self._add(log)
             if len(self.logs) > MAX_LOGS:
                 self._make_room()
@@ -148,12 +149,15 @@ class RecentEvents:
         ]
 
     def facts_of(self, account: bytes) -> Facts:
-        """Return an account's deposits and trades, or nothing if some were dropped."""
+        """Return an account's deposits, cancellations and trades, or nothing if some were dropped."""
         if account not in self.by_account or account in self.dropped:
             return {}
         if account not in self._facts:
             logs = self.by_account[account]
             facts = self._facts[account] = self._sums(FactKind.DEPOSITS, logs)
+            for log in filter(_is_cancellation, logs):
+                key = FactKind.CANCELLED, self.chain, account, log.address, address(log.topics[2])
+                facts[key] = Fact(unsigned(log.data, 2))
             if trades := _trades(logs):
                 facts[FactKind.TRADES, self.chain, account, b"", b""] = trades
         return self._facts[account]
@@ -178,6 +182,11 @@ class RecentEvents:
             (kind, self.chain, account, vault, address(token)): Fact(unsigned(log.data, 0))
             for (vault, _, account, token), log in last.items()
         }
+
+
+def _is_cancellation(log: IndexedLog) -> bool:
+    """Return whether a log ends a withdrawal without a payment, which would name its receiver."""
+    return log.topics[0] == WITHDRAW_REQUESTED_TOPIC and not unsigned(log.data, 1)
 
 
 def _last_trade(logs: Iterable[IndexedLog]) -> int:

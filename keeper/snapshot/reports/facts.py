@@ -29,7 +29,12 @@ larger deposits, and raise `backlog` when they turn a small one away.
 class FactKind(IntEnum):
     """The events of a fact. `CONFIRMED` has the deposits with their chain's `confirmations`."""
 
-    TRADES, DEPOSITS, CONFIRMED = range(3)
+    TRADES, DEPOSITS, CONFIRMED, CANCELLED = range(4)
+
+    @property
+    def is_sum(self) -> bool:
+        """Whether a level implies every lower one."""
+        return self in (FactKind.DEPOSITS, FactKind.CONFIRMED)
 
 
 FactKey = tuple[FactKind, ChainId, bytes, bytes, bytes]
@@ -43,7 +48,8 @@ class Fact:
     """Absolute values, which stay true while the cut advances.
 
     Args:
-        level: the vault's sum of the deposits, or the block of the last trade. Both only rise.
+        level: the vault's sum of the deposits, the block of the last trade, or the nonce that the
+            last cancellation of a withdrawal has logged. All only rise.
         positions: (market, size, quote, funding) of each position that changed above the cut.
         realised: the account's realised sum after that block, or nothing if it is unchanged.
     """
@@ -118,12 +124,14 @@ class Unfinalized:
         requests: the requests for credit that f + 1 members report in this view.
         advanced: account → its advances, as collateral.
         vanished: the accounts with an advance whose deposit the members no longer see.
+        current: the chains that f + 1 members have read up to the head in this view.
     """
 
     facts: Facts = field(default_factory=dict)
     requests: Sequence[CreditRequest] = ()
     advanced: Mapping[bytes, Sequence[Leg]] = field(default_factory=dict)
     vanished: frozenset[bytes] = frozenset()
+    current: frozenset[ChainId] = frozenset()
 
 
 REPORT_CODEC = Codec[MemberReport](MemberReport, blank=MemberReport())

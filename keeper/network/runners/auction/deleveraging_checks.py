@@ -3,7 +3,7 @@
 Such a task is awarded only if f + 1 members bid for it (snapshot/competition/deleveraging.py), so
 a bid confirms one of these facts:
 
-    a pool's own close           the venue's feed is near the agreed price
+    a pool's own close           the venue's feed is near the agreed price (before version 7)
     the other side of a hedge    the awaited awards are executed, in blocks that need not be final
 
 While a chain cannot be read, its awards stay unconfirmed.
@@ -19,10 +19,10 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size
 from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.competition.deleveraging import is_near
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.older_venues.lagging_feeds import is_near
 
 MIN_CLOSED_PPM = 990_000
 """After a smaller execution, the other side waits until a final block shows its size."""
@@ -61,7 +61,8 @@ class DeleveragingChecks:
 
     def confirms(self, task: LiquidationTask, snapshot: Snapshot) -> bool:
         """Return whether this keeper may bid for a task."""
-        if task.pool != (target := task.target).chain:
+        target = task.target
+        if task.pool != target.chain or self._network.contracts_on(target.chain).award_names_price:
             return all(map(self._is_closed, task.awaits))
         if snapshot.book.is_unhealthy(target.account):
             return True  # this close takes the place of its liquidation

@@ -11,15 +11,13 @@ from keeper.margin.feeds import FeedGap
 from keeper.snapshot.competition.deleveraging import (
     MAX_TASKS,
     Deleveraging,
-    awaits_feed,
     broken_hedges,
-    is_near,
-    lagging_markets,
     needs_members,
     without_failed_closes,
 )
 from keeper.snapshot.competition.state import AwardState, BrokenHedge
 from keeper.snapshot.decisions import AttachedObservation
+from keeper.snapshot.older_venues.lagging_feeds import awaits_feed, is_near, lagging_markets
 from tests.support.auction_cases import (
     ACCOUNTS,
     CHAINS,

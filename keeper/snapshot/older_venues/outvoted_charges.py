@@ -1,4 +1,4 @@
-"""Charge an owner its advantage from a liquidation at an outvoted feed (competition/outvoted.py).
+"""Charge an owner its advantage from a liquidation at an outvoted feed (older_venues/outvoted.py).
 
 The owner owes it to the venue's pool by an entry in the ledger, and pays it like any other loss.
 """
@@ -11,9 +11,9 @@ from keeper.contracts.records.ledger import Key
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot import clock
 from keeper.snapshot.competition.open_awards import with_prices
-from keeper.snapshot.competition.outvoted import AwardPrices, advantage
 from keeper.snapshot.competition.state import OpenAward, decode
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.older_venues.outvoted import AwardPrices, advantage
 
 
 def charge_entries(context: Context) -> Iterator[tuple[Key, int]]:

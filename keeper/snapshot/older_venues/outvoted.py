@@ -1,7 +1,7 @@
 """Compute what an owner gains when its venue liquidates it at an outvoted feed.
 
     each view in which an award is valid ─▶ AwardPrices
-    a final execution at an outvoted answer ─▶ a debt (clearing/outvoted_charges.py)
+    a final execution at an outvoted answer ─▶ a debt (older_venues/outvoted_charges.py)
 
 The rules do not learn when an award was executed. They therefore compare with the agreed price that
 was best for the owner until the last keeper's turn ended and the other feeds had time to follow.
