@@ -64,7 +64,7 @@ class HeadLogs:
     ) -> None:
         self._stakes = stake, newcomer
         self._spec, self._watcher, self._is_reported = spec, watcher, is_reported
-        more = (*REPORTED_TOPICS, WITHDRAW_REQUESTED_TOPIC) if is_reported else ()
+        more = REPORTED_TOPICS if is_reported else ()
         self._topics = tuple(dict.fromkeys((*VENUE_TOPICS, *more)))
         self._withdrawal_block, self._final_reads = 0, Schedule()
         self.venue = VenueHead(spec, EMPTY_TABLE, {})
@@ -174,9 +174,8 @@ class HeadLogs:
             is_use = log.topics[0] in (DUE_TOPIC, CREDIT_REQUESTED_TOPIC)
             if is_use and log.block.number > self._used_block:  # not when it is read again
                 self._used_block, self.in_use_until = log.block.number, now + IN_USE_S
-            if log.topics[0] == WITHDRAW_REQUESTED_TOPIC:
-                if unsigned(log.data, 0):  # an amount of 0 ends a request
-                    self._withdrawal_block = log.block.number
+            if log.topics[0] == WITHDRAW_REQUESTED_TOPIC and unsigned(log.data, 0):
+                self._withdrawal_block = log.block.number  # an amount of 0 ends a request
             elif self._is_reported and log.topics[0] in REPORTED_TOPICS:
                 new.append(IndexedLog(log.address, log.topics, log.data, log.block.number))
         if any(log.topics[0] != REALISED_TOPIC for log in new):

@@ -149,7 +149,7 @@ class RecentEvents:
         ]
 
     def facts_of(self, account: bytes) -> Facts:
-        """Return an account's deposits, cancellations and trades, or nothing if some were dropped."""
+        """Return an account's deposits, cancellations and trades; none if some were dropped."""
         if account not in self.by_account or account in self.dropped:
             return {}
         if account not in self._facts:

@@ -58,7 +58,7 @@ CONFIRMING = tuned(
     ),
 )
 SETTING = replace(snapshots.setting(), network=CURRENT, parameters=CONFIRMING)
-TRADES, DEPOSITS, CONFIRMED = FactKind
+TRADES, DEPOSITS, CONFIRMED, CANCELLED = FactKind
 
 
 def key(kind, number=1):
