@@ -35,6 +35,7 @@ HOME_FILES = {
     "policy-versions/*.answer": Backup.SKIP,
     "policy-versions/.*": Backup.SKIP,  # a copy in progress
     "policy-versions": Backup.COPY,  # the code that runs, the code before it, and pauses
+    "approvals.json": Backup.COPY,  # the operator's part in the members' decisions
     "signals.json": Backup.COPY,  # the newest outside signals for policies
     "signals.lock": Backup.SKIP,
     "keys/operator.key": Backup.COPY,

@@ -1,4 +1,4 @@
-"""A bound breaker blocks releases, increases and liquidations, but not reductions or exits."""
+"""A bound breaker blocks releases and increases, but no liquidation, reduction or exit."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ from tests.support.contracts import (
 )
 
 EVERYWHERE = bytes(32)
-INCREASE, WITHDRAW, LIQUIDATE = 1, 2, 4
+INCREASE, WITHDRAW = 1, 2
 STOP = 2
 
 
@@ -89,7 +89,7 @@ def test_releases_stop_and_an_exit_does_not(gated: ContractEnv) -> None:
     gated.call("Vault", "exit", 0, token, payee, sender="idle")
 
 
-def test_nothing_is_liquidated_in_the_grace_after_a_pause(gated: ContractEnv) -> None:
+def test_a_pause_stops_an_increase_but_no_liquidation(gated: ContractEnv) -> None:
     set_price(gated, "ETH", 1_700)
     admin = gated.actor("admin 0")
     gated.call("Bonds", "join", admin, b"", sender="keeper 0", value=2 * ETHER)
@@ -97,13 +97,10 @@ def test_nothing_is_liquidated_in_the_grace_after_a_pause(gated: ContractEnv) ->
     sealed, leaf = seal_award(gated, fields)
     gated.call("Breaker", "pause", EVERYWHERE, sender="governor")
     with gated.reverts("breaker: stopped"):
-        execute(gated, sealed, leaf, fields, sender="keeper 0")
-    gated.call("Breaker", "unpause", EVERYWHERE, sender="governor")
-    with gated.reverts("breaker: stopped"):
-        execute(gated, sealed, leaf, fields, sender="keeper 0")
-    close(gated, "trader", E8)
-    gated.mine(1, 100)
+        trade(gated, "trader", 1)
     execute(gated, sealed, leaf, fields, sender="keeper 0")
+    (position,) = gated.call("Perps", "position", account_id(gated.actor("trader")), ETH_USD).values
+    assert position[0] == 0
 
 
 def test_the_deployer_can_bind_the_breaker_only_once(gated: ContractEnv) -> None:

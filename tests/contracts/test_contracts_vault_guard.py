@@ -13,6 +13,7 @@ import pytest
 from keeper.contracts import leaves
 from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.parameters import Parameters
+from tests.support.breaker_votes import govern
 from tests.support.contracts import (
     BREAKER_STEPS,
     HAND_OVER,
@@ -40,10 +41,6 @@ def guarded(env: ContractEnv) -> ContractEnv:
     govern(env, "set_guard", env.at["Vault"], True)
     fund(env, "trader", 100_000 * USD)
     return env
-
-
-def govern(env: ContractEnv, function: str, *args: object) -> None:
-    env.call("Breaker", function, *args, sender="governor")
 
 
 def loosen(env: ContractEnv, change: str, *args: object) -> None:
@@ -381,11 +378,11 @@ def test_each_successor_takes_deposits_only_after_the_first_move(guarded: Contra
         assert recorded_balance(guarded) == 100_001 * USD
 
 
-def test_the_governor_can_correct_a_count_that_blocks_releases(guarded: ContractEnv) -> None:
+def test_a_quorum_can_correct_a_count_that_blocks_releases(guarded: ContractEnv) -> None:
     govern(guarded, "set_outflow", scope(guarded), WINDOW, RETAINED, BEGIN, 0)
     with guarded.reverts("breaker: too much outflow"):
         withdraw(guarded, USD)
     loosen(guarded, "guard_change", guarded.actor("governor"), True)
     govern(guarded, "set_guard", guarded.actor("governor"), True)
-    govern(guarded, "inflow", scope(guarded), 100_000 * USD)
+    guarded.call("Breaker", "inflow", scope(guarded), 100_000 * USD, sender="governor")
     withdraw(guarded, USD)

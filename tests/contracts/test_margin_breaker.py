@@ -1,4 +1,4 @@
-"""`Breaker.vy`: certified levels, curses, pauses with their grace period, and rate limits."""
+"""`Breaker.vy`: certified levels, curses, the governor's pause, and rate limits."""
 
 import random
 from typing import Any
@@ -16,10 +16,11 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot import breaker_levels, governance
+from tests.support.breaker_votes import govern
 from tests.support.contracts import ContractEnv, Receipt, keep_root
 from tests.support.token_bucket import NotTaken, TokenBucket
 
-GRACE = 300
+SIX_HOURS, WEEK = 6 * 3_600, 7 * 86_400
 STEP, DELAY, EXPIRY = 100_000, 3_600, 7_200
 HERE = chain_scope(ChainId(10))
 LANE = symbol("lane:1:10")
@@ -29,8 +30,8 @@ FOREVER = 2**256 - 1
 
 @pytest.fixture
 def breaker(env: ContractEnv) -> ContractEnv:
-    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), GRACE, STEP, DELAY, EXPIRY)
-    env.call("Breaker", "set_guard", env.actor("guard"), True, sender="governor")
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), STEP, DELAY, EXPIRY)
+    govern(env, "set_guard", env.actor("guard"), True)
     return env
 
 
@@ -140,48 +141,101 @@ def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: Contra
             breaker.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def test_a_curse_is_lifted_by_governance_only(breaker: ContractEnv) -> None:
+def test_a_curse_is_lifted_by_a_quorum_only(breaker: ContractEnv) -> None:
     change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED, until=1)
     breaker.mine(100)
     assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CURSED  # a curse does not expire
     with breaker.reverts("breaker: cursed"):
         change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CLOSED, nonce=2)
-    with breaker.reverts("breaker: not the governor"):
-        breaker.call("Breaker", "lift", HERE, RestrictedAction.REDUCE)
     with breaker.reverts("breaker: not cursed"):
-        breaker.call("Breaker", "lift", HERE, RestrictedAction.OPEN, sender="governor")
-    breaker.call("Breaker", "lift", HERE, RestrictedAction.REDUCE, sender="governor")
+        govern(breaker, "lift", HERE, RestrictedAction.OPEN)
+    lift = "Breaker", "lift", HERE, RestrictedAction.REDUCE
+    with breaker.reverts("breaker: not a member"):
+        breaker.call(*lift, sender="governor")
+    for voter in (0, 1, 1):
+        breaker.call(*lift, sender=f"operator {voter}")
+    assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CURSED
+    breaker.call(*lift, sender="operator 2")
     assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CLOSED
     with breaker.reverts("breaker: old nonce"):
         change(
             breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED
         )  # the old leaf is spent
     change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED, nonce=2)
+    breaker.call(*lift, sender="operator 3")  # the votes on the first curse do not count
+    assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CURSED
 
 
-def test_after_a_pause_liquidations_wait_for_the_grace(breaker: ContractEnv) -> None:
+def test_a_pause_stops_openings_and_withdrawals_for_six_hours(breaker: ContractEnv) -> None:
     with breaker.reverts("breaker: not the governor"):
         breaker.call("Breaker", "pause", HERE)
     with breaker.reverts("breaker: not paused"):
         breaker.call("Breaker", "unpause", HERE, sender="governor")
-    breaker.call("Breaker", "pause", HERE, sender="governor")
-    stopped = [level(breaker, action) for action in RestrictedAction]
-    assert stopped == [2, 2, 2, 0, 2, 0]
-    receipt = breaker.call("Breaker", "unpause", HERE, sender="governor")
-    at = breaker.now + GRACE
-    assert breaker.events(receipt, "Breaker", "PauseChanged") == [
-        {"scope": HERE, "paused": False, "liquidate_at": at}
+    assert breaker.events(govern(breaker, "pause", HERE), "Breaker", "PauseChanged") == [
+        {"scope": HERE, "paused": True, "until": breaker.now + SIX_HOURS}
     ]
-    assert [level(breaker, action) for action in RestrictedAction] == [0, 0, 0, 0, 2, 0]
-    breaker.mine(1, GRACE - 1)
-    assert level(breaker, RestrictedAction.LIQUIDATE) == BreakerLevel.STOP
+    breaker.mine(1, SIX_HOURS - 1)
+    assert [level(breaker, action) for action in RestrictedAction] == [2, 2, 2, 0, 0, 0]
     breaker.mine(1, 1)
-    assert level(breaker, RestrictedAction.LIQUIDATE) == BreakerLevel.CLOSED
+    assert not any(level(breaker, action) for action in RestrictedAction)
+    assert not breaker.call("Breaker", "paused", HERE).value
+
+
+def test_all_pauses_of_a_week_share_six_hours(breaker: ContractEnv) -> None:
+    govern(breaker, "pause", HERE)
+    govern(breaker, "unpause", HERE)
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.CLOSED
+    breaker.mine(1, SIX_HOURS - 1)
+    for scope in (HERE, USDC, GLOBAL_SCOPE):
+        govern(breaker, "pause", scope)
+    breaker.call("Breaker", "hand_over", breaker.actor("heir"), sender="governor")
+    breaker.call("Breaker", "accept", sender="heir")
+    for seconds in (1, WEEK - SIX_HOURS - 1):
+        breaker.mine(1, seconds)
+        assert level(breaker, RestrictedAction.WITHDRAW, USDC) == BreakerLevel.CLOSED
+        with breaker.reverts("breaker: paused this week"):
+            breaker.call("Breaker", "pause", LANE, sender="heir")
+    breaker.mine(1, 1)
+    assert breaker.call("Breaker", "pause", LANE, sender="heir").logs
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        ("set_lane", LANE, False, 2, 1),
+        ("set_outflow", USDC, 2**24 - 1, 10**6, 0, 0),
+        ("set_guard", b"\1" * 20, True),
+        ("announce", bytes(32)),
+    ],
+    ids=lambda call: call[0],
+)
+def test_neither_the_governor_nor_a_minority_can_block_withdrawals_by_a_limit(breaker, call):
+    with breaker.reverts("breaker: not a member"):
+        breaker.call("Breaker", *call, sender="governor")
+    votes = [breaker.call("Breaker", *call, sender=f"operator {at}") for at in (0, 1, 1, 2, 3)]
+    assert [bool(vote.logs) for vote in votes] == [False, False, False, True, False]
+
+
+def test_the_last_voter_cannot_choose_the_holding_of_a_new_outflow_limit(breaker):
+    for voter, holding in enumerate((1_000, 1_000, 0)):
+        limit = USDC, 600, 700_000, 100, holding
+        assert not breaker.call("Breaker", "set_outflow", *limit, sender=f"operator {voter}").logs
+
+
+def test_the_governor_sets_limits_only_before_the_first_committee(env: ContractEnv) -> None:
+    committee = env.deploy("Committee", keccak(b"new"), 3_600, 3_600, alias="New committee")
+    snapshots = env.deploy("Snapshots", committee, alias="New snapshots")
+    env.deploy("Breaker", snapshots, env.actor("governor"), STEP, DELAY, EXPIRY)
+    with env.reverts("breaker: not the governor"):
+        env.call("Breaker", "set_lane", LANE, False, 900, 10, sender="thief")
+    assert env.call("Breaker", "set_lane", LANE, False, 900, 10, sender="governor").logs
+    with env.reverts("breaker: not a member"):  # it could be applied after the founding
+        env.call("Breaker", "announce", bytes(32), sender="governor")
 
 
 def test_a_lanes_rate_limit_matches_the_token_bucket_model(breaker: ContractEnv) -> None:
     capacity, rate = 1_000_000, 700
-    breaker.call("Breaker", "set_lane", LANE, False, capacity, rate, sender="governor")
+    govern(breaker, "set_lane", LANE, False, capacity, rate)
     bucket, rng = TokenBucket(capacity, rate, capacity, breaker.now), random.Random(5)
     refusals = 0
     for _ in range(60):
@@ -204,16 +258,16 @@ def test_a_lanes_rate_limit_matches_the_token_bucket_model(breaker: ContractEnv)
 
 
 def test_lanes_are_separate_and_closed_until_set(breaker: ContractEnv) -> None:
-    breaker.call("Breaker", "set_lane", LANE, True, 100, 1, sender="governor")
+    govern(breaker, "set_lane", LANE, True, 100, 1)
     with breaker.reverts("breaker: above the lane's capacity"):
         breaker.call("Breaker", "consume", LANE, False, 1, sender="guard")
     with breaker.reverts("breaker: not a guard"):
         breaker.call("Breaker", "consume", LANE, True, 1)
     for bad in ((100, 0), (100, 100), (2**128, 5)):
         with breaker.reverts("breaker: bad rate"):
-            breaker.call("Breaker", "set_lane", LANE, True, *bad, sender="governor")
+            govern(breaker, "set_lane", LANE, True, *bad)
     breaker.call("Breaker", "consume", LANE, True, 90, sender="guard")
-    breaker.call("Breaker", "set_lane", LANE, True, 50, 1, sender="governor")
+    govern(breaker, "set_lane", LANE, True, 50, 1)
     assert breaker.call("Breaker", "available", LANE, True).value == 10  # a new limit is no refill
     change(breaker, scope=LANE)
     with breaker.reverts("breaker: stopped"):
@@ -226,7 +280,7 @@ def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_windo
     limits = Parameters.devnet().breakers
     start, rng = 10**12, random.Random(3)
     setting = (limits.outflow_window_s, limits.outflow_retained_ppm, limits.outflow_begin)
-    breaker.call("Breaker", "set_outflow", USDC, *setting, start, sender="governor")
+    govern(breaker, "set_outflow", USDC, *setting, start)
     model = NetOutflow(USDC, breaker.now, start, start)
     shut_until, refusals = 0, 0
     for _ in range(80):
@@ -262,10 +316,6 @@ def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_windo
 # --- what governance may loosen -------------------------------------------------------------------
 
 
-def govern(env: ContractEnv, function: str, *args: object) -> Receipt:
-    return env.call("Breaker", function, *args, sender="governor")
-
-
 def announce(env: ContractEnv, change: str, *args: object) -> None:
     govern(env, "announce", env.call("Breaker", change, *args).value)
 
@@ -278,7 +328,7 @@ def test_a_limit_is_tightened_at_once_and_loosened_by_an_announced_step(
     larger = (LANE, False, 990, 11)
     with breaker.reverts("steps: not announced"):
         govern(breaker, "set_lane", *larger)
-    with breaker.reverts("breaker: not the governor"):
+    with breaker.reverts("breaker: not a member"):
         breaker.call("Breaker", "announce", bytes(32), sender="thief")
     announce(breaker, "lane_change", *larger)
     with breaker.reverts("steps: not announced"):
@@ -407,7 +457,7 @@ def test_keepers_read_what_the_contract_emits(breaker: ContractEnv) -> None:
     assert governance.proposal(network, {ChainId(10): table}) == (breaker.now, raw)
     data = table.get(breaker.at["Breaker"], breaker_levels.PAUSE_CHANGED_TOPIC, HERE)
     assert data is not None
-    assert (unsigned(data, 0), unsigned(data, 1)) == (1, 0)
+    assert (unsigned(data, 0), unsigned(data, 1)) == (1, breaker.now + SIX_HOURS)
 
 
 def test_governance_is_handed_over_in_two_steps(breaker: ContractEnv) -> None:

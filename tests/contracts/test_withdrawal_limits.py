@@ -22,6 +22,7 @@ from keeper.margin.withdrawal_limits import (
 )
 from keeper.settings.network import Token
 from keeper.settings.waits import Waits
+from tests.support.breaker_votes import govern
 from tests.support.contracts import (
     BREAKER_STEPS,
     HAND_OVER,
@@ -33,7 +34,7 @@ from tests.support.contracts import (
     account_id,
     fund,
 )
-from tests.support.released_contracts import released_creation
+from tests.support.released_contracts import creation_data, released_creation
 
 HOUR_S, QUEUE_S = 3_600, 7_200
 WAITS = Waits(960, 1_440, counts_reports=True)
@@ -58,10 +59,10 @@ class LimitedVault:
             *[("address", ZERO)] * (version > 3),
         ]
         self._deploy("Vault", *zip(*arguments, strict=True))
-        types = "address", "address", "uint64", "uint256", "uint64", "uint64"
-        self._deploy(
-            "Breaker", types, (env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+        code = creation_data(
+            "Breaker", version, env.at["Snapshots"], env.actor("governor"), *BREAKER_STEPS
         )
+        env.deploy_compiled("Breaker", {"bytecode": code.hex(), "abi": artifact("Breaker").abi})
         env.call("Vault", "bind", env.at["Breaker"], sender="deployer")
         self.govern("set_guard", env.at["Vault"], True)
         self.govern("set_lane", self.scope, False, 10**6 * USD, 1_000 * USD)
@@ -75,7 +76,10 @@ class LimitedVault:
         self.env.deploy_compiled(name, compiled, encode(types, values))
 
     def govern(self, function: str, *args: object) -> None:
-        self.env.call("Breaker", function, *args, sender="governor")
+        if self.version == CURRENT_VERSION:
+            govern(self.env, function, *args)
+        else:
+            self.env.call("Breaker", function, *args, sender="governor")
 
     async def call(self, method: str, params: Any) -> Any:
         if method == "eth_getBlockByNumber":

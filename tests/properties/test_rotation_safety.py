@@ -19,6 +19,7 @@ from keeper.settings.parameters.devnet import ROTATION
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
+from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.rotation import CommitteeRule, Rotation, decode, next_members
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_of
@@ -43,6 +44,7 @@ def context(
     bonded: dict[bytes, tuple[int, int]],
     peer_owners: dict[bytes, bytes] | None = None,
     seats: int = ROTATION.seats,
+    listed: tuple[bytes, ...] = (),
 ) -> Context:
     """Return a rule context in which these bonds (amount, status) are final.
 
@@ -51,6 +53,7 @@ def context(
         bonded: The bonds of members and of other keepers.
         peer_owners: Maps a keeper to the keeper whose peer id it registered.
         seats: The maximum committee size.
+        listed: The list of members; by default, every keeper.
     """
     logs = []
     for keeper, (amount, status) in bonded.items():
@@ -66,6 +69,7 @@ def context(
     namespace = SimpleNamespace(
         network=SPEC,
         members=old,
+        governance_state=GovernanceState(members=listed or (*old, *bonded)).encode(),
         tables={HUB: EMPTY_TABLE.apply(logs)},
         parameters=SimpleNamespace(
             rotation=replace(ROTATION, seats=seats),
@@ -173,7 +177,7 @@ def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
 def next_rotation(view: Any, tick: int, before: Rotation) -> Rotation:
     """Return the rotation state after a view of epoch 2 at this tick."""
     vars(view).update(epoch=2, tick=tick, observed=(), outstanding=(), forgery=Forgery())
-    vars(view).update(governance_state=b"", now_ms=0)
+    vars(view).update(now_ms=0)
     after = decode(CommitteeRule().derive(view, before.encode())[0])
     assert after is not None
     return after
@@ -225,13 +229,10 @@ def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> No
 
 
 @pytest.mark.parametrize("left", [(100, 2), (0, 0)], ids=["unbonding", "withdrawn"])
-@pytest.mark.parametrize("offer", [49, 50])
-def test_seats_keep_their_price_when_all_members_leave(left: tuple[int, int], offer: int) -> None:
+def test_an_outsider_gets_no_seat_even_when_all_members_leave(left: tuple[int, int]) -> None:
     old = tuple(bytes([number]) * 20 for number in range(1, 5))
-    state = next_rotation(context(old, dict.fromkeys(old, (100, 1))), 0, Rotation(2, 0))
-    view = context(old, dict.fromkeys(old, left) | {b"\x09" * 20: (offer, 1)})
-    state = next_rotation(view, 0, replace(state, epoch=1))  # the price outlasts an epoch
-    assert bool(next_rotation(view, ROTATION.epoch_ticks, state).selected) == (offer == 50)
+    view = context(old, dict.fromkeys(old, left) | {b"\x09" * 20: (10**9, 1)}, listed=old)
+    assert not next_rotation(view, ROTATION.epoch_ticks, Rotation(2, 0)).selected
 
 
 def test_a_member_that_keeps_dropping_out_cannot_postpone_the_ceremony() -> None:

@@ -10,13 +10,14 @@ import pytest
 from keeper.chain.index.observation import SeenHead
 from keeper.margin.breaker import (
     GLOBAL_SCOPE,
-    LEVELS_BY_RULE,
     BreakerLevel,
     RestrictedAction,
     TripRule,
     chain_scope,
 )
+from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.snapshot import approvals
 from keeper.snapshot.clearing.breakers import RESTRICTION_S, BreakerMemory, BreakerRule, decode
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
@@ -30,6 +31,8 @@ from tests.support.clearing_model import (
     GENESIS_MS,
     HOUSE,
     INSURANCE,
+    NETWORK,
+    SIXTH_NETWORK,
     UNIT,
     USD,
     A,
@@ -95,15 +98,13 @@ def graded(
     )
 
 
-def paused(
-    model: ModelChain, scope: bytes = GLOBAL_SCOPE, now: bool = True, liquidate_at: int = 0
-) -> None:
+def paused(model: ModelChain, scope: bytes = GLOBAL_SCOPE, now: bool = True, time: int = 0) -> None:
     signature, types = "PauseChanged(bytes32,bool,uint64)", ["bool", "uint64"]
-    model.log("Breaker", signature, [scope], types, now, liquidate_at)
+    model.log("Breaker", signature, [scope], types, now, time)
 
 
-def env() -> BreakerEnv:
-    built = BreakerEnv(rules=(BreakerRule(),), parameters=never_stale_parameters())
+def env(network: NetworkSpec = NETWORK) -> BreakerEnv:
+    built = BreakerEnv(rules=(BreakerRule(),), network=network, parameters=never_stale_parameters())
     assert built.view().decisions == ()
     return built
 
@@ -124,9 +125,7 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
         for c in (A, B)
         for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.WITHDRAW)
     }
-    assert change_rows(decisions) == stop | {
-        (c, ETH, int(RestrictedAction.LIQUIDATE), 1) for c in (A, B)
-    }
+    assert change_rows(decisions) == stop
     assert net.view().decisions == ()  # all changes are already pending
     for decision in decisions:
         net.tell(decision)
@@ -143,7 +142,6 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
             RestrictedAction.OPEN,
             RestrictedAction.INCREASE,
             RestrictedAction.WITHDRAW,
-            RestrictedAction.LIQUIDATE,
         )
     }
 
@@ -301,11 +299,11 @@ def test_stale_state_trips_the_breaker_of_that_chain_only() -> None:
 
 # --- pauses ---------------------------------------------------------------------------------------
 
-PAUSE = {int(action) for action, _ in LEVELS_BY_RULE[TripRule.PAUSE]}
+PAUSE = {int(action) for action, _ in ENDLESS_PAUSE}
 
 
-def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> None:
-    net = env()
+def test_in_version_6_a_hub_pause_and_its_grace_period_reach_every_other_chain() -> None:
+    net = env(SIXTH_NETWORK)
     paused(net.chains[A])
     decisions = net.view().decisions
     assert net.rules_of() == {TripRule.PAUSE}
@@ -314,7 +312,7 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
         net.tell(decision)
     for _ in range(3):
         assert net.view().decisions == ()
-    paused(net.chains[A], now=False, liquidate_at=10**10)
+    paused(net.chains[A], now=False, time=10**10)
     decisions = net.view().decisions
     assert change_rows(decisions) == {
         (B, GLOBAL_SCOPE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}
@@ -332,8 +330,8 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
     assert net.rules_of() == set()
 
 
-def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
-    net = env()
+def test_in_version_6_a_pause_of_a_non_hub_chain_stays_local() -> None:
+    net = env(SIXTH_NETWORK)
     paused(net.chains[B])
     paused(net.chains[B], ETH)
     assert net.view().decisions == ()  # B enforces it itself, and A is not affected
@@ -343,12 +341,12 @@ def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
     assert change_rows(net.view().decisions) == {(B, ETH, action, 2) for action in PAUSE}
 
 
-def full_env(**limits: Any) -> ClearingEnv:
+def full_env(network: NetworkSpec = NETWORK, **limits: Any) -> ClearingEnv:
     """Return a model with the breaker rule and the rules that it restricts."""
     base = never_stale_parameters()
     parameters = replace(base, breakers=replace(base.breakers, **limits))
     rules = (BreakerRule(), ReleaseRule(), CreditRule(), AwardRule())
-    net = ClearingEnv(rules=rules, parameters=parameters)
+    net = ClearingEnv(rules=rules, network=network, parameters=parameters)
     net.deposit(ALICE, A, 10_000 * USD)
     net.deposit(INSURANCE, A, 10_000 * USD)
     net.view()
@@ -359,28 +357,49 @@ def kinds(net: ClearingEnv) -> set[str]:
     return {decision.kind for decision in net.snapshot.decisions}
 
 
-def test_nothing_is_granted_on_a_chain_that_paused_itself() -> None:
+def test_nothing_is_granted_on_a_paused_chain_until_its_pause_ends() -> None:
     net = full_env()
-    paused(net.chains[A])
+    for chain in (A, B):
+        paused(net.chains[chain], time=GENESIS_MS // 1000 + 40)
     net.request_withdraw(ALICE, A, USD)
     net.request_credit(ALICE, 100 * USD)
     for _ in range(3):
         net.view()
-        assert not kinds(net) & {
-            "Release",
-            "Credit",
-        }  # the credit waits while the pause is being relayed
-    paused(net.chains[A], now=False, liquidate_at=1)
+        assert not kinds(net) & {"Release", "Credit"}
+    net.view(skip=80)
+    assert {"Release", "Credit"} <= kinds(net)
+
+
+def test_a_quorum_extends_a_pause_on_the_chain_until_it_withdraws_its_approval() -> None:
+    net = env()
+    paused(net.chains[B], time=GENESIS_MS // 1000 + 40)
+    net.approvals = {approvals.pause(B)}
+    decisions = net.view().decisions
+    assert change_rows(decisions) == {(B, GLOBAL_SCOPE, action, 2) for action in range(3)}
+    for decision in decisions:
+        net.tell(decision)
+    assert (net.view(skip=200).decisions, net.rules_of()) == ((), {TripRule.MEMBERS})
+    net.approvals = set()
+    assert change_rows(net.view().decisions) == {(B, GLOBAL_SCOPE, at, 0) for at in range(3)}
+
+
+@pytest.mark.parametrize("by_members", [False, True])
+def test_a_pause_stops_no_liquidation_task(by_members: bool) -> None:
+    net = full_env()
+    net.chains[B].set_position(ALICE, ETH, 10 * UNIT, -29_900 * USD)
+    for chain in (A, B):
+        paused(net.chains[chain], time=10**10)
+    net.approvals = {approvals.pause(chain) for chain in (A, B) if by_members}
     net.view()
-    assert "Release" in kinds(net)
+    assert net.competition.tasks
 
 
-def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
+def test_in_version_6_no_liquidation_task_is_created_during_a_grace_period() -> None:
     until = GENESIS_MS // 1000 + 40
     for liquidate_at, tasks in ((until, False), (1, True)):
-        net = full_env()
+        net = full_env(SIXTH_NETWORK)
         net.chains[B].set_position(ALICE, ETH, 10 * UNIT, -29_900 * USD)
-        paused(net.chains[B], now=False, liquidate_at=liquidate_at)
+        paused(net.chains[B], now=False, time=liquidate_at)
         net.view()
         assert bool(net.competition.tasks) == tasks
     while net.chains[B].now < 39:
@@ -403,7 +422,7 @@ def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() 
         assert not tripped or "bad debt" in board[0].why
 
 
-def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
+def test_the_slow_level_reduces_credit_but_no_liquidation() -> None:
     largest = {}
     for slowed in (False, True):
         net = full_env(cascade_ppm=10**12, insurance_ppm=10**12)
@@ -422,8 +441,7 @@ def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
         (task,) = net.competition.tasks
         largest[slowed] = (low, task.value)
     assert largest[True][0] < largest[False][0]
-    window = net.parameters.liquidation.window_value
-    assert largest[False][1] > window // 4 >= largest[True][1] > window // 5
+    assert largest[True][1] == largest[False][1]
 
 
 def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:

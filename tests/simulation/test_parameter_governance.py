@@ -1,4 +1,4 @@
-"""Governed parameter changes take effect after a delay, and only if the step is small enough."""
+"""Parameter changes take effect after a delay, if a quorum approves and the step is small."""
 
 from dataclasses import replace
 from typing import Any
@@ -44,6 +44,7 @@ def propose(net: ClearingEnv, raw: bytes, chain: Any = A) -> None:
     at = GENESIS_MS // 1000 + net.number // 2
     signature = "ParametersProposed(uint64,bytes)"
     net.chains[chain].log("Breaker", signature, [], ["uint64", "bytes"], at, raw)
+    net.approvals = {governance.digest_of_proposal(at, raw)}
     net.view()
 
 
@@ -122,7 +123,7 @@ def test_the_next_step_is_measured_from_the_current_parameters() -> None:
 def test_an_invalid_proposal_is_rejected_with_its_reason(raw: bytes, why: str) -> None:
     net = env()
     propose(net, raw)
-    assert state(net) == governance.GovernanceState()
+    assert not state(net).settled
     wait(net, DELAY)
     assert in_force(net) == BASE
     assert why in state(net).why
@@ -139,6 +140,19 @@ def test_a_proposal_that_is_not_adopted_in_time_expires() -> None:
     assert state(net).why == "it expired before it was agreed on"  # part of the agreed state
     wait(net, 10)
     assert in_force(net) == BASE
+
+
+def test_the_governor_alone_changes_nothing_even_with_a_set_that_was_approved_before() -> None:
+    net = env()
+    propose(net, STEP.encode())
+    earlier = net.approvals
+    wait(net, 10)
+    propose(net, STEP.encode())
+    net.approvals = earlier
+    for seconds in (DELAY, EXPIRY + 1):
+        wait(net, seconds)
+        assert in_force(net) == BASE
+    assert state(net).why == "no quorum approved it"
 
 
 def test_a_newer_proposal_replaces_and_an_empty_one_withdraws() -> None:

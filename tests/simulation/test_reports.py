@@ -254,20 +254,6 @@ def test_an_unreported_execution_still_counts_after_a_late_void():
         assert final.margin(ANN).healthy == is_healthy == (not sizes(net))
 
 
-def test_repeated_awards_count_once_against_each_periods_limit():
-    net = margin_call()
-    reduce(net, LARGE, 0.01)
-    period_s = net.snapshot.parameters(net.setting).liquidation.window_blocks
-    for _ in range(2):
-        net.let_pass(period_s - net.now % period_s)
-        for _ in range(3):
-            award = awarded(net)
-            net.price *= 0.999
-            net.let_pass(award.open_at + 1 - net.now)
-        ((*_, used),) = net.auctions.windows
-        assert used == pytest.approx(award.task.value, rel=0.01)
-
-
 @pytest.mark.parametrize("order", [1, -1])
 def test_two_awards_of_a_position_close_only_as_much_as_the_larger(order):
     net = margin_call()

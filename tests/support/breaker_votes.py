@@ -5,6 +5,16 @@ from tests.support.contracts import MEMBERS, ContractEnv, Receipt
 
 
 def by_quorum(env: ContractEnv, function: str, *args: object) -> Receipt:
-    """Send a call from a quorum of the first members, and return the deciding receipt."""
-    voters = (f"operator {i}" for i in range(quorum(MEMBERS)))
-    return [env.call("Breaker", function, *args, sender=voter) for voter in voters][-1]
+    """Send a call from the first members until it takes effect, and return the last receipt."""
+    for number in range(quorum(MEMBERS)):
+        receipt = env.call("Breaker", function, *args, sender=f"operator {number}")
+        if receipt.logs:
+            break
+    return receipt
+
+
+def govern(env: ContractEnv, function: str, *args: object) -> Receipt:
+    """Make a call as the governor if it may, and otherwise as a quorum."""
+    if function in ("pause", "unpause", "propose_parameters"):
+        return env.call("Breaker", function, *args, sender="governor")
+    return by_quorum(env, function, *args)

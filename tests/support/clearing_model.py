@@ -257,6 +257,8 @@ class ClearingEnv:
         self.moved: dict[tuple[ChainId, bytes], int] = {}
         self.commitments: dict[tuple[int, bytes], set[tuple[int, bytes]]] = {}
         self.reveals: dict[int, set[bytes]] = {i: set() for i in range(self.members)}
+        self.approvals: set[bytes] = set()
+        """The subjects that every member approves."""
         self.bodies: dict[bytes, bytes] = {}
         self.attachments: dict[bytes, bytes] = {}
         for chain in self.chains.values():
@@ -281,6 +283,7 @@ class ClearingEnv:
                 if member == i
             )
             body = ObservationBody(tick, heads, prices, tuple(seen), tuple(sorted(self.reveals[i])))
+            body = replace(body, approvals=tuple(sorted(self.approvals)))
             observations.append(AttachedObservation(i, who, body))
         return tuple(observations)
 

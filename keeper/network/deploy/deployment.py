@@ -6,7 +6,7 @@ and `NAME.under-way.json` the transactions that were not seen mined. `NAME.json`
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import astuple, dataclass, fields, replace
+from dataclasses import astuple, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -89,26 +89,8 @@ def plan_digest(plan: NetworkPlan) -> str:
     """Return a hash of everything in a plan that a deployment depends on."""
     chains = tuple(replace(one, rpc=(), order_delay_s=None) for one in plan.chains)
     ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
-    plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
-    rows = tuple(map(_hashed_fields, chains))
-    values = dict(zip((field.name for field in fields(plan)), astuple(plan), strict=True))
-    del values["api"]
-    if not values["members"]:
-        del values["members"]
-    if rate := values.pop("liquidations_per_s"):  # with its name, so it differs from another key
-        values["liquidations_per_s"] = "liquidations_per_s", rate
-    return keccak(repr(tuple((values | {"chains": rows}).values())).encode()).hex()
-
-
-def _hashed_fields(chain: ChainPlan) -> tuple[object, ...]:
-    """Omit the newer keys that are unset, so that an earlier release's plan has the same hash."""
-    markets = tuple(astuple(one)[: None if one.skew_scale_usd else -1] for one in chain.markets)
-    row = dict(zip((field.name for field in fields(chain)), astuple(chain), strict=True))
-    later = fields(chain)[list(row).index("pool_usd") + 1 :]
-    chosen = [(key.name, value) for key in later if (value := row.pop(key.name)) != key.default]
-    if not chain.pool_usd:
-        del row["pool_usd"]
-    return (*(row | {"markets": markets}).values(), *chosen)
+    plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path(), api=())
+    return keccak(repr(astuple(plan)).encode()).hex()
 
 
 async def deploy(

@@ -141,9 +141,8 @@ class SeatWaits:
         self._network, self._tick = setting.network, snapshot.header.tick
         self._rules = snapshot.parameters(setting).rotation
         self._rotation = rotation_of(snapshot.state)
-        self._listed = governance.decode(
-            snapshot.state.rules.get(governance.STATE_KEY, b"")
-        ).members
+        governed = governance.decode(snapshot.state.rules.get(governance.STATE_KEY, b""))
+        self._listed = governed.members or setting.members
 
     def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:
         """Return the waits; `missing` are the peers that a running ceremony waits for."""

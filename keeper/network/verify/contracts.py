@@ -201,11 +201,12 @@ async def breaker_changes(rpc: Rpc, chain: ChainSpec, parameters: Parameters) ->
             and begin <= worth(limits.outflow_begin)
         ):
             changes.append(f"the breaker of chain {chain.id} has looser limits for {name}")
-        elif (capacity, rate, window_s, retained_ppm) != (
+        elif (capacity, rate, window_s, retained_ppm, begin) != (
             worth(limits.lane_capacity),
             worth(limits.lane_rate),
             limits.outflow_window_s,
             limits.outflow_retained_ppm,
+            worth(limits.outflow_begin),
         ) and CONTRACT_VERSIONS[chain.version].pauses_expire:
             changes.append(f"the breaker of chain {chain.id} has tighter limits for {name}")
     return changes

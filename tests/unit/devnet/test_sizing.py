@@ -29,13 +29,6 @@ def test_blocks_take_the_time_to_finality_and_decisions_outlast_it(traders, fina
     assert Parameters.decode(parameters.encode()) == parameters
 
 
-def test_the_limit_on_liquidated_value_follows_from_the_pool():
-    """The pool has $200 million, and backs twice that. The margins cover 42 s, a window 30 s."""
-    assert DevnetSize(60).parameters(CHAINS).liquidation.window_value == 10**13
-    limit = DevnetSize(2_000).parameters(CHAINS).liquidation.window_value
-    assert limit == 400 * 10**12 * 30 // 42
-
-
 def test_the_queue_of_credits_grows_with_the_traders():
     assert queue_size(DevnetSize(MAX_TRADERS, 120).parameters(CHAINS), "Credit", 2) >= 18_000
 

@@ -206,7 +206,7 @@ def test_an_outflow_lapses_with_its_window() -> None:
 
 def test_the_strictest_level_applies_and_every_reason_is_reported() -> None:
     board = step((), replace(GOOD, age_s=999), ScopePaused(ETH), CascadeReading(2_000_000, 0, 1))
-    level, reasons = allowed(board, RestrictedAction.LIQUIDATE, [ETH])
+    level, reasons = allowed(board, RestrictedAction.OPEN, [ETH])
     assert level == BreakerLevel.STOP
     assert len(reasons) == 3
     curse = step(board, FinalityBroken(CHAIN, "x"))

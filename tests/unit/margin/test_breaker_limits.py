@@ -118,11 +118,11 @@ def test_a_trip_states_its_figures(reading, ending):
     [
         ([readings.AgeReading(B, 61)], GLOBAL_SCOPE, (2, 2, 2, 0, 0, 0)),
         ([readings.FinalityBroken(B, ""), readings.AgeReading(B, 61)], GLOBAL_SCOPE, (3,) * 6),
-        ([readings.FinalityBroken(A, ""), STALE_PRICE], ETH, (2, 2, 2, 0, 1, 0)),
+        ([readings.FinalityBroken(A, ""), STALE_PRICE], ETH, (2, 2, 2)),
         ([replace(STALE_PRICE, price=0)], ETH, (2, 2, 2, 0, 2, 0)),
         ([readings.ExposureReading((0, 0, 0, 1))], GLOBAL_SCOPE, (2, 2)),
         ([readings.ExposureReading((0, 0, 1, 0))], GLOBAL_SCOPE, ()),
-        ([readings.CascadeReading(0, 100, 0)], GLOBAL_SCOPE, (1, 1, 0, 0, 1, 0)),
+        ([readings.CascadeReading(0, 100, 0)], GLOBAL_SCOPE, (1, 1)),
         ([readings.FeedReading(chain, ETH, True, "wrong") for chain in (A, B)], ETH, (2, 2)),
         ([readings.FeedReading(chain, ETH, True, "wrong") for chain in (A, C)], ETH, ()),
         ([readings.FeedReading(B, ETH, False, "wrong")], ETH, ()),  # no venue trades at it

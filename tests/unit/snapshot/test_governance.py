@@ -1,5 +1,7 @@
 """Exact cases of when a proposal takes effect."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.common.hashing import abi_encode
@@ -12,7 +14,9 @@ from tests.support.order_model import CURRENT
 CHANGED = tuned("competition", lock_minimum=11 * USD)
 
 
-def advance(raw, age=0, state=b""):
+def advance(raw, age=0, state=b"", is_approved=True):
+    carried = (governance.digest_of_proposal(NOW, raw),) if is_approved else ()
+    state = replace(governance.decode(state), carried=carried).encode()
     event = log(A, "Breaker", [PROPOSED_TOPIC], abi_encode(["uint64", "bytes"], [NOW, raw]))
     return governance.advance(state, CURRENT, context(event).tables, NOW + age, PARAMETERS)
 
@@ -42,7 +46,14 @@ def test_a_refused_proposal_is_judged_once(raw):
     state = advance(raw, 3 * DAY, GovernanceState(settled=b"\xff" * 32).encode())
     after = governance.decode(state)
     assert (after.adopted, bool(after.why)) == (b"", True)
-    assert advance(raw, 9 * DAY, state) == advance(b"", 3 * DAY, state) == state
+    assert advance(raw, 9 * DAY, state) == state
+    assert governance.decode(advance(b"", 3 * DAY, state)).why == after.why
+
+
+def test_a_proposal_without_a_quorums_approval_waits_and_then_expires():
+    assert advance(CHANGED.encode(), 3 * DAY + 6 * HOUR, is_approved=False) == b""
+    after = governance.decode(advance(CHANGED.encode(), 4 * DAY, is_approved=False))
+    assert (after.adopted, after.why) == (b"", "no quorum approved it")
 
 
 @pytest.mark.parametrize("data", [(), (NOW, 64, 2**254)])

@@ -13,10 +13,12 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot import rotation
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.forgery import Forgery, SealEffect
+from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.rotation import CommitteeRule, Rotation, next_members
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.identity import PREFIX
 from p2p.types import Member
+from tests.support import logged_context
 from tests.support.clearing_model import (
     UNIT,
     USD,
@@ -32,7 +34,6 @@ from tests.support.logged_context import (
     NOW,
     WEI,
     bond,
-    context,
     decision,
     log,
     padded,
@@ -61,6 +62,12 @@ def posted(stakes, leaving=()):
         yield log(A, "Bonds", (PEER_TOPIC, keeper(number)), 32, 38, PREFIX + padded(number))
 
 
+def context(*logs, **view):
+    """Return a view in which the keepers up to number 29 are on the list of members."""
+    listed = GovernanceState(members=tuple(map(keeper, range(30))))
+    return logged_context.context(*logs, governance_state=listed.encode(), **view)
+
+
 def observed(name, values):
     return tuple(
         AttachedObservation(index, MEMBERS[index], ObservationBody(TICK, **{name: value}))
@@ -81,10 +88,9 @@ CONFIG = CEREMONY.next_committee(CURRENT).config
 @pytest.mark.parametrize(
     ("stakes", "seats", "options", "expected"),
     [
-        ({21: STAKE // 2 - 1}, 9, {}, []),
-        ({21: STAKE // 2}, 9, {}, [*OLD, 21]),
-        ({21: STAKE}, 9, {"price_floor": STAKE + 1}, []),
-        ({21: STAKE // 3}, 9, {"selected": seated(21)}, [*OLD, 21]),
+        ({21: STAKE // 3}, 9, {}, [*OLD, 21]),
+        ({30: 100 * STAKE}, 9, {}, []),
+        ({30: STAKE}, 9, {"selected": seated(30)}, []),
         ({21: STAKE, 22: STAKE + 1}, 9, {}, [*OLD, 22]),  # six members tolerate only one fault
         ({21: STAKE, 22: STAKE + 1}, 9, {"selected": seated(21)}, [*OLD, 21]),
         ({1: STAKE}, 4, {}, []),
@@ -123,14 +129,6 @@ def test_a_ceremony_is_set_20_ticks_ahead_once_the_epoch_has_had_60(changes, beg
     state, _ = derive(replace(IDLE, **changes), *posted({21: STAKE}))
     expected = seated(*OLD, 21) if begins else ()
     assert (state.begins, state.selected) == (begins, expected)
-
-
-@pytest.mark.parametrize(
-    ("leaving", "floor"), [([], STAKE // 2), ([11], STAKE // 2), ([11, 12], 7)]
-)
-def test_the_seat_price_follows_the_bonds_only_while_a_quorum_has_them(leaving, floor):
-    state, _ = derive(replace(IDLE, price_floor=7), *posted({}, leaving))
-    assert state.price_floor == floor
 
 
 @pytest.mark.parametrize(
@@ -244,8 +242,8 @@ def test_an_epoch_closes_when_every_chain_has_installed_the_next(chains, closed)
     assert state.in_ceremony(TICK) == (not closed)
 
 
-def test_a_new_epoch_keeps_only_exclusions_stolen_keys_and_the_seat_price():
-    kept = {"excluded": ((keeper(1), TICK + 1),), "stolen": (EPOCH,), "price_floor": 7}
+def test_a_new_epoch_keeps_only_exclusions_and_stolen_keys():
+    kept = {"excluded": ((keeper(1), TICK + 1),), "stolen": (EPOCH,)}
     state, _ = derive(replace(CEREMONY, closed=True, group_key=7, **kept), epoch=EPOCH + 1)
     assert state == Rotation(EPOCH + 1, TICK, **kept)
 

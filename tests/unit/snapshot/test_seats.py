@@ -1,4 +1,4 @@
-"""Committee seats cost bond in proportion to what the sitting members have at stake."""
+"""Only keepers on the list of members get seats, whatever others bond."""
 
 from dataclasses import replace
 
@@ -13,52 +13,10 @@ from keeper.settings.parameters.json_format import parse, to_json
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot import governance
 from keeper.snapshot.rotation import next_members
-from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
 from tests.properties.test_rotation_safety import context
 
 FOUNDERS = tuple(bytes([number]) * 20 for number in range(1, 5))
 OUTSIDERS = {bytes([number]) * 20 for number in range(11, 21)}
-
-
-def seats_bought(bond):
-    """Return (the outsider's seats, all seats) once no further rotation is wanted."""
-    members = FOUNDERS
-    bonds = dict.fromkeys(FOUNDERS, (10_000, 1)) | dict.fromkeys(OUTSIDERS, (bond, 1))
-    while chosen := next_members(context(members, bonds), frozenset()):
-        members = tuple(member.address for member in chosen)
-    return len(OUTSIDERS.intersection(members)), len(members)
-
-
-@pytest.mark.parametrize(("bond", "seats"), [(1, (0, 4)), (4_999, (0, 4)), (5_000, (10, 14))])
-def test_a_newcomer_needs_half_of_the_median_bond(bond, seats):
-    assert seats_bought(bond) == seats
-
-
-def test_one_member_of_four_can_neither_raise_nor_lower_the_price():
-    assert seat_price([100, 100, 100, 10**9]) == seat_price([100, 100, 100, 0]) == 50
-
-
-@pytest.mark.parametrize("members", [4, 7, 16, 31])
-def test_a_third_of_the_seats_costs_at_least_a_quarter_of_the_members_bonds(members):
-    assert takeover_cost([10_000] * members, 31, 1) >= 10_000 * members // 4
-
-
-def test_takeover_cost_depends_on_free_seats():
-    assert takeover_cost([10_000] * 4, 31, 1) == 10_000
-    assert takeover_cost([10_000] * 4, 4, 1) == 20_002
-
-
-def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
-    text = describe_takeover(4, 31, 10**18)
-    assert text == (
-        "2 in bonds if each founder posts the minimum of 1, and 100 if each posts 100"
-        " (in the hub's native token)"
-    )
-
-
-def test_the_cost_of_a_quorum():
-    assert takeover_cost([100] * 4, 31, 1, of_quorum=True) == 5 * 50 + 3 * 25
-    assert takeover_cost([100] * 4, 4, 1, of_quorum=True) == 3 * 101
 
 
 BONDS = dict.fromkeys(FOUNDERS, (100, 1)) | dict.fromkeys(OUTSIDERS, (10**6, 1))
@@ -74,8 +32,7 @@ def listing(admitted):
     ("admitted", "epochs"), [(FOUNDERS, 0), ((*FOUNDERS, NEW[0]), 1), ((*FOUNDERS[2:], *NEW), 2)]
 )
 def test_the_committee_becomes_the_list_in_safe_steps_whatever_others_bond(admitted, epochs):
-    rules, changes = context(FOUNDERS, BONDS), 0
-    rules.parameters.rotation = listing(admitted).rotation
+    rules, changes = context(FOUNDERS, BONDS, listed=admitted), 0
     while chosen := next_members(rules, frozenset()):
         rules.members, changes = tuple(member.address for member in chosen), changes + 1
     assert (rules.members, changes) == (admitted, epochs)
@@ -120,6 +77,9 @@ def test_governance_changes_the_list(old, new, why):
     )
     data = encode(("uint64", "bytes"), (0, listing(new).encode()))
     tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}
-    state = governance.advance(b"", network, tables, before.breakers.step_delay_s, before)
+    subject = governance.digest_of_proposal(0, listing(new).encode())
+    state = governance.GovernanceState(members=old or NEW, carried=(subject,)).encode()
+    state = governance.advance(state, network, tables, before.breakers.step_delay_s, before)
     assert why in governance.decode(state).why
     assert parse(to_json(governance.in_force(before, state))) == listing(old if why else new)
+    assert governance.decode(state).members == ((() if why else new) or old or NEW)

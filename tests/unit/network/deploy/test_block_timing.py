@@ -6,9 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from keeper.chain import trio_web3
-from keeper.common.units import symbol
-from keeper.network.deploy.block_timing import BlockTiming, _read_feeds, _reports_block_hashes
-from keeper.network.deploy.plan_parameters import feed_warning
+from keeper.network.deploy.block_timing import _read_feeds, _reports_block_hashes
 from tests.support.block_history import HISTORY
 
 ARB_SYS, HASH, FEED = f"0x{100:040x}", b"\7" * 32, b"\2" * 20
@@ -36,6 +34,4 @@ async def test_a_market_feed_without_observation_times_is_named(monkeypatch, sta
     monkeypatch.setattr(trio_web3, "plain_web3", Mock())
     monkeypatch.setattr(trio_web3, "call_getter", call_getter)
     *_, untimed, _ = await _read_feeds(Mock(), [FEED])
-    plan = Mock(chains=[Mock(id=1, markets=[Mock(symbol=symbol("ETH-USD"), feed=FEED)])])
-    warning = feed_warning(plan, {1: BlockTiming(2_000, 60, untimed_feeds=untimed)})
-    assert ("ETH-USD on chain 1" in warning) == warns
+    assert (FEED in untimed) == warns

@@ -72,7 +72,7 @@ def test_only_fields_with_checks_of_their_own_are_taken_from_the_descriptor():
         for name, spec in variants(honest)
         if any(chain.id == HUB for chain in spec.chains) and not unplanned(spec)
     }
-    assert accepted == {".parameters", ".chains.arguments", ".chains.contracts"}
+    assert accepted == {".parameters", ".chains.arguments", ".chains.contracts", ".chains.version"}
 
 
 def test_a_network_must_have_the_plans_thresholds():

@@ -1,6 +1,5 @@
 """The main parameter set values bonds at the price of the hub's native token."""
 
-import dataclasses
 from dataclasses import replace
 
 import pytest
@@ -11,6 +10,7 @@ from keeper.network.deploy import ledger_plan, network_plan, plan_capacity, plan
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import Arguments, Delays
 from keeper.network.deploy.deployment import plan_digest
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.venue_gaps import gap_ppm
@@ -222,27 +222,15 @@ def slow(final_s=960):
     return dict.fromkeys((ETHEREUM, POLYGON), BlockTiming(1_000, final_s))
 
 
-@pytest.mark.parametrize(
-    ("extra", "dollars"),
-    [("", 10**7), ("pool_usd = 1_000_000", 10**7), ('pool_usd = "147000000"', 6 * 10**7)],
-)
-def test_the_liquidation_limit_closes_what_the_pool_backs_within_the_latency(
-    tmp_path, extra, dollars
-):
-    # The pool backs twice its value, the latency is 1,470 s, and a window lasts 300 s.
-    plan = venue_plan(tmp_path, extra)
-    numbers = plan_parameters.parameters(plan, slow())
-    assert numbers.liquidation.window_value == dollars * 10**6
-    text = plan_capacity.describe(plan, slow(), numbers)["liquidation limit"]
-    assert text.startswith(f"${dollars:,} a market in 300 s, or ${dollars // 4:,} while")
-
-
-def test_the_limit_verifies_on_another_day_but_not_for_another_pool(tmp_path):
+def test_the_limits_that_earlier_releases_derived_from_a_plan_still_verify(tmp_path):
     plan = venue_plan(tmp_path, "pool_usd = 300_000_000")
-    deployed, today = (plan_parameters.parameters(plan, slow(at)) for at in (960, 800))
+    today = plan_parameters.parameters(plan, slow())
+    deployed = replace(
+        today,
+        liquidation=replace(today.liquidation, window_value=122_448_979 * 10**6),
+        breakers=replace(today.breakers, slow_window_ppm=10**6),
+    )
     assert plan_parameters.unplanned(plan, today, deployed) == []
-    larger = plan_parameters.parameters(venue_plan(tmp_path, "pool_usd = 400_000_000"), slow())
-    assert plan_parameters.unplanned(plan, today, larger) == ["liquidation.window_value"]
 
 
 @pytest.mark.parametrize("value", ["0", "1.5", '"much"', "1e12"])
@@ -264,25 +252,14 @@ def test_the_plan_prints_each_chains_capacity(tmp_path):
     assert rows["capacity of chain 137"].startswith("76,800 liquidations, 34,990 credits an hour")
 
 
-def test_the_plan_prints_what_the_value_limit_allows_and_the_bonds_that_this_needs(tmp_path):
+def test_the_plan_prints_what_the_bonds_allow(tmp_path):
     plan = venue_plan(tmp_path)
     rows = plan_capacity.describe(plan, slow(), plan_parameters.parameters(plan, slow()))
-    # $10 million in 300 s are 24,000 closes an hour. Each locks its largest bonus, $125, for 963 s.
+    # Each close locks its largest bonus, $125, for 963 s. Four ether count as $10,000.
     assert rows["liquidations on chain 137"] == (
-        "24,000 an hour in one market at $5,000 each, or 6,000 while a breaker slows them;"
-        " that rate locks up to $802,500 of the keepers' bonds"
+        "76,800 an hour at $5,000 each lock up to $2,568,000 of the keepers' bonds"
     )
-    assert not any(label.startswith("warning") for label in rows)
-
-
-def test_the_plan_warns_of_a_pool_that_shares_the_limit_of_a_far_larger_one(tmp_path):
-    plan = venue_plan(tmp_path, "pool_usd = 147_000_000")
-    hub, venue = plan.chains
-    small = dataclasses.replace(hub, markets=venue.markets, pool_usd=1_000_000)
-    plan = dataclasses.replace(plan, chains=(small, venue))
-    rows = plan_capacity.describe(plan, slow(), plan_parameters.parameters(plan, slow()))
-    assert "6 times the $10,000,000" in rows["warning for chain 1"]
-    assert "warning for chain 137" not in rows
+    assert rows["bonds can liquidate"].startswith("$5,000,000 with 4 minimum bonds")
 
 
 @pytest.mark.parametrize(
@@ -314,7 +291,7 @@ def test_a_list_of_members_needs_enough_different_addresses(members):
         network_plan.read_members(members)
 
 
-def test_a_plan_without_members_stays_open(tmp_path):
+def test_a_plan_without_members_admits_any_first_committee(tmp_path):
     assert plan_parameters.parameters(venue_plan(tmp_path), slow()).rotation.admits(FEED)
 
 
@@ -346,27 +323,21 @@ def test_the_rules_read_the_gap_that_a_deployment_publishes(tmp_path):
     assert gap_ppm(ChainSpec(POLYGON, (), arguments=arguments.publish()), symbol("ETH-USD")) == 7
 
 
-@pytest.mark.parametrize(
-    ("extra", "released"), [("", "e2e15fec61ddc09a"), ("pool_usd = 1_000", "de2ecf365fbd225c")]
-)
-def test_a_plan_keeps_the_digest_by_which_it_resumes(tmp_path, extra, released):
-    assert plan_digest(venue_plan(tmp_path, extra)).startswith(released)
-    assert not plan_digest(venue_plan(tmp_path, f"{extra}\norder_delay_s = 5")).startswith(released)
-
-
-def test_a_plan_that_names_the_default_delay_keeps_its_digest(tmp_path):
+def test_a_deployment_resumes_only_with_a_plan_that_gives_the_same_contracts(tmp_path):
     unset = plan_digest(venue_plan(tmp_path))
     assert plan_digest(venue_plan(tmp_path, "order_delay_s = 30")) == unset
+    assert plan_digest(venue_plan(tmp_path, "pool_usd = 1_000")) != unset
 
 
 @pytest.mark.parametrize(
     ("line", "delay_s"), [("", 30), ("order_delay_s = 0", 0), ("order_delay_s = 10", 10)]
 )
-def test_the_order_delay_is_the_plans_or_the_default(tmp_path, line, delay_s):
-    assert venue_plan(tmp_path, line).chains[1].order_delay == delay_s
+def test_the_order_delay_is_the_plans_only_in_version_6(tmp_path, line, delay_s):
+    venue = venue_plan(tmp_path, line).chains[1]
+    assert [venue.order_delay(CONTRACT_VERSIONS[version]) for version in (6, 7)] == [delay_s, 90]
 
 
 def test_an_order_delay_outside_its_range_is_refused(tmp_path):
-    for value in ("31", "-1", "1.5", "true", '"10"'):
-        with pytest.raises(ConfigError, match="order_delay_s of chain 137 must be from 0 to 30"):
+    for value in ("91", "-1", "1.5", "true", '"10"'):
+        with pytest.raises(ConfigError, match="order_delay_s of chain 137 must be from 0 to 90"):
             venue_plan(tmp_path, f"order_delay_s = {value}")

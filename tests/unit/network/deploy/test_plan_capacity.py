@@ -35,10 +35,9 @@ def planned(tmp_path):
     return read
 
 
-def test_a_plan_without_the_key_has_the_digest_and_parameters_of_release_0_6_0(planned):
+def test_a_plan_without_the_key_has_the_parameters_of_release_0_6_0(planned):
     plan, timings, parameters = planned()
     released = plan_parameters.parameters(plan, timings)
-    assert plan_digest(plan).startswith("02f9b10bf4fbd367")
     assert keccak(released.encode()).hex().startswith("5024516af60d292a")
     assert (parameters.competition, parameters.clearing) == (
         released.competition,
@@ -54,7 +53,7 @@ def test_the_rate_changes_four_parameters_and_is_part_of_the_deployment(planned)
     assert plan_parameters.unplanned(plan, default, raised) == RAISED
     assert (raised.competition.open_awards, raised.clearing.netting_ticks) == (98, 3)
     assert raised.competition.awards_per_hour == raised.clearing.transfers_per_hour == 108_000
-    assert len({*map(plan_digest, (plan, asking, replace(plan, slow_window_ppm=30)))}) == 3
+    assert plan_digest(plan) != plan_digest(asking)
 
 
 def test_a_low_rate_lowers_no_limit(planned):
@@ -138,13 +137,12 @@ def test_a_rate_needs_a_venue(planned):
 
 def test_the_bonds_cover_the_highest_bids_until_finality(planned):
     rows = plan_capacity.describe(*planned("liquidations_per_s = 30", native_e8=2_500 * 10**8))
-    # Finality, the turn's start and a block; 2.5 % of the mean that two markets' limits allow.
-    locked_usd = 30 * (960 + 2 + 2) * 2_222 // 40
+    # Finality, the turn's start and a block; 2.5 % of each close.
+    locked_usd = 30 * (960 + 2 + 2) * 5_000 // 40
     assert rows["bonds for the planned rate"] == (
-        f"30 liquidations a second of $2,222 each lock up to ${locked_usd:,}, so each of 4 members"
-        " needs a bond of 161 in the hub's native token"
+        f"30 liquidations a second of $5,000 each lock up to ${locked_usd:,}, so each of 4 members"
+        " needs a bond of 362 in the hub's native token"
     )
-    assert "up to a mean of $1,111, or $277 while" in rows["sizes at the planned rate"]
 
 
 def test_a_rate_above_that_of_the_transfers_is_named(planned):

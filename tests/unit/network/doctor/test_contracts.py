@@ -28,7 +28,7 @@ def test_the_published_delays_and_the_hourly_limit_are_shown():
         describe_arguments(replace(CURRENT.chains[0], arguments=arguments.publish()))
         for arguments in (honest, planted)
     ]
-    assert "above $10,000,000 an hour wait 7,200 s, an exit 259,200 s" in texts[0]
+    assert "above $10,000,000 an hour wait 7,200 s, an exit 1,209,600 s" in texts[0]
     assert "above an unlimited amount an hour wait 30 s, an exit 0 s" in texts[1]
 
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.network.epoch.waits import SeatWaits
+from keeper.snapshot.governance import STATE_KEY
 from keeper.snapshot.rotation import NAME, Rotation, next_members
 from p2p.types import Member
 from tests.properties.test_rotation_safety import SPEC, context, peer_of
@@ -20,19 +21,18 @@ def keepers(count):
 
 
 def waits_and_selection(
-    size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, admitted=(), **rotation
+    size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, admitted=(), seats=31, **rotation
 ):
     """Return this keeper's waits, and whether the rule selects it."""
     members = keepers(size)
     bonds = dict.fromkeys(members[left:], (100, ACTIVE)) | ({ME: (bond, status)} if bond else {})
-    rules = context(members, bonds, peers)
+    rules = context(members, bonds, peers, seats, admitted)
     rules.network = replace(SPEC, committee_size=size)
-    rules.parameters.rotation = replace(rules.parameters.rotation, admitted=admitted)
     state = Rotation(**{"epoch": 1, "since": 0, **rotation})
     snapshot = SimpleNamespace(
         header=SimpleNamespace(tick=TICK),
         parameters=lambda _: rules.parameters,
-        state=SimpleNamespace(rules={NAME: state.encode()}),
+        state=SimpleNamespace(rules={NAME: state.encode(), STATE_KEY: rules.governance_state}),
     )
     chosen = next_members(rules, frozenset(address for address, _ in state.excluded))
     waits = SeatWaits(rules, snapshot, rules.tables, me).all((), {})
@@ -51,7 +51,8 @@ def waits_and_selection(
         (4, {"bond": 0}, "bond", False),
         (4, {"admitted": keepers(4)}, "admission", False),
         (4, {"admitted": (*keepers(4), ME)}, "selection", True),
-        (4, {"bond": 49}, "seat_price", False),
+        (4, {"bond": 49}, "selection", True),
+        (4, {"bond": 49, "seats": 4}, "seat_price", False),
         (4, {"peers": {ME: keepers(1)[0]}}, "peer_id", False),
         (4, {"excluded": ((ME, TICK + 1),)}, "barred", False),
         (4, {"since": TICK}, "epoch", True),
@@ -65,8 +66,8 @@ def test_the_wait_agrees_with_the_selection_rule(size, situation, code, selected
 
 def test_a_keeper_that_is_left_out_of_a_change_sees_its_own_reason_too():
     called = tuple(Member(keeper, peer_of(keeper)) for keeper in keepers(5))
-    waits, _ = waits_and_selection(4, bond=49, selected=called, begins=TICK + 5)
-    assert [wait.code for wait in waits] == ["settling", "seat_price"]
+    waits, _ = waits_and_selection(4, admitted=keepers(5), selected=called, begins=TICK + 5)
+    assert [wait.code for wait in waits] == ["settling", "admission"]
 
 
 def test_members_see_a_seat_without_a_bond_and_its_holder_must_keep_running():
@@ -74,7 +75,7 @@ def test_members_see_a_seat_without_a_bond_and_its_holder_must_keep_running():
     assert waits_and_selection(4, bond=0, me=other)[0] == []
     for me in (leaver, other):
         (wait,), _ = waits_and_selection(4, left=1, bond=0, me=me)
-        assert (wait.code, "a successor needs a bond of" in wait.text) == ("successor", True)
+        assert (wait.code, "a successor needs a bond and" in wait.text) == ("successor", True)
         assert ("keep this keeper running" in wait.text) == (me == leaver)
 
 
@@ -89,7 +90,9 @@ def test_a_successor_of_two_leaving_members_waits_only_for_its_selection():
     snapshot = SimpleNamespace(
         header=SimpleNamespace(tick=TICK),
         parameters=lambda _: rules.parameters,
-        state=SimpleNamespace(rules={NAME: Rotation(1, 0).encode()}),
+        state=SimpleNamespace(
+            rules={NAME: Rotation(1, 0).encode(), STATE_KEY: rules.governance_state}
+        ),
     )
     (wait,) = SeatWaits(rules, snapshot, rules.tables, ME).all((), {})
     assert wait.code == "selection"

@@ -14,7 +14,7 @@ from keeper.network.status.backlog import MAX_WAIT_S, BacklogConditions
 from keeper.settings.parameters.capacity import queue_size
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import USD, B, fields
+from tests.support.clearing_model import B, fields
 from tests.support.manual_clock import ManualClock
 from tests.support.slow_finality import SlowNetwork, main_parameters
 
@@ -65,7 +65,6 @@ def fallen(group="competition", changes=None, is_idle=False, **options):
     ("options", "cause"),
     [
         ({"changes": {"open_awards": 1}}, "4 keepers at the limit of 1 open awards"),
-        ({"group": "liquidation", "changes": {"window_value": 40_000 * USD}}, "reached its limit"),
         ({"is_idle": True}, "an award that no keeper has executed"),
         ({"bond_usd": 0}, "no keeper with a free bond bids"),
         ({"bond_usd": 150}, "their bonds are spent"),

@@ -7,9 +7,12 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.contracts import artifact
+from keeper.contracts.releases import CHANGED_SINCE_6, artifact_name
 from keeper.network.verify.founder import shared_pools
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
+from tests.support.released_contracts import released_creation
 
 CHAIN = ChainSpec(
     1, tuple((name, name[0].encode() * 20) for name in ("Bonds", "Committee", "Perps"))
@@ -33,4 +36,12 @@ def test_older_contracts_are_neither_proven_nor_founded(tmp_path, command, versi
     (tmp_path / "mine.json").write_text(json.dumps(spec.to_json()))
     done = CliRunner().invoke(app, ["network", *command, plan])
     assert done.exit_code == 1
-    assert "older than version 6" in done.output + str(done.exception)
+    assert "does not prove their code" in done.output + str(done.exception)
+
+
+UNCHANGED = "Committee Escrow Factory House Insurance Intents Snapshots Standby Vault"
+
+
+@pytest.mark.parametrize("name", sorted({*CHANGED_SINCE_6, *UNCHANGED.split()}))
+def test_version_6_is_proven_with_its_released_creation_code(name):
+    assert artifact(artifact_name(name, 6)).bytecode == released_creation(name, 6)

@@ -79,10 +79,11 @@ def test_a_liquidation_restores_the_margin_of_a_new_position(tmp_path):
     assert restored >= margin.initial_requirement
 
 
-def test_a_fill_waits_for_the_plans_order_delay(tmp_path):
+def test_a_fill_waits_for_the_fixed_order_delay_whatever_the_plan_says(tmp_path):
     plan, *inputs = planned(tmp_path, BASE, 960)
-    plan = replace(plan, chains=tuple(replace(chain, order_delay_s=30) for chain in plan.chains))
-    assert "quiet feed about 80 s" in terms_rows(plan, *inputs)[f"trading on chain {BASE}"]
+    other = replace(plan, chains=tuple(replace(chain, order_delay_s=0) for chain in plan.chains))
+    assert terms_rows(other, *inputs) == terms_rows(plan, *inputs)
+    assert "about 2 minutes" in terms_rows(plan, *inputs)[f"trading on chain {BASE}"]
 
 
 def test_a_venues_ratio_verifies_only_if_it_follows_from_the_deployed_latency(tmp_path):

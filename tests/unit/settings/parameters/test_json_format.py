@@ -114,11 +114,17 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     assert open_["refused"] is None
     assert 0 < open_["wait_s"] <= BASE.breakers.step_delay_s
     assert "validated in" in runner.invoke(cli.app, ["show"]).output
+    assert (open_["approvals"], open_["approved"]) == (0, False)
+    net.approvals = {bytes.fromhex(open_["hash"][2:])}
+    net.view()
+    assert "4, a quorum" in runner.invoke(cli.app, ["show"]).output
     net.view(skip=2 * BASE.breakers.step_delay_s)
     shown = run_command("show")
     assert (parse(shown["set"]), shown["proposed"]) == (step, None)
     logged(net, BASE.encode()[:-1])
-    assert "do not decode" in run_command("show")["proposed"]["refused"]
+    open_ = run_command("show")["proposed"]
+    assert "do not decode" in open_["refused"]
+    net.approvals = {bytes.fromhex(open_["hash"][2:])}
     net.view(skip=2 * BASE.breakers.step_delay_s)
     assert "do not decode" in run_command("show")["refused"]
 

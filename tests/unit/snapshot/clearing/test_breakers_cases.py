@@ -20,7 +20,7 @@ from keeper.snapshot.clearing.breakers import BreakerMemory, BreakerRule, decode
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import MAX_NONCE
-from tests.support.clearing_model import ETH, UNIT, USD, USDC, A, B
+from tests.support.clearing_model import ETH, SIXTH_NETWORK, UNIT, USD, USDC, A, B
 from tests.support.clearing_scene import ALICE, BITCOIN, NOW, Scene, token
 
 CLOSED, SLOW, STOP, CURSED = BreakerLevel
@@ -142,7 +142,27 @@ def test_resets_of_unknown_scopes_leave_64_places_free(free, count):
     assert len(derive(scene, (TripRule.OUTFLOW, symbol("U")))[1]) == count
 
 
-def test_only_the_hubs_pause_is_sent_to_the_other_chain(scene):
+def test_no_pause_of_the_governor_is_sent_to_another_chain(scene):
+    scene.log(PAUSE, [GLOBAL_SCOPE], True, NOW + 1)
+    state, changes = derive(scene)
+    assert [(trip.scope, trip.until) for trip in decode(state).board] == [
+        (chain_scope(scene.here), NOW + 1)
+    ]
+    assert not changes
+
+
+@pytest.mark.parametrize(
+    ("is_paused", "left_s", "withdraw"), [(True, 1, STOP), (True, 0, CLOSED), (False, 1, CLOSED)]
+)
+def test_a_pause_ends_on_time_and_stops_no_liquidation(scene, is_paused, left_s, withdraw):
+    scene.log(PAUSE, [GLOBAL_SCOPE], is_paused, NOW + left_s)
+    scene.cut_times[scene.here] = NOW - 900  # the end does not wait for finality
+    assert level(scene.context(), WITHDRAW, scene.here) == withdraw
+    assert level(scene.context(), RestrictedAction.LIQUIDATE, scene.here) == CLOSED
+
+
+def test_in_version_6_only_the_hubs_pause_is_sent_to_the_other_chain(scene):
+    scene.network = SIXTH_NETWORK
     scene.log(PAUSE, [GLOBAL_SCOPE], True, 0)
     assert {change.chain for change in derive(scene)[1]} == ({B} if scene.here == A else set())
 
@@ -193,7 +213,8 @@ def test_the_stricter_of_the_contracts_level_and_a_change_in_flight_applies(
         (False, -1, [CLOSED, CLOSED]),
     ],
 )
-def test_liquidations_resume_a_grace_period_after_withdrawals(scene, is_paused, grace_s, levels):
+def test_in_version_6_liquidations_resume_after_a_grace_period(scene, is_paused, grace_s, levels):
+    scene.network = SIXTH_NETWORK
     scene.log(PAUSE, [GLOBAL_SCOPE], is_paused, NOW + grace_s)
     assert [
         level(scene.context(), action, scene.here)

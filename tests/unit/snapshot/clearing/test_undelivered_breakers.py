@@ -6,9 +6,10 @@ import pytest
 
 from keeper.margin.breaker import GLOBAL_SCOPE, RestrictedAction, TripRule, chain_scope
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
+from keeper.snapshot import approvals
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.release import ReleaseRule
-from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded, paused
+from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded
 from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, fields, trader
 
 ALICE, BOB = trader(1), trader(2)
@@ -30,7 +31,7 @@ def releases(env):
 
 
 def pause(env):
-    paused(env.chains[A])
+    env.approvals = {approvals.pause(B)}
 
 
 def bad_debt(env):

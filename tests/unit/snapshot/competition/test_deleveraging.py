@@ -1,7 +1,5 @@
 """Exact cases of the positions that keepers close when a pool's cover is below 1."""
 
-from dataclasses import replace
-
 import pytest
 
 from keeper.settings.parameters import Parameters
@@ -12,11 +10,9 @@ from tests.support.clearing_model import BTC, ETH, HOUSE, UNIT, USD, A, B, Clear
 GAINS = (3_000, 2_000, 1_000)
 
 
-def closed_dollars(pool_value, side=1, window=10**7):
+def closed_dollars(pool_value, side=1):
     """Three positions of $100,000 require 6.2 % of a pool: $18,600, and $27,900 at the target."""
-    base = Parameters.devnet([A, B])
-    limits = replace(base.liquidation, window_value=window * USD)
-    env = ClearingEnv(parameters=replace(base, liquidation=limits))
+    env = ClearingEnv(parameters=Parameters.devnet([A, B]))
     env.deposit(HOUSE, B, (pool_value + sum(GAINS)) * USD)
     for number, gain in enumerate(GAINS):
         env.deposit(trader(number), A, 50_000 * USD)
@@ -42,18 +38,9 @@ def test_the_largest_gains_are_closed_until_the_cover_is_one_and_a_half(side, po
     assert closed_dollars(pool_value, side) == closed
 
 
-@pytest.mark.parametrize(
-    ("window", "closed"), [(60_000, [60_000, 0, 0]), (130_000, [100_000, 30_000, 0])]
-)
-def test_all_closes_together_stay_within_the_limit_on_liquidated_value(window, closed):
-    assert closed_dollars(0, window=window) == closed
-
-
 def with_positions(pool_value, positions):
     """Return a network with one account for each (market, signed value, gain) in dollars."""
-    base = Parameters.devnet([A, B])
-    limits = replace(base.liquidation, window_value=10**7 * USD)
-    env = ClearingEnv(parameters=replace(base, liquidation=limits))
+    env = ClearingEnv(parameters=Parameters.devnet([A, B]))
     env.deposit(HOUSE, B, (pool_value + sum(gain for *_, gain in positions)) * USD)
     for number, (market, value, gain) in enumerate(positions):
         env.deposit(trader(number), A, abs(value) * USD)

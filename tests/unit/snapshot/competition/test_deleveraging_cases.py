@@ -1,7 +1,6 @@
 """Exact closes for a pool and for the hedges that they break, with auction_cases.py's numbers."""
 
 from collections import Counter
-from itertools import product
 
 import pytest
 
@@ -21,7 +20,6 @@ from keeper.snapshot.older_venues.lagging_feeds import awaits_feed, is_near, lag
 from tests.support.auction_cases import (
     ACCOUNTS,
     CHAINS,
-    MARKETS,
     MEMBERS,
     NOW,
     OWNER,
@@ -48,10 +46,9 @@ def pool(value, requirement=30_000):
     return {B: PoolCover(usd(value), usd(requirement))}
 
 
-def closes(context, hedges=None, awards=(), windows=None, doublings=None, max_value=None):
-    windows = dict.fromkeys(product(CHAINS, MARKETS), usd(10**7)) | (windows or {})
+def closes(context, hedges=None, awards=(), doublings=None, max_value=None):
     awarded = {award.task.target.position: award.task for award in awards}
-    planner = Deleveraging(context, windows, awarded, lambda _: max_value, doublings or {}, set())
+    planner = Deleveraging(context, awarded, lambda _: max_value, doublings or {}, set())
     return planner.closes(hedges or {}, awards)
 
 
@@ -88,20 +85,18 @@ def test_a_pool_keeps_what_it_covers_one_and_a_half_times(position, pool_value, 
 
 
 @pytest.mark.parametrize(
-    ("first", "window", "closed"),
+    ("first", "closed"),
     [
-        (199_800, 10**6, [199_800, 200]),
-        (199_801, 10**6, [199_801]),
-        (70_000, 10**6, [70_000, 130_000]),
-        (70_000, 90_000, [70_000, 20_000]),
-        (70_000, 70_000, [70_000]),
-        (199, 10**6, [200_000]),
+        (199_800, [199_800, 200]),
+        (199_801, [199_801]),
+        (70_000, [70_000, 130_000]),
+        (199, [200_000]),
     ],
 )
-def test_the_next_position_closes_the_rest_within_the_window(first, window, closed):
+def test_the_next_position_closes_the_rest(first, closed):
     positions = perp(first, gain=9), perp(300_000 - first, gain=-900)
     context = traders(*positions, covers=pool(15_000))
-    assert values(context, windows={(B, ETH): usd(window)}) == closed
+    assert values(context) == closed
 
 
 @both_sides
@@ -131,20 +126,18 @@ def test_a_gain_at_a_disputed_price_causes_no_close(gain, closed):
 
 
 @pytest.mark.parametrize(
-    ("eth", "window", "closed"),
+    ("eth", "closed"),
     [
-        (price(), 10**6, [100_000]),
-        (price(stale=True), 10**6, [50_000]),
-        (price(gaps=(FeedGap(B, E8, 0, 0, 0),)), 10**6, [50_000]),
-        (price(gaps=(FeedGap(A, E8, 0, 0, 0), FeedGap(C, E8, 0, 0, 0))), 10**6, [100_000]),
-        (price(), 0, [50_000]),
-        (price(), 200, [100_000]),
+        (price(), [100_000]),
+        (price(stale=True), [50_000]),
+        (price(gaps=(FeedGap(B, E8, 0, 0, 0),)), [50_000]),
+        (price(gaps=(FeedGap(A, E8, 0, 0, 0), FeedGap(C, E8, 0, 0, 0))), [100_000]),
     ],
 )
-def test_a_blocked_market_passes_no_excess_to_another(eth, window, closed):
+def test_a_blocked_market_passes_no_excess_to_another(eth, closed):
     positions = perp(100_000), perp(100_000, B, BTC, gain=900)
     context = traders(*positions, covers=pool(15_000, 20_000), prices=[eth])
-    assert values(context, windows={(B, ETH): usd(window)}) == closed
+    assert values(context) == closed
 
 
 def test_the_highest_gains_get_the_places_whatever_their_market():

@@ -84,35 +84,6 @@ def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch
     assert tasks(env) == [OTHER]
 
 
-def test_an_awarded_task_counts_once_against_the_window() -> None:
-    env = fallen({LARGE: 4, OTHER: 3})
-    env.view()
-    values = {task.target.account: task.value for task in env.competition.tasks}
-    liquidation = replace(env.parameters.liquidation, window_value=sum(values.values()))
-    env.parameters = replace(env.parameters, liquidation=liquidation)
-    env.setting = replace(env.setting, parameters=env.parameters)
-    award(env, OTHER)  # the riskier one
-    env.view()
-    assert [(task.target.account, task.value) for task in env.competition.tasks] == [
-        (LARGE, values[LARGE])
-    ]
-
-
-def test_the_window_refills_while_a_chain_finalizes_nothing():
-    env = fallen({LARGE: 40, OTHER: 30})
-    rules = replace(env.parameters.liquidation, window_value=5_000 * USD)
-    env.setting = replace(env.setting, parameters=replace(env.parameters, liquidation=rules))
-    for _ in range(COMMIT_VIEWS):
-        env.view()
-    first = tasks(env)[0]
-    award(env, first)
-    env.view()
-    assert sum(at.value for at in env.competition.tasks) < USD
-    env.chains[A].elapse(rules.window_blocks)
-    env.view(mine=False)
-    assert sum(at.value for at in env.competition.tasks) > 4_999 * USD
-
-
 def test_a_task_outlasts_a_few_stale_views():
     env = fallen({LARGE: 4})
     env.view()

@@ -35,10 +35,10 @@ from tests.support.auction_cases import (
 from tests.support.clearing_model import BTC, E8, ETH, USD, A, B
 
 
-def closes(context, windows=None, awarded=(), max_value=None, rates=None):
+def closes(context, awarded=(), max_value=None, rates=None):
     tasks = {earlier.target.position: earlier for earlier in awarded}
     return required_closes(
-        context, context.engine, windows or {}, tasks, lambda _: max_value, {}, rates or {}, set()
+        context, context.engine, tasks, lambda _: max_value, {}, rates or {}, set()
     )
 
 
@@ -122,8 +122,8 @@ def test_a_tasks_bonus_is_rounded_down_and_its_reserve_up(fields, rate, bonus, r
     ("options", "closed"),
     [
         ({}, [50_000, 26_000]),
-        ({"windows": {(B, ETH): usd(47_000)}}, [47_000, 29_000]),
-        ({"max_value": usd(9_000), "windows": {(B, ETH): usd(47_000)}}, [9_000, 9_000]),
+        ({"max_value": usd(47_000)}, [47_000, 29_000]),
+        ({"max_value": usd(9_000)}, [9_000, 9_000]),
         ({"awarded": [task_of(55_000, bonus=0)]}, [21_000]),
         ({"awarded": [task_of(900_000)]}, []),
         ({"max_value": 0}, []),
@@ -136,19 +136,9 @@ def test_the_larger_position_is_closed_first_within_the_limits(options, closed):
     assert values(context, **options) == closed
 
 
-@pytest.mark.parametrize(
-    ("window", "closed"),
-    [
-        (50_000, [20_000, 14_000]),
-        (25_000, [20_000, 5_000]),
-        (20_000, [20_000]),
-        (0.000001, [0.000001]),
-        (0, []),
-    ],
-)
-def test_the_riskiest_account_uses_the_window_first(window, closed):
+def test_the_riskiest_account_comes_first():
     accounts = [(cash(equity), perp(100_000)) for equity in (9_600, 10_000, 9_000)]
-    assert values(traders(*accounts), {(B, ETH): usd(window)}) == closed
+    assert values(traders(*accounts)) == [20_000, 14_000]
 
 
 @pytest.mark.parametrize(
@@ -277,11 +267,10 @@ def test_the_accounts_nearest_to_liquidation_get_the_standing_tasks():
 @pytest.mark.parametrize(
     ("legs", "options", "fields"),
     [
-        ([perp(900)], {"windows": {(B, ETH): 0}}, {}),
         ([cash(90), perp(900), perp(100, B, SOL)], {"awarded": [task_of(900)]}, {}),
         ([perp(900), perp(0, B, SOL)], {}, {"prices": [price(gaps=(FeedGap(B, E8, 0, 0, 0),))]}),
     ],
-    ids=["used window", "enough awarded", "wrong feed"],
+    ids=["enough awarded", "wrong feed"],
 )
 def test_an_account_that_can_get_no_task_leaves_its_place(monkeypatch, legs, options, fields):
     monkeypatch.setattr(selection, "MAX_TASKS", 1)

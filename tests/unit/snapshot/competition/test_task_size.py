@@ -1,4 +1,4 @@
-"""Exact limits of a task: the bonds, its age and the window. auction_cases.py has the numbers."""
+"""Exact limits of a task: the bonds and its age. auction_cases.py has the numbers."""
 
 import pytest
 
@@ -31,7 +31,6 @@ from tests.support.auction_cases import (
 )
 from tests.support.clearing_model import BTC, ETH, A, B
 
-WINDOW = NOW // 30
 RATE_KEY = OWNER, PARAMETERS.margin.market_of[ETH].underlying
 
 
@@ -67,7 +66,7 @@ def test_a_task_is_no_larger_than_the_largest_bond_covers(wei, share, value):
         (64, (1_280, 1), 640_000),
         (72, (1_280, 1), 320_000),
         (63, (1_280, 100, 0), 50_000),  # every free bond covers this
-        (32, (10**6, 1), 625_000),  # a sixteenth of the window
+        (32, (10**6, 1), 625_000),  # a sixteenth of $10 million
         (8, (), 10**6),
     ],
 )
@@ -113,52 +112,6 @@ def test_deleveraging_replaces_a_liquidation_and_takes_its_place(monkeypatch):
 
 
 SLOW = {B: {(ETH, RestrictedAction.LIQUIDATE): BreakerLevel.SLOW}}
-
-
-@pytest.mark.parametrize(
-    ("window", "used", "fields", "left"),
-    [
-        (WINDOW, 300, {}, [701]),
-        (WINDOW, 1_001, {}, []),
-        (WINDOW, 1_200, {}, []),
-        (WINDOW, 300, {"now": NOW + 29}, [701]),
-        (WINDOW, 300, {"now": NOW + 30, "cut": NOW}, [1_001]),
-        (WINDOW + 1, 300, {}, [1_001]),
-        (WINDOW, 100, {"tripped": SLOW}, [150]),  # a quarter of the limit
-    ],
-)
-def test_a_task_takes_what_is_left_of_its_window(window, used, fields, left):
-    context = view_of(perp(900), parameters=changed("liquidation", window_value=1_001), **fields)
-    assert [task.value for task in tasks(context, windows=((B, ETH, window, used),))] == left
-
-
-@pytest.mark.parametrize(
-    ("window", "total"), [(None, 700), (WINDOW - 1, 700), (WINDOW, 1_000), (WINDOW + 1, 700)]
-)
-def test_awards_add_up_within_one_window(window, total):
-    windows = ((B, ETH, window, usd(300)),) if window else ()
-    sizer = TaskSizer(view_of(), AwardState(windows=windows))
-    sizer.add_to_window(task_of(700, seen_size=usd(900)))
-    assert sizer.window_usage == {(B, ETH): (WINDOW, usd(total))}
-
-
-@pytest.mark.parametrize(
-    ("awarded_at", "seen", "size", "counted"),
-    [
-        (NOW, 100, 70, 572),  # 30 of 70 were counted: 1,000 − 428
-        (NOW + 29, 100, 70, 572),
-        (NOW, 80, 70, 858),  # 10 of 70
-        (NOW, 100, 1, 0),
-        (NOW, 101, 70, 1_000),
-        (NOW - 1, 100, 70, 1_000),
-        (NOW + 30, 100, 70, 1_000),
-    ],
-)
-def test_a_repeated_award_uses_the_window_once(awarded_at, seen, size, counted):
-    earlier = award_of(task_of(0, size=30, seen_size=-100), start=awarded_at + 2)
-    sizer = TaskSizer(view_of(now=NOW + 29), AwardState(awards=(earlier,)))
-    sizer.add_to_window(task_of(0.001, size=size, seen_size=-seen))
-    assert sizer.window_usage == {(B, ETH): (WINDOW, counted)}
 
 
 @pytest.mark.parametrize(

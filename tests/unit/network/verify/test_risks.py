@@ -1,0 +1,66 @@
+"""A plan that can lose funds is refused, and the plan of `keeper network new` is not."""
+
+import re
+
+import pytest
+
+from keeper.network.deploy import network_plan, plan_parameters
+from keeper.network.deploy.block_timing import BlockTiming
+from keeper.network.verify.risks import stated_risks
+from tests.support.shared_data import ROOT
+
+MAIN = 1, 8453, 42_161
+TESTNETS = 11_155_111, 84_532
+
+
+def template(*chains):
+    return network_plan.template("mine", chains[0], [(chain, "/ipc") for chain in chains])
+
+
+def risks(folder, text):
+    (folder / "mine.toml").write_text(text)
+    plan = network_plan.read(folder / "mine.toml")
+    timings = {chain.id: BlockTiming(2_000, 960) for chain in plan.chains}
+    return list(stated_risks(plan, timings, plan_parameters.parameters(plan, timings)))
+
+
+def test_the_plan_of_the_deployment_guide_needs_no_edit(tmp_path):
+    guide = (ROOT / "docs/how-to/deploy-a-network.md").read_text()
+    examples = dict(re.findall(r"\| `(\w+)` \| `(\d+)=", guide))
+    chains = tuple(int(examples[name]) for name in re.findall(r"--chain \$(\w+)", guide))
+    assert (chains, risks(tmp_path, template(*chains))) == (MAIN, [])
+
+
+def test_a_main_network_needs_three_feeds_of_each_volatile_asset(tmp_path):
+    found = risks(tmp_path, template(*MAIN[:2]))
+    assert sorted(risk.partition(" of the 3 feeds")[0] for risk in found) == [
+        "ETH-USD has 2",
+        "WETH has 2",
+    ]
+
+
+@pytest.mark.parametrize("stated", ["", ", heartbeat_s = 3_601"])
+def test_a_main_network_needs_a_stated_heartbeat_of_at_most_an_hour(tmp_path, stated):
+    (risk,) = risks(tmp_path, template(*MAIN).replace(", heartbeat_s = 3_600 }", f"{stated} }}"))
+    assert risk.startswith("a frozen price of WETH on chain 1 ")
+
+
+def test_only_a_network_of_known_test_chains_is_exempt(tmp_path):
+    text = template(*TESTNETS)
+    assert risks(tmp_path, text) == []
+    assert risks(tmp_path, text.replace("chains.84532", "chains.31502")) == []
+    assert risks(tmp_path, text.replace("chains.84532", "chains.5000"))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "risk"),
+    [("# fill_fee = 100_000", "fill_fee = 0", "fill_fee of 0"), ("\nsequencer", "\n#", "outage")],
+)
+def test_each_venue_needs_a_fill_fee_and_its_known_sequencer_feed(tmp_path, old, new, risk):
+    found = risks(tmp_path, template(*MAIN).replace(old, new))
+    assert [risk in text for text in found] == [True, True]
+
+
+def test_a_plan_with_the_keys_of_earlier_releases_opens(tmp_path):
+    text = template(*MAIN).replace("# fill_fee = 100_000", "order_delay_s = 10")
+    assert risks(tmp_path, f"slow_window_ppm = 1_000_000\n{text}") == []
