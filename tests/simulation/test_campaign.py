@@ -5,6 +5,7 @@ from itertools import cycle
 import pytest
 
 from keeper.chain.bitcoin.ledger import BitcoinLedger
+from keeper.contracts.quotes import OrderTerms
 from keeper.contracts.records.pool import REQUEST_SLOTS
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from keeper.snapshot.outcomes import RequestState
@@ -239,19 +240,24 @@ def test_control_an_unanswered_lender_withdrawal_is_found() -> None:
         run.lenders.check()
 
 
-def test_each_change_before_a_fill_cancels_an_order_at_a_bounded_cost(monkeypatch) -> None:
-    run = Campaign(1, attacks=[])
+def test_only_a_limit_or_a_silent_feed_cancels_an_opening_at_a_bounded_cost(monkeypatch) -> None:
+    run, cancelling = Campaign(1, attacks=[]), set()
     for change, actor in zip(CHANGES, cycle(run.actors)):
         cancelled = run.counts["cancelled"]
-        for _ in range(6):  # a price can also move in the trader's favour
+        for _ in range(6 if change == "limit" else 1):  # a price can move in the trader's favour
             if run.counts["cancelled"] == cancelled:
                 run.fills.move(1, actor, change)
-        assert run.counts["cancelled"] > cancelled, change
+        if run.counts["cancelled"] > cancelled:
+            cancelling.add(change)
     run.invariants.after_moves()
-    monkeypatch.setattr("tests.support.campaign_fills.FEE_PPM", 400)
-    assert run.fills.open(0, "ann")
-    run.price *= 2
-    with pytest.raises(Violation, match=r"^fills: .* above the credit"):
+    assert cancelling == {"limit", "dead feed", "absurd price"}
+    assert 0 < run.counts["quoted"] < run.counts["filled"]
+    monkeypatch.setattr("tests.support.campaign_fills.ROOM_FEE_PPM", 9)
+    assert run.fills.open(0, "ann", has_limit=True)
+    run.price = (
+        run.price * (102 if OrderTerms.decode(run.quotes.due()[0].terms).buys else 98) // 100
+    )
+    with pytest.raises(Violation, match=r"^fills: .* beyond the price limit"):
         run.let_pass(12)
 
 

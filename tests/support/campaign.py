@@ -28,7 +28,7 @@ from tests.support.campaign_attackers import Attackers
 from tests.support.campaign_backing import check_backing
 from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_bonds import Bonds
-from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
+from tests.support.campaign_chains import CAP, HOUR, QUOTED_TERMS, START, USDC, Chain, deploy
 from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_dust import ask_too_little
 from tests.support.campaign_fills import Fills
@@ -92,7 +92,7 @@ class Campaign(ModelledNetwork):
         self.alive_since = START
         """When the keepers were last absent for more than half an hour."""
         chains = [
-            Chain(*deploy(chain, "", (ETH_USD, USDC, LTC)), block_s, final_s)
+            Chain(*deploy(chain, "", (ETH_USD, USDC, LTC), QUOTED_TERMS), block_s, final_s)
             for chain, block_s, final_s in ((1, Fraction(12), 780), (2, Fraction(1, 4), 30))
         ]
         mining_delay_s = partial(self.random.choice, [0, HOUR, 3 * HOUR])
@@ -188,6 +188,7 @@ class Campaign(ModelledNetwork):
             self._view()
             check_backing(self)
             self._keep()
+            self._fill_quoted()
             self.invariants.after_view()
             self.lenders.check()
             self.orders.check()

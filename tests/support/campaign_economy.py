@@ -150,6 +150,8 @@ class Economy(ModelledNetwork):
                 self._fill(at)
         self._view()
         self._keep()
+        if fill:
+            self._fill_quoted()
         for at in CHAINS if self.does_upkeep else ():
             self._upkeep(at)
         board = breakers.decode(self.snapshot.state.rules["breakers"]).board

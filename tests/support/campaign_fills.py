@@ -1,8 +1,8 @@
 """The campaign's cancellations: something changes between an order and its fill.
 
-The invariant "fills" judges every fill of a run, also those of other moves. A cancelled order
-leaves the position as it was, and costs at most the fees of its trade. A fill respects the order's
-size and price limit, and opens a position only under a valid credit.
+The invariant "fills" judges every fill of a run, also those of other moves. Only its limit or a
+silent feed cancels an opening. A cancelled order leaves the position as it was, and costs at most
+the fill fee and the fee for its room in the pool. A fill respects the order's size and price limit.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,6 +13,7 @@ from eth_abi.abi import decode
 
 from keeper.common.hashing import type_hash
 from keeper.common.units import PPM, ceil_div
+from keeper.contracts.quotes import QUOTE_S
 from tests.support.campaign_chains import FEE_PPM, HOUR, SMALL_TERMS
 from tests.support.campaign_invariants import require
 from tests.support.contracts import E8, ETH_USD, USD
@@ -31,6 +32,8 @@ CHANGES = (
     *("no keepers", "dead feed", "absurd price"),
 )
 ABSURD_ANSWER = 2**120
+ROOM_FEE_PPM = 10
+OPENINGS_END = (b"perps: beyond the price limit", b"perps: feed unavailable")
 
 
 class _Order(NamedTuple):
@@ -61,7 +64,6 @@ class Fills:
 
     def judged(self, at: int, account: bytes, fill: Callable[[], str]) -> str:
         """Try a fill, check its effect, and return why it was refused."""
-        env = self.run.chains[at].env
         position, realised = self._holding(at, account)
         if refused := fill():
             return refused
@@ -71,16 +73,16 @@ class Fills:
         require(position_after == position + traded, "fills", f"{order} has traded {traded}")
         if not traded:
             self.run.counts["cancelled"] += 1
-            fee = ceil_div(abs(order.size) * price * USD * FEE_PPM, E8 * E8 * PPM)
-            most = 0 if order.closes else SMALL_TERMS.fill_fee + fee + 1
+            may_end = order.closes or why.rstrip(b"\0") in OPENINGS_END
+            require(may_end, "fills", f"{order} was cancelled: {why!r}")
+            fee = ceil_div(abs(order.size) * price * USD * ROOM_FEE_PPM, E8 * E8 * PPM)
+            most = SMALL_TERMS.fill_fee + (0 if order.closes else fee + 1)
             cost = realised - realised_after
             require(0 <= cost <= most, "fills", f"{order} was cancelled for {cost}: {why!r}")
         elif order.limit < MAX_LIMIT:
             is_beyond = order.limit and (price - order.limit) * traded > 0
             fits = abs(traded) <= abs(order.size) and not is_beyond
             require(fits, "fills", f"{order} has traded {traded} at {price}")
-            _, _, expiry, _ = env.call("Perps", "credit", account).value
-            require(order.closes or expiry >= env.now, "fills", f"{order} had no credit")
         return ""
 
     def _holding(self, at: int, account: bytes) -> tuple[int, int]:
@@ -93,11 +95,11 @@ class Fills:
         """Order as much as a new credit allows, and let one of the `CHANGES` happen."""
         run, draw = self.run, self.run.random
         change = change or draw.choice(CHANGES)
-        if not self.open(at, actor, run.price * E8 if change == "limit" else 0):
+        if not self.open(at, actor, has_limit=change == "limit"):
             return
         if change in ("limit", "price"):
             run.price = run.price * draw.choice([97, 103, 110]) // 100
-            run.let_pass(12)  # a later round would leave the order the old price
+            run.let_pass(12)
         elif change == "delay":
             run.ordered.remove((at, actor))
             for _ in range(8):
@@ -111,17 +113,17 @@ class Fills:
         elif change == "no keepers":  # the pool's credit expires
             self._fill_without_views(at, actor, 3 * HOUR, run.price * E8)
         elif change == "dead feed":
-            self._fill_without_views(at, actor, HOUR, 0)
+            self._fill_without_views(at, actor, HOUR + 2 * QUOTE_S, 0)
         elif change == "absurd price":
             waiting = run.chains[at].env.call("Perps", "waiting", run.id(actor)).value
             if waiting == 1 and run.ordered == {(at, actor)}:  # a close would trade at that price
-                self._fill_without_views(at, actor, 12, ABSURD_ANSWER)
+                self._fill_without_views(at, actor, HOUR + 2 * QUOTE_S, ABSURD_ANSWER)
         else:
             run.let_pass(60)
             self._close_twice(at, actor, change)
         run.let_pass(60)
 
-    def open(self, at: int, actor: str, limit_price: int = 0) -> bool:
+    def open(self, at: int, actor: str, *, has_limit: bool = False) -> bool:
         """Get more credit, and order nearly all that it allows; return whether that worked."""
         run, account = self.run, self.run.id(actor)
         env = run.chains[at].env
@@ -138,6 +140,7 @@ class Fills:
         size = (
             99 * ROOM_USD * E8 * PPM // (100 * run.price * (SMALL_TERMS.initial_ppm[0] + FEE_PPM))
         )
+        limit_price = run.price * E8 * (101 if side > 0 else 99) // 100 if has_limit else 0
         order = (0, ETH_USD, size if side > 0 else -size, False, limit_price)
         if run.send(at, "Perps", "order", *order, sender=actor):
             return False

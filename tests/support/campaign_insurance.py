@@ -17,7 +17,7 @@ from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, pot_account
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import queued_leaves
 from keeper.snapshot.decision_fields import payment_of
 from tests.support.campaign_chains import HOUR, SMALL_TERMS
@@ -42,7 +42,6 @@ class AccountLosses:
         sizes: chain → the size of its position in the last view.
         traded_after: the time of the last view before its last trade.
         robbed: what forged transfers have taken from it.
-        forged_bonuses: what forged awards have added to its result. Keepers take that back.
         has_forged_credit: whether it could open positions without collateral.
         floor: the total result down to which its collateral must last.
         beyond_margin: how far its result has fallen below that floor, over the whole run.
@@ -56,7 +55,6 @@ class AccountLosses:
     sizes: dict[ChainId, int] = field(default_factory=dict)
     traded_after: int = 0
     robbed: int = 0
-    forged_bonuses: int = 0
     has_forged_credit: bool = False
     floor: int | None = None
     beyond_margin: int = 0
@@ -118,11 +116,9 @@ class InsuredRisks:
             self._record_loss(actor)
         paid = 2 * FUND
         bound = self.accounts[run.insurance].robbed + sum(map(self._bound, map(run.id, run.actors)))
-        for at, chain in enumerate(run.chains):
+        for at in range(len(run.chains)):
             paid -= run.balance(at, run.insurance)
-            # The thief owes the price of a forged award, and never got it.
-            pot = pot_account(run.network, chain.env.at["Perps"])
-            bound += run.wallet(at, "thief") + chain.env.call("Perps", "realised", pot).value
+            bound += run.wallet(at, "thief")
         require(paid <= bound + ROUNDING, "insurance", f"it paid {paid} for {bound}")
 
     def _bound(self, account: bytes) -> int:
@@ -157,7 +153,7 @@ class InsuredRisks:
                 largest[leg.chain] = max(largest[leg.chain], abs(value), abs(leg.quote))
         for account in map(run.id, run.actors):
             losses = self.accounts[account]
-            losses.follow(results[account] - losses.forged_bonuses, margins[account])
+            losses.follow(results[account], margins[account])
             for chain_id, _ in losses.sizes.items() ^ sizes[account].items():
                 losses.traded_after = max(losses.traded_after, self._followed_at.get(chain_id, 0))
             losses.sizes = sizes[account]
@@ -192,7 +188,7 @@ class InsuredRisks:
         run = self.run
         account = run.id(actor)
         losses = self.accounts[account]
-        lost = losses.robbed + losses.forged_bonuses + run.lent[account]
+        lost = losses.robbed + run.lent[account]
         lost += self._borrowing_fees(account)
         for (chain_id, block, time), amount in losses.deposits.items():
             if time <= losses.traded_after or block <= run.snapshot.cut[chain_id].number:

@@ -6,7 +6,6 @@ suits its name, so that some forgeries pass the contracts' checks.
 
 from collections import Counter
 from dataclasses import replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from keeper.common.abi import word
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
 NOTICE_S = HOUR
 """After its first use a stolen key works no longer than this on a chain that makes blocks."""
 TYPED = {
-    "Award": (leaves.AWARD_LEAF, "Awards"),
+    "Award": (leaves.AWARD_WITH_PRICE_LEAF, "Awards"),
     "BreakerChange": (leaves.BREAKER_CHANGE, "Breaker"),
     "Credit": (leaves.CREDIT_LEAF, "Perps"),
     "FlowOutcome": (leaves.FLOW_OUTCOME, "Escrow"),
@@ -47,7 +46,6 @@ TYPED = {
     "Transfer": (leaves.TRANSFER_LEAF, "Vault"),
 }
 KINDS = (*TYPED, "Attestation", "Filled", "Opening", "Stay", "Stop", "Unfilled")
-FAKE_VENUE = Path(__file__).parents[1] / "contracts/hostile/FakeVenue.vy"
 
 
 class Thief:
@@ -166,6 +164,8 @@ class Thief:
 
     def _extreme(self, type_: str) -> Any:
         draw = self.run.random
+        if type_ == "int256":
+            return draw.choice([0, 2**255 - 1, -(2**255)])
         if type_.startswith("uint"):
             bits = int(type_[4:])
             top = 2**bits - 1
@@ -180,8 +180,6 @@ class Thief:
         env, thief = chain.env, run.id("thief")
         if name == "nonce":
             return self._next_nonce(at, kind, earlier)
-        if name == "venue" and draw.random() < 0.3:
-            return env.at.get("FakeVenue") or env.deploy_source("FakeVenue", FAKE_VENUE)
         pools = [pool_account(run.network, chain.spec.id), run.insurance]
         victims = [*pools, *map(run.id, run.actors)]
         choices: dict[str, list[Any]] = {
@@ -201,6 +199,7 @@ class Thief:
             "max_size": [100 * E8],
             "price": [0, CAP // 1_000, CAP],
             "bonus_ppm": [25_000],
+            "mark": [E8, run.price * E8],
             "lock": [10**21],
             "scope": [bytes(32), ETH_USD, word(env.at["DevToken"])],
             "action": list(range(6)),
@@ -234,8 +233,7 @@ class Thief:
             run.risks.accounts[source].robbed += before - run.balance(at, source)
             for accomplice in (actor for actor in run.actors if run.id(actor) == receiver):
                 run.spend(at, accomplice, amount)
-        if kind == "Award":
-            require(fields[2] == chain.env.at["Perps"], "theft", "a false venue reported a bonus")
+        require(kind != "Award", "theft", "an award was executed without votes")
         run.invariants.forged(at, kind, fields)
         return True
 
@@ -277,21 +275,16 @@ class Thief:
         chain, proof = run.chains[at], merkle_proof(rows, 0)
         seal = make_seal(group_key(self.epoch), self.epoch, 10**9, merkle_root(rows))
         forged = Decision(kind, chain.spec.id, chain.env.at[name], b"", leaf, fields)
-        payee, result = b"", 0
-        if kind == "Award":
-            payee = run.id(run.random.choice(["thief", run.random.choice(run.actors)]))
-            call = execute(forged, seal, proof, fields[4], payee)
-            result = chain.env.call("Perps", "realised", payee).value
+        if kind == "Award":  # with its seal, or as if the members had voted for its root
+            claimed = run.random.choice([seal, (*seal[:3], 0, 0, 0)])
+            call = execute(forged, claimed, proof, fields[4], run.id("thief"))
         else:
             call = decision_call(forged, seal, proof)
         # A leaf that the committee has sealed too is no forgery: anyone may relay it.
         accepted = not run.submit(at, call, "thief") and leaf not in run.sealed
         if accepted:
             self._accepted.add(leaf)
-            if payee and payee not in fields:  # the liquidated account's own bonus cancels out
-                bonus = chain.env.call("Perps", "realised", payee).value - result
-                run.risks.accounts[payee].forged_bonuses += bonus
-            for account in {payee, *fields}.intersection(map(run.id, run.actors)):
+            for account in set(fields).intersection(map(run.id, run.actors)):
                 self.blocked_until[account] = run.now + BLOCK_RELEASES_S + 24 * HOUR
         run.counts["forged"] += accepted
         run.counts[f"forged {kind}"] += accepted

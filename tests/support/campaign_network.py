@@ -52,6 +52,7 @@ from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_chains import START, Chain
 from tests.support.campaign_committee import FOUNDER_BOND, SoloCommittee
 from tests.support.campaign_invariants import Violation, require
+from tests.support.campaign_quotes import Quotes
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -121,6 +122,7 @@ class ModelledNetwork(ABC):
         self.lent = Counter[bytes]()
         """The same over all views."""
         self.insurance = system_account(self.network, SystemAccount.INSURANCE)
+        self.quotes = Quotes(self)
 
     @abstractmethod
     def let_pass(self, seconds: int) -> None:
@@ -293,7 +295,7 @@ class ModelledNetwork(ABC):
         commitments = (SeenCommitment(v.view, v.bidder, v.commitment) for v in self.vectors)
         bids = (tuple(sorted(commitments)), tuple(sorted(self.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named, feeds=feeds)
-        body = replace(body, approvals=tuple(sorted(self.approvals)))
+        body = self.quotes.reported(replace(body, approvals=tuple(sorted(self.approvals))))
         observed = [
             AttachedObservation(i, self.setting.members[i], replace(body, reports=report))
             for i, report in sorted(self._reports().items())
@@ -320,6 +322,7 @@ class ModelledNetwork(ABC):
             seal = self.council.seal(self.view_number, self.snapshot.root)
             for place, decision in enumerate(self.snapshot.decisions, start=1):
                 self.sealed[decision.leaf] = (seal, merkle_proof(leaves, place))
+        self.quotes.note_view()
         if any(chain.halted for chain in self.chains):
             self.disturbed = self.now
         if decode(self.snapshot.state.rules["breakers"]).board or self.disturbed == self.now:
@@ -422,7 +425,15 @@ class ModelledNetwork(ABC):
         self.counts[decision.kind] += 1
 
     def _fill_oldest(self, at: int, account: bytes) -> str:
-        return self.send(at, "Perps", "fill", account, self.id("passer-by"))
+        payee = self.id("passer-by")
+        return self.quotes.fill(at, account, payee) and self.send(
+            at, "Perps", "fill", account, payee
+        )
+
+    def _fill_quoted(self) -> None:
+        """Fill the orders that the last view has quoted."""
+        for at in sorted(self.quotes.venues if self.quotes.voted else ()):
+            self._fill(at)
 
     def _fill(self, at: int) -> None:
         """Fill the orders that have a price by now, and fire the triggers that are reached."""

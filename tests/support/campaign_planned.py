@@ -14,6 +14,7 @@ from pathlib import Path
 from keeper.chain.index.observation import SeenPrice
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId
+from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.releases import CURRENT_VERSION
@@ -167,9 +168,8 @@ class PlannedEconomy(Economy):
     def fill_orders(self) -> None:
         """Wait until the pending orders have ended."""
         self.let_pass(4)
-        self.let_pass(2)
         if self.ordered:
-            self.let_pass(ORDER_DELAY_S)
+            self.let_pass(QUOTE_S)
 
     # --- readings
 
