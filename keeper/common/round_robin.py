@@ -12,7 +12,7 @@ With fixed turns, every keeper would repeat the work of the others as soon as a 
 than one turn, and make that backlog longer.
 """
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 
 TURN_S = 4.0
 """Time for one member to have a transaction mined and final before the next one tries."""
@@ -48,13 +48,23 @@ class RoundRobin[Name: Hashable]:
         self._tries: dict[Name, tuple[int, float]] = {}
         """Per item, the number of this keeper's attempts and the time of its next one."""
 
-    def set_ready(self, ready: Iterable[Name], now: float) -> None:
-        """Record the items that are ready now, and drop all others."""
-        keys = list(ready)
-        batches = len(keys) // self._capacity if self._capacity else 0
-        self.turn_length = self._turn_s * (1 + batches)
-        self._ready = {key: self._ready.get(key, (now, self.turn_length)) for key in keys}
+    def set_ready(
+        self, ready: Iterable[Name], now: float, rank: Callable[[Name], int] | None = None
+    ) -> None:
+        """Record the items that are ready now, and drop all others.
+
+        `rank` counts the ready items that keepers submit no later than one; by default all.
+        """
+        keys, before = list(ready), self._ready
+        self.turn_length = self._length(len(keys))
+        self._ready = {
+            key: before.get(key) or (now, self._length(rank(key)) if rank else self.turn_length)
+            for key in keys
+        }
         self._tries = {key: tried for key, tried in self._tries.items() if key in self._ready}
+
+    def _length(self, items: int) -> float:
+        return self._turn_s * (1 + (items // self._capacity if self._capacity else 0))
 
     def due_at(self, key: Name, turn: int) -> float:
         """Return when this keeper may submit the item, if `turn` others go before it."""

@@ -1,13 +1,13 @@
 """Run a member's `DueCallSender` against a stub chain, on trio's virtual clock."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
 
 import trio
 
 from keeper.chain.index.accounts import IndexedBlock
-from keeper.chain.index.observation import SeenPrice
+from keeper.chain.index.observation import SeenPrice, SeenRound
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import BlockRef, Fees, Simulation
 from keeper.common.metrics import Metrics
@@ -120,6 +120,15 @@ class StubWatcher(SimpleNamespace):
     def prices(self) -> Any:
         return self.chain.prices
 
+    @property
+    def rounds(self) -> tuple[SeenRound, ...]:
+        chain = self.chain
+        return tuple(SeenRound(chain.id, *astuple(price)) for price in chain.prices)
+
+    @property
+    def time(self) -> Any:
+        return self.chain.time
+
 
 async def run_member(
     setting: EpochSetting,
@@ -130,7 +139,7 @@ async def run_member(
     size: int = 4,
 ) -> list[TransactionRequest]:
     """Return what a member sends within some seconds. `chain` stands for all of the chains."""
-    watcher: Any = StubWatcher(chain=chain, index=chain, time=chain.time)
+    watcher: Any = StubWatcher(chain=chain, index=chain)
     watchers, began = {spec.id: watcher for spec in setting.network.chains}, len(chain.sent)
     setting = replace(setting, members=setting.members[:size])
     sender = DueCallSender(

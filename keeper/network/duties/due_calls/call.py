@@ -171,8 +171,7 @@ class DueCall:
         urgent: it is simulated in every block, however long it has reverted.
         value_uusd: that of the triggers which it fires or fills.
         stake_uusd: that of all orders which it fills; 0 if unknown.
-        opening_uusd: that of its largest opening.
-        opened: a number that is lower for the calls whose first opening is older.
+        news: a number that changes when it may have become due, as when an order gets its price.
         cap: replaces the fee cap of its function's profile.
         is_duty: it is overdue work if it waits.
     """
@@ -190,8 +189,7 @@ class DueCall:
     urgent: bool = field(default=False, compare=False)
     value_uusd: int = field(default=0, compare=False)
     stake_uusd: int = field(default=0, compare=False)
-    opening_uusd: int = field(default=0, compare=False)
-    opened: int = field(default=0, compare=False)
+    news: int = field(default=0, compare=False)
     cap: GasCap | None = field(default=None, compare=False)
     is_duty: bool = field(default=True, compare=False)
 

@@ -141,8 +141,15 @@ def _pay_once(escrowed: EscrowedLeg) -> DueCall:
 def unexplained_reserves(
     network: NetworkSpec, spec: ChainSpec, table: Table
 ) -> set[tuple[bytes, int]]:
-    """Return (account, µUSD) of the reserved credits without an undecided leg at a final block."""
-    reserved = dict(perps.reserved_credit(spec, table))
+    """Return (account, µUSD) of the reserved credits without an undecided leg at a final block.
+
+    From contract version 7 on, a pending opening reserves credit too, and explains it.
+    """
+    reserved = {
+        account: uusd
+        for account, uusd in perps.reserved_credit(spec, table).items()
+        if not ((terms := perps.due_terms(spec, table, account)) and not terms.closes)
+    }
     for one in escrow.escrowed_legs(spec, table, escrow.outcomes(spec, table)) if reserved else ():
         if _reserves_credit(spec, one) and not one.paid_out:
             reserved.pop(network.account(one.leg.payer, one.leg.account), None)

@@ -11,8 +11,7 @@ Each function and chain has its own schedule, so that no flood or halted chain d
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from heapq import nsmallest
-from itertools import zip_longest
+from heapq import nlargest, nsmallest
 
 from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -21,14 +20,13 @@ from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFun
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
-"""Calls simulated in one poll.
+"""Calls in one simulation request. A poll also checks this many calls without news, in rotation."""
+BATCHES_PER_POLL = 16
+"""The further batches of one poll, for the calls that have news, such as an order's price.
 
-Flood: each account with $100 can list a call. Five rankings share the places, so that no kind of
-order displaces another: the largest openings, the oldest openings, the largest triggers, the
-largest queues, and the least recently simulated calls, with dust last.
+Flood: each account with $100 can list a call. The most valuable are simulated first, and the next
+poll goes on with the others. An order has news at most four times, so none keeps its place.
 """
-BATCHES_PER_POLL = 4
-"""A poll simulates further batches, up to this many, while many calls of one have become due."""
 SMALLER_DIVISOR = 4
 """A call is sent beside any number that are worth less than this fraction of it."""
 MAX_PAUSE_S = 900
@@ -39,9 +37,6 @@ Its first member then simulates it at each poll, because heads can be sampled 8 
 TRIGGER_FILL_AGES_S = range(-8, 46)
 """The same for a trigger's order, which the next round can price and whose owner bears each second.
 Two members simulate it, because one may be down."""
-NEW_CALL_S = 120
-"""Urgent calls up to this age have rankings of their own, because thousands of older orders can
-wait in a stopped market."""
 
 
 @dataclass(slots=True)
@@ -51,6 +46,8 @@ class _ScheduledCall:
     simulate_at: float
     block: object = None
     """The head at its last simulation."""
+    news: int = 0
+    """That of the call at its last simulation."""
     is_due: bool = False
     is_left: bool = False
     """It succeeds, but is not worth its gas."""
@@ -81,7 +78,8 @@ class CallSchedule:
     def to_simulate(self, head: object, now: float) -> list[DueCall]:
         """Return the calls to simulate at this head.
 
-        Those that were not worth their gas come last, because anyone can leave thousands of them.
+        Those with news come first, by value. Of the others, those that were not worth their gas
+        come last, because anyone can leave thousands of them.
         """
 
         def rank(entry: _ScheduledCall) -> tuple[bool, float]:
@@ -89,37 +87,22 @@ class CallSchedule:
             is_dust = 0 < entry.call.stake_uusd < DUST_UUSD
             return entry.is_left or bool(entry.held_by) or is_dust, entry.simulate_at + turn_s
 
-        waiting = [
-            entry
-            for call, entry in self._entries.items()
-            if now >= entry.simulate_at
-            and (entry.block != head or self._is_imminent(entry, now))
-            and call not in self._sending
+        with_news, waiting = [], []
+        for call, entry in self._entries.items():
+            if call in self._sending:
+                continue
             # The cap of a queue rises when a later order in it gets its price.
-            and not (entry.held_by and (call.times == 1 or not call.urgent))
-        ]
-        new = [
-            entry
-            for entry in waiting
-            if entry.call.urgent and not entry.is_left and now - entry.listed_at <= NEW_CALL_S
-        ]
-
-        def first(has: Callable[[DueCall], int], key: Callable[[DueCall], int]) -> list[DueCall]:
-            """Return the new calls that have something, by a key. Those known as due come last."""
-            entries = (entry for entry in new if has(entry.call))
-            best = nsmallest(BATCH_SIZE, entries, lambda it: (it.is_due, key(it.call), rank(it)))
-            return [entry.call for entry in best]
-
-        rankings = (
-            first(lambda call: call.opening_uusd, lambda call: -call.opening_uusd),
-            # An order has its price no later than a newer one, so newer ones cannot hide it.
-            first(lambda call: call.opening_uusd >= DUST_UUSD, lambda call: call.opened),
-            first(lambda call: call.value_uusd, lambda call: -call.value_uusd),
-            first(lambda _: True, lambda call: -call.stake_uusd),
-            [entry.call for entry in nsmallest(BATCH_SIZE, waiting, rank)],
-        )
-        chosen = dict.fromkeys(call for turn in zip_longest(*rankings) for call in turn if call)
-        return list(chosen)[:BATCH_SIZE]
+            is_queue = call.times > 1 and call.urgent
+            if entry.call.news != entry.news and (is_queue or not entry.is_due):
+                with_news.append(entry)
+            elif (
+                now >= entry.simulate_at
+                and (entry.block != head or self._is_imminent(entry, now))
+                and (is_queue or not entry.held_by)
+            ):
+                waiting.append(entry)
+        largest = nlargest(BATCHES_PER_POLL * BATCH_SIZE, with_news, lambda it: it.call.worth_uusd)
+        return [entry.call for entry in (*largest, *nsmallest(BATCH_SIZE, waiting, rank))]
 
     def simulated(
         self,
@@ -139,7 +122,7 @@ class CallSchedule:
             entry.failure = next((why for at, why in TRIGGER_DELAYS.items() if at in revert), "")
         elif not (succeeds and passes and entry.is_due):
             entry.failure = ""
-        entry.block, entry.is_due = head, succeeds and passes
+        entry.block, entry.news, entry.is_due = head, call.news, succeeds and passes
         entry.is_left = succeeds and not passes
         is_prompt = entry.is_due or (call.urgent and not entry.is_left)
         pause = 0 if is_prompt else min((now - entry.listed_at) / 2, MAX_PAUSE_S)
@@ -174,7 +157,9 @@ class CallSchedule:
             if entry.is_due and not entry.held_by:
                 due.append(entry.call)
         due.sort(key=lambda call: -call.worth_uusd)
-        self._turns.set_ready(due, now)
+        # Members send the most valuable calls first, so smaller ones make no turn longer.
+        worths = [call.worth_uusd for call in reversed(due)]
+        self._turns.set_ready(due, now, lambda it: len(due) - bisect_left(worths, it.worth_uusd))
         started, sending = [], sorted(call.worth_uusd for call in self._sending)
         for call in due:
             turn = self._turn(call)

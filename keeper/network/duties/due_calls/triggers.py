@@ -51,6 +51,7 @@ def firings(
                 first=first_for(account),
                 urgent=True,
                 value_uusd=uusd,
+                news=price,
                 cap=GasCap(gas_cap_uusd(uusd), FIRE_GAS, is_for_trigger=True),
             )
 

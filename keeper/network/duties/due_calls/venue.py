@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from heapq import nlargest
 
+from keeper.chain.index.observation import SeenRound
 from keeper.chain.port import Fees
 from keeper.common.chain_facts import GWEI
 from keeper.common.legs import Leg, LegKind
@@ -14,7 +15,13 @@ from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.contracts.triggers import DUST_UUSD, GAS_LIMIT_PERCENT
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.call import DueCall, GasCap
-from keeper.network.duties.due_calls.orders import OrderAges, assumed_fees, fill_cap, fills
+from keeper.network.duties.due_calls.orders import (
+    PriceTimes,
+    assumed_fees,
+    fill_cap,
+    fills,
+    single_fill_cap,
+)
 from keeper.network.duties.due_calls.triggers import fires_at_wrong_price, firings, has_near_trigger
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.settings.network import ChainSpec
@@ -55,27 +62,30 @@ class VenueCalls:
         self._listed_from: object = None
         self.firings: Sequence[DueCall] = ()
         self.fills: Sequence[DueCall] = ()
-        self._ages: OrderAges = {}
+        self._times = PriceTimes(self.order_delay_s)
+        self._block_time = 0
         self._caps: dict[DueCall, tuple[int, GasCap]] = {}
         """A fill → the length of its queue at the last simulation, and its cap."""
 
-    def update(self, prices: Mapping[bytes, int], snapshot: Snapshot | None) -> None:
-        """List the calls for the newest logs and for these prices of the chain's own feeds."""
+    def update(self, rounds: Sequence[SeenRound], now: int, snapshot: Snapshot | None) -> None:
+        """List the calls for the newest logs, the rounds of the chain's feeds, and its time."""
         if snapshot is not self._snapshot and snapshot is not None:
             self._parameters = snapshot.parameters(self._setting)
         self._snapshot = snapshot
-        self._prices = prices
-        venue = self._logs.venue
-        if (source := (venue, venue.changes, prices, self._logs.fee)) == self._listed_from:
+        self._prices = prices = {one.market: one.price_e8 for one in rounds}
+        venue, listed_at, self._block_time = self._logs.venue, self._block_time, now
+        source = venue, venue.changes, rounds, self._logs.fee
+        is_timely = now == listed_at or listed_at > self._times.settled_at
+        if source == self._listed_from and is_timely:
             return
         self._listed_from = source
         self.firings = list(firings(self._spec, venue, prices, self._value))
         self.has_near_trigger = self.quotes_orders and has_near_trigger(venue, prices, self._value)
         self.fills = []
         if self._logs.fee is not None:
-            newest = 1 + max(self._ages.values(), default=0)
-            self._ages = {order: self._ages.get(order, newest) for order in venue.pending_orders()}
-            self.fills = list(fills(self._spec, venue, self._payee, self._value, self._ages))
+            observed = {one.market: one.observed_at for one in rounds}
+            self._times.update(venue, observed, listed_at, now)
+            self.fills = list(fills(self._spec, venue, self._payee, self._value, self._times))
         self._caps = {
             call: known
             for call in self.fills
@@ -102,9 +112,12 @@ class VenueCalls:
             yield replace(call, urgent=False, value_uusd=uusd, stake_uusd=0, is_duty=is_duty)
 
     def openings(self, why_waiting: Callable[[DueCall], str]) -> Iterator[PendingWork]:
-        """Yield the pending openings, without dust. An expired credit cancels one for free."""
+        """Yield the pending openings, without dust. An expired credit cancels one for free.
+
+        At a venue that takes quotes, no expiry cancels an order.
+        """
         venue = self._logs.venue
-        for call in self.fills:
+        for call in () if self.quotes_orders else self.fills:
             account = _account(call)
             for number, order in enumerate(venue.queue(account), call.occasion):
                 if order and not order.closes and self._value(*order[:2]) >= DUST_UUSD:
@@ -114,10 +127,13 @@ class VenueCalls:
 
     def on_simulated(self, call: DueCall, first_fee: int, fees: Sequence[int]) -> GasCap:
         """Store and return the cap of a fill. `fees` are its whole queue's, if they are known."""
-        queue = self._logs.venue.queue(_account(call))[: call.times]
-        full_fee = self._logs.fee or 0
-        fees = fees or assumed_fees(queue, first_fee, full_fee)
-        cap = fill_cap(queue, fees, full_fee, self._value)
+        queue, full_fee = self._logs.venue.queue(_account(call)), self._logs.fee or 0
+        if self.quotes_orders:
+            cap = single_fill_cap(queue, first_fee, full_fee, self._value)
+        else:
+            queue = queue[: call.times]
+            fees = fees or assumed_fees(queue, first_fee, full_fee)
+            cap = fill_cap(queue, fees, full_fee, self._value)
         self._caps[call] = call.times, cap
         return cap
 

@@ -28,11 +28,11 @@ from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.quotes import OrderTerms, VotedQuote
-from keeper.contracts.triggers import DUST_UUSD, gas_cap_uusd
+from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.batches import MAX_CALLS
 from keeper.network.duties.due_calls.call import GasCap
 from keeper.network.duties.due_calls.ledger import CallLedger
-from keeper.network.duties.due_calls.orders import FILL_GAS, paid_cap_uusd
+from keeper.network.duties.due_calls.orders import FILL_GAS, paid_cap_uusd, unpaid_cap_uusd
 from keeper.network.duties.due_calls.venue import OVER_BUDGET, over_cap
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_uusd
@@ -243,8 +243,7 @@ class QuoteSender:
         gas = FILL_GAS + (VOTES_GAS + VOTE_GAS * self._size) // shares_votes_with
         fee = self._head_logs[chain].fee or 0
         if terms.closes and stake_uusd * self._bonus_ppm < fee * PPM:
-            # Even an order without a value must end, because it blocks its account.
-            return GasCap(gas_cap_uusd(max(stake_uusd, DUST_UUSD)), gas, is_unpaid=True)
+            return GasCap(unpaid_cap_uusd(stake_uusd), gas, is_unpaid=True)
         uusd = paid_cap_uusd(stake_uusd, is_trigger=terms.is_trigger)
         return GasCap(uusd, gas, is_for_trigger=terms.is_trigger)
 
