@@ -84,7 +84,13 @@ CONTRACTS_5 = replace(
     logs_deposits=True,
 )
 CONTRACTS_6 = replace(CONTRACTS_5, has_triggers=True, waits_in_stopped_markets=True)
-CONTRACTS_7 = replace(CONTRACTS_6, quotes_orders=True, award_names_price=True, pauses_expire=True)
+CONTRACTS_7 = replace(
+    CONTRACTS_6,
+    waits_in_stopped_markets=False,
+    quotes_orders=True,
+    award_names_price=True,
+    pauses_expire=True,
+)
 
 CONTRACT_VERSIONS = {
     1: CONTRACTS_1,

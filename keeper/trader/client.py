@@ -58,6 +58,7 @@ from keeper.trader.venue import perps
 from keeper.trader.venue.credit import Credit, set_credit
 from keeper.trader.venue.orders import DirectOrder
 from keeper.trader.venue.price_exits import exits_for
+from keeper.trader.venue.price_limits import default_slippage_ppm
 from keeper.transactions.signer import Signer
 
 if TYPE_CHECKING:
@@ -179,7 +180,9 @@ class Client:
         """Deposit tokens from the wallet, and return the transaction's hash."""
         spec = self.connection.chain(chain)
         asset = self.connection.token(spec, token)
-        return vault.deposit(self.connection, spec, asset, arguments.token_units(amount, asset))
+        units = arguments.token_units(amount, asset)
+        vault.check_depositor(self.connection, spec)
+        return vault.deposit(self.connection, spec, asset, units)
 
     def credit(self, amount: Amount, *, chain: Chain | None = None) -> Credit:
         """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
@@ -221,7 +224,7 @@ class Client:
         take: Amount | None = None,
         force: bool = False,
     ) -> OrderPreview:
-        """Return an order's costs, its wait and the liquidation price after it. Nothing is sent."""
+        """Return an order's expected price, costs, wait and liquidation price. Nothing is sent."""
         listed, units = self._order_terms(market, size, chain, short, close)
         prices = arguments.trigger_prices(stop, take)
         order = DirectOrder(self.connection, listed, units, close, prices, force)
@@ -251,15 +254,16 @@ class Client:
         take: Amount | None = None,
         force: bool = False,
     ) -> perps.Trade:
-        """Open or close a position at the next oracle price, and request the credit for it.
+        """Open or close a position at the keepers' quote, and request the credit for it.
 
         `worst` is the worst acceptable price in dollars, or 0 for any. By default, an opening
-        accepts 2 % beyond the present price, and a close any price. An order cannot be withdrawn.
+        accepts 2 % beyond the present price, and a close any price. An order cannot be withdrawn,
+        and is sent only once the account's earlier orders at that venue have ended.
         An opening sets the whole position's `stop` and `take`, as `plan_triggers` does later.
         """
         listed, units = self._order_terms(market, size, chain, short, close)
         if worst is None:
-            limit = 0 if close else listed.worst_price(perps.OPENING_SLIPPAGE_PPM, buys=units > 0)
+            limit = 0 if close else listed.worst_price(default_slippage_ppm(listed), buys=units > 0)
         else:
             price = arguments.usd(worst)
             limit = arguments.units(price, PRICE_DECIMALS, "--worst", allow_zero=True)

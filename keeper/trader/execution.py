@@ -19,7 +19,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.order import decode_order
 from keeper.trader.account.markets import Market
-from keeper.trader.account.order_queue import wait_for_orders
+from keeper.trader.account.newest import pending_orders
 from keeper.trader.account.pending import read_position
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import TriggerPrices
@@ -324,15 +324,26 @@ class IntentExecution:
         place, unsent = (step.record.chain, step.terms.market), unsent_openings(self.connection)
         return [one for one in self._ahead if (one.chain, one.market) == place and one in unsent]
 
+    def _is_behind_orders(self, step: TradeStep) -> bool:
+        """Return whether a step is a close that can be sent only after pending orders."""
+        chain, progress = self.connection.chain(step.record.chain), step.progress
+        if step.terms.follows_orders or progress.sent_size is not None:
+            return True
+        is_unsent = progress.request is None and progress.from_block is None
+        takes_one = self.connection.spec.contracts_on(chain.id).quotes_orders
+        return (step.terms.close and is_unsent and takes_one) and pending_orders(
+            self.connection, chain
+        ) > 0
+
     def _size_left(self, step: TradeStep) -> int:
         """Return the size of a close that follows pending orders, any of which can be cancelled."""
         connection, chain = self.connection, self.connection.chain(step.record.chain)
         if step.progress.sent_size is None:
-            wait_until_sent(connection, chain.id, self._openings_ahead(step))
-            wait_for_orders(connection, chain)
+            if step.terms.follows_orders:
+                wait_until_sent(connection, chain.id, self._openings_ahead(step))
             market = perps.read_market(connection, chain, step.terms.market)
-            held = abs(read_position(connection, market).filled)
-            step.progress.sent_size = Units(min(int(step.terms.size), held))
+            size = perps.size_after_orders(connection, market, int(step.terms.size))
+            step.progress.sent_size = Units(size)
         return step.progress.sent_size
 
     def _holding(self, step: TradeStep) -> str:
@@ -346,7 +357,7 @@ class IntentExecution:
 
     def _trade(self, step: TradeStep) -> None:
         chain = self.connection.chain(step.record.chain)
-        is_empty = step.terms.follows_orders and not self._size_left(step)
+        is_empty = self._is_behind_orders(step) and not self._size_left(step)
         texts = ["the earlier orders left nothing to close"] if is_empty else self._fill(step)
         later = self._steps[self._steps.index(step) + 1 :]
         if not any(other.record.chain == chain.id for other in later):

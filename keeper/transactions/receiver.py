@@ -88,6 +88,32 @@ async def check_receiver(
         )
 
 
+async def check_owner(chains: Mapping[ChainId, EvmChain | None], owner: bytes) -> None:
+    """Return only if nobody else can create an owner's address on one of a network's chains.
+
+    Whoever controls that address on any chain can trade with the collateral on all of them.
+
+    Raises:
+        ConfigError: it is a contract wallet that some chain lacks.
+        UnreachableError: it is a contract wallet, and some chain cannot be read.
+    """
+    name, found = to_checksum_address(owner), await _read(chains, owner)
+    present = [chain for chain, account in found.items() if account.is_contract]
+    if not present:
+        return
+    if missing := found.keys() - present:
+        raise ConfigError(
+            f"{name} is a contract on {_names(present)} and does not exist on {_names(missing)},"
+            " so whoever creates it there could trade with this account's collateral",
+            remedy="deploy the same wallet with its present signers on every chain of the network",
+        )
+    if unread := chains.keys() - found.keys():
+        raise UnreachableError(
+            f"{_names(unread)} cannot be read, so the contract wallet {name} may not exist there",
+            remedy="repeat this with a working endpoint",
+        )
+
+
 async def _read(
     chains: Mapping[ChainId, EvmChain | None], address: bytes
 ) -> dict[ChainId, _Account]:

@@ -15,9 +15,10 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.contracts.records.escrow import PREPARED_TOPIC
+from keeper.settings.waits import FEED_QUOTE_S
 from keeper.snapshot.objects import LockedLeg
 from keeper.trader import Client, RefusedError, StillPendingError
-from keeper.trader.account.newest import pending_orders, read_venue
+from keeper.trader.account.newest import read_venue
 from keeper.trader.account.unsent import announced
 from keeper.trader.connection import session
 from keeper.trader.page.forms import AnyForm
@@ -93,12 +94,47 @@ def test_an_order_behind_a_pending_one_gets_credit_for_both(net):
     assert client.show().health_ppm == pytest.approx(preview.health_ppm, rel=0.001)
 
 
-def test_an_order_does_not_wait_if_the_credit_covers_the_pending_ones_too(net):
+def test_an_order_waits_for_the_pending_one_whatever_the_credit(net):
     client, _ = net
     client.credit(2_000, chain=VENUE)
     for size in (2, 1):
         order(client, size, wait=False)
-    assert [trade.size for trade in client.show().pending] == [2 * E8, E8]
+    assert (held(client), [trade.size for trade in client.show().pending]) == (2, [E8])
+    assert client.preview("ETH-USD", 1, chain=VENUE, close=True).wait_s == 2 * FEED_QUOTE_S
+
+
+@pytest.mark.parametrize("is_intent", [False, True])
+@pytest.mark.parametrize("first", [1, 2])
+def test_a_close_behind_another_takes_what_that_leaves(net, is_intent, first):
+    client, _ = net
+    order(client, 2)
+    intent, _ = plan(client, "close", "100%")
+    order(client, first, close=True, wait=False)
+    if is_intent:
+        assert client.execute(intent).state == "completed"
+    elif first == 1:
+        assert order(client, 2, close=True).size == -E8
+    else:
+        with pytest.raises(RefusedError, match="the earlier orders left nothing to close"):
+            order(client, 2, close=True)
+    assert held(client) == 0
+
+
+@pytest.mark.parametrize("close", [False, True])
+def test_an_order_is_sent_again_if_another_one_comes_first(net, folder, monkeypatch, close):
+    client, _ = net
+    client.credit(2_000, chain=VENUE)
+    order(client, 2)
+    send = session.Connection.send
+
+    def overtaken(connection, chain, calls, description):
+        monkeypatch.setattr(session.Connection, "send", send)
+        order(Client(folder, KEY), "0.5", close=True, wait=False)
+        return send(connection, chain, calls, description)
+
+    monkeypatch.setattr(session.Connection, "send", overtaken)
+    order(client, 1, close=close)
+    assert held(client) == (0.5 if close else 2.5)
 
 
 def test_the_largest_order_leaves_room_for_a_pending_one(net):
@@ -120,12 +156,13 @@ def test_one_command_at_a_time_sends_an_opening_but_a_close_does_not_wait(net, f
     assert held(client) == 0
 
 
-@pytest.mark.parametrize(("filled", "worst"), [(1, 0), (0, 0), (1, 2_000)])
-def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(net, filled, worst):
-    client, _ = net
+@pytest.mark.parametrize(("filled", "quote"), [(1, 0), (0, 0), (1, 4_000)])
+def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(net, filled, quote):
+    client, keeper = net
     if filled:
         order(client, filled)
-    order(client, 2, wait=False, worst=worst)
+    order(client, 2, wait=False)
+    keeper.quotes[VENUE] = quote
     intent, preview = plan(client, "close", "100%")
     assert preview.size == -(filled + 2) * E8
     assert "pending order" in str(intent.notes)
@@ -135,15 +172,10 @@ def test_a_full_close_includes_a_pending_addition_which_may_be_cancelled(net, fi
 
 
 @contextmanager
-def waiting_for_credit(net, monkeypatch, command):
+def waiting_for_credit(monkeypatch, command):
     """Run a command in a thread. Keepers work only while the test's own thread waits."""
-    client, keeper = net
-    is_waiting, own, new = threading.Event(), threading.current_thread(), keeper._new
+    is_waiting, own = threading.Event(), threading.current_thread()
     work = session.time.sleep
-
-    def answerable(chain, contract, event):  # a venue changes no credit before its orders end
-        is_held = event == "CreditRequested" and pending_orders(client.connection, chain)
-        return [] if is_held else new(chain, contract, event)
 
     def sleep(seconds):
         if threading.current_thread() is own:
@@ -155,7 +187,6 @@ def waiting_for_credit(net, monkeypatch, command):
             is_waiting.set()
 
     with monkeypatch.context() as patch, ThreadPoolExecutor() as threads:
-        patch.setattr(keeper, "_new", answerable)
         patch.setattr(session, "time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep))
         running = threads.submit(command, progress)
         try:
@@ -178,7 +209,7 @@ def test_a_full_close_follows_an_opening_that_waits_for_credit(
         other = Client(folder, KEY, timeout=60, progress=progress)
         other.execute(plan(other, "long", "4")[0]) if is_intent else order(other, 4)
 
-    with waiting_for_credit(net, monkeypatch, add):
+    with waiting_for_credit(monkeypatch, add):
         elsewhere = Client(folder, KEY, state_dir=tmp_path / "elsewhere")
         cautions = plan(elsewhere, "close", "100%")[0].cautions
         intent, preview = plan(client, "close", "100%")
@@ -197,7 +228,7 @@ def test_a_full_close_fails_if_an_opening_has_begun_since_its_preview(net, folde
     def add(progress):
         order(Client(folder, KEY, timeout=60, progress=progress), 4)
 
-    with waiting_for_credit(net, monkeypatch, add), monkeypatch.context() as patch:
+    with waiting_for_credit(monkeypatch, add), monkeypatch.context() as patch:
         new = keeper._new
         patch.setattr(keeper, "_new", lambda *at: [] if "CreditRequested" in at else new(*at))
         intent = client.execute(intent)
@@ -283,9 +314,10 @@ def test_show_gives_the_health_after_an_open_withdrawal(net):
 
 
 def test_a_full_close_behind_a_close_that_is_cancelled_leaves_nothing(net):
-    client, _ = net
+    client, keeper = net
     order(client, 2)
-    order(client, 1, close=True, wait=False, worst=4_000)
+    order(client, 1, close=True, wait=False, worst=2_950)
+    keeper.quotes[VENUE] = 2_900
     client.execute(plan(client, "close", "100%")[0])
     assert held(client) == 0
 
@@ -316,20 +348,16 @@ def test_a_reversal_whose_opening_is_cancelled_says_that_nothing_is_held(net, mo
     assert "1 of 2 steps were done, and the account holds no position" in intent.detail
 
 
-def test_an_order_whose_limit_is_passed_during_its_wait_is_not_sent(net, monkeypatch):
+def test_an_order_is_not_sent_unless_its_limit_allows_the_bound_after_its_wait(net, monkeypatch):
     client, keeper = net
     work = keeper.work
     monkeypatch.setattr(keeper, "work", lambda: (keeper.publish(VENUE, 3_004), work()))
-    with pytest.raises(RefusedError, match=r"not sent.* worse than the order's limit"):
-        order(client, 1, worst=3_002)
+    with pytest.raises(RefusedError, match=r"limit too tight.*accept \$3,015.00, which is 0.50 %"):
+        order(client, 1, worst=3_014)
+    assert keeper.credits == []
+    with pytest.raises(RefusedError, match=r"limit too tight.*accept \$3,019.02"):
+        order(client, 1, worst=3_015)
     assert client.history().entries == ()
-
-
-def test_a_close_in_a_stopped_market_warns_that_it_holds_up_the_stops(net):
-    client, keeper = net
-    order(client, 1)
-    keeper.stop_market(VENUE)
-    assert "change any stop loss" in str(plan(client, "close", "100%")[0].cautions)
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ from keeper.trader import Client, RefusedError
 from keeper.trader.account import final_state, order_queue
 from keeper.trader.account.statement import read_statement
 from keeper.trader.connection import session as connection
+from keeper.trader.plans.account import AccountPlanner
 from keeper.trader.protection import watch as protection
 from keeper.trader.venue import perps
 from keeper.trader.venue.feed_checks import close_warning
@@ -90,7 +91,7 @@ def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
         client.withdraw(1_900, chain=HUB)
     with pytest.raises(RefusedError, match="more collateral"):
         client.order("ETH-USD", 20, chain=VENUE)
-    with pytest.raises(RefusedError, match=r"cancelled the order.*worse than the order's limit"):
+    with pytest.raises(RefusedError, match=r"accept \$2,985.00, which is 0.50 % below"):
         client.order("ETH-USD", 1, chain=VENUE, close=True, worst=3_100)
     client.order("ETH-USD", 2, chain=VENUE, close=True)
     with pytest.raises(RefusedError, match="unsettled losses and fees need about"):
@@ -111,9 +112,11 @@ def publish(keeper, dollars):
 def test_an_opening_is_not_filled_beyond_two_percent_by_default(net, is_short, price):
     client, keeper = net
     client.order("ETH-USD", 1, chain=VENUE, short=is_short, wait=False)
-    keeper.publish(VENUE, price)
-    client.fill(chain=VENUE)
+    keeper.quotes[VENUE] = price
+    keeper.work()
     assert not client.show().positions
+    (entry,) = client.history().entries
+    assert (entry.kind, entry.fee_uusd) == ("cancelled", 100_000 + 10 * price)  # and 0.1 bp
 
 
 def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, monkeypatch):
@@ -131,8 +134,9 @@ def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, m
     assert (state.keepers_health_ppm, state.in_flight[-1].kind) == (None, "trade")
     assert client.preview("ETH-USD", "0.1", chain=VENUE).wait_s < preview.wait_s
     publish(keeper, 2_900)
-    with pytest.raises(RefusedError):
-        client.order("ETH-USD", 1, chain=VENUE, close=True, worst=3_100)
+    keeper.quotes[VENUE] = 2_870
+    with pytest.raises(RefusedError, match=r"cancelled the order.*worse than the order's limit"):
+        client.order("ETH-USD", 1, chain=VENUE, close=True, worst=2_880)
     client.order("ETH-USD", "0.5", chain=VENUE, close=True)
     keeper.liquidate(VENUE, ETH)
     finalize(client, VENUE)
@@ -145,14 +149,46 @@ def test_show_has_the_previewed_prices_and_a_history_that_adds_up(net, folder, m
     assert [(entry["kind"], entry["size"], entry["fee_uusd"]) for entry in entries] == [
         ("liquidation", -ETH, 29 * USD),
         ("close", -ETH // 2, 825_000),
-        ("cancelled", 0, 0),
+        ("cancelled", 0, 100_000),
         ("open", 2 * ETH, 3_100_000),
     ]
+    assert [entry["is_quoted"] for entry in entries] == [None, True, True, True]
     assert entries[0]["price_e8"] == pytest.approx(2_900 * ETH, abs=1_000)
     realised = client.contract(VENUE, "Perps").functions.realised(client.account).call()
     assert sum(entry["realised_uusd"] - entry["fee_uusd"] for entry in entries) == realised
     assert "$29.00" in text
     assert ",close,ETH-USD,-0.50000000,2900.00000000,0.825000," in client.history().csv()
+
+
+def test_a_contract_wallet_deposits_only_once_it_exists_on_every_chain(net, folder, tmp_path):
+    client, _ = net
+    link, sent = client.connection, Mock(side_effect=KeyboardInterrupt)
+
+    def owner(**options):
+        return Client(folder, address=client.address, wallet=sent, state_dir=tmp_path, **options)
+
+    def create_wallet(chain):
+        link.request(chain, "anvil_setCode", client.address, "0x00", decode=str)
+
+    create_wallet(HUB)
+    create_wallet(VENUE)
+    for attempt in (
+        lambda: owner().deposit(1, chain=HUB),
+        lambda: AccountPlanner(owner().connection, True).deposit(
+            link.chain(HUB), link.token(link.chain(HUB), "USDC"), USD
+        ),
+        lambda: owner().plan_delivery(100, chain=VENUE, source=HUB, to=client.account),
+    ):
+        with pytest.raises(RefusedError, match=f"does not exist on .*{OTHER_VENUE}.*collateral"):
+            attempt()
+    create_wallet(OTHER_VENUE)
+    cut_off = owner(rpc={OTHER_VENUE: f"http://127.0.0.1:{free_port()}"})
+    with pytest.raises(UnreachableError, match="the contract wallet .* may not exist there"):
+        cut_off.deposit(1, chain=VENUE)
+    assert not sent.called
+    for depositor, chain in ((owner(), VENUE), (cut_off, HUB)):  # the hub has collateral already
+        with pytest.raises(KeyboardInterrupt):
+            depositor.deposit(1, chain=chain)
 
 
 def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
@@ -171,17 +207,17 @@ def test_spare_credit_covers_a_fall_and_is_given_back_for_another_venue(net):
     assert state.venues[0].credit_uusd < 100 * USD
 
 
-def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(net, folder, tmp_path):
+def test_the_preview_covers_the_spread_of_an_order_that_gets_no_quote(net):
     client, keeper = net
     preview = client.preview("ETH-USD", 2, chain=VENUE)
-    frugal = Client(folder, KEY, state_dir=tmp_path, check_margin=False)
-    frugal.order("ETH-USD", 2, chain=VENUE, wait=False)
-    keeper.skip_orders(VENUE)
-    client.connection.request(VENUE, "evm_increaseTime", 45)
-    finalize(client, VENUE)
+    client.order("ETH-USD", 2, chain=VENUE, wait=False)
+    keeper.price_by_feed(VENUE, 3_000)
     client.fill(chain=VENUE)
     assert [position.profit_uusd for position in client.show().positions] == [-30 * USD]
     assert "$30.00 more" in str(preview)
+    (entry,) = client.history().entries
+    assert (entry.is_quoted, entry.fee_uusd, entry.realised_uusd) == (False, 3_015_000, 0)
+    assert "at $3,015.00 (not quoted)" in str(entry)
 
 
 @pytest.mark.long
@@ -358,7 +394,7 @@ def test_a_stop_loss_outlasts_a_false_price_a_missing_position_and_an_unfilled_o
     def fall():
         assert sizes(client) == {VENUE: 2 * ETH}
         client.order("ETH-USD", 1, chain=VENUE, close=True, wait=False)
-        keeper.skip_orders(VENUE)
+        keeper.price_by_feed(VENUE, 2_700)
         publish(keeper, 2_700)
 
     between_rounds(monkeypatch, Mock(), fall, Mock())
@@ -743,31 +779,9 @@ def let_pass(client, seconds):
 STALLED = f"an order in ETH-USD on chain {VENUE} waits for its feed's next round"
 
 
-def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(net, folder, monkeypatch):
+def test_a_close_that_times_out_without_a_quote_names_that_cause(net, folder, monkeypatch):
     client, keeper = net
     client.order("ETH-USD", 2, chain=VENUE)
-    assert not client.preview("ETH-USD", 2, chain=VENUE, close=True).warning
-    keeper.stop_market(VENUE)
-    assert "have stopped ETH-USD" in client.preview("ETH-USD", 2, chain=VENUE, close=True).warning
-    assert "have stopped ETH-USD" in str(client.plan_position("ETH-USD", "0").notes)
-    said, shown = [], []
-
-    def publish_nothing():
-        shown.extend(client.show().warnings)
-        let_pass(client, 3 * 86_400 if STALLED in str(said) else 60)
-
-    monkeypatch.setattr(keeper, "work", publish_nothing)
-    monkeypatch.setattr(order_queue, "SELF_FILL_S", 0)
-    closer = Client(folder, KEY, state_dir=client.state_dir, timeout=60, progress=said.append)
-    with pytest.raises(RefusedError, match="cancelled the order: the market's feed gave no price"):
-        closer.order("ETH-USD", 2, chain=VENUE, close=True)
-    assert STALLED in str(shown)
-
-
-def test_a_close_that_times_out_in_a_stopped_market_names_that_cause(net, folder, monkeypatch):
-    client, keeper = net
-    client.order("ETH-USD", 2, chain=VENUE)
-    keeper.stop_market(VENUE)
     pauses = []
     monkeypatch.setattr(keeper, "work", lambda: pauses.append(let_pass(client, 60)))
     monkeypatch.setattr(connection.time, "monotonic", lambda: 60 * len(pauses))
@@ -781,7 +795,6 @@ def test_protection_deposits_and_warns_while_its_close_is_stalled(net, monkeypat
     client, keeper = net
     client.order("ETH-USD", 2, chain=VENUE)
     intent = client.plan_protection(health=9, budget=100, stop=2_900, duration="1s")
-    keeper.stop_market(VENUE)
     publish(keeper, 2_850)
     monkeypatch.setattr(keeper, "work", lambda: let_pass(client, 60))
     monkeypatch.setattr(order_queue, "SELF_FILL_S", 0)
@@ -795,10 +808,10 @@ def test_a_stalled_order_does_not_prevent_a_reduction_at_another_venue(net):
     client, keeper = net
     client.order("ETH-USD", "0.1", chain=VENUE)
     client.order("ETH-USD", 2, chain=OTHER_VENUE)
-    keeper.stop_market(VENUE)
     client.order("ETH-USD", "0.1", chain=VENUE, close=True, wait=False)
     keeper.skip_orders(VENUE)
-    let_pass(client, 60)
+    keeper.let_pass(100)
+    assert STALLED in str(client.show().warnings)
     client.execute(client.plan_protection(health=12, reduce=True, duration="1s"))
     assert sizes(client)[OTHER_VENUE] < 2 * ETH
     assert client.show().venues[0].pending_orders == 1
@@ -828,9 +841,9 @@ def test_a_triggers_order_that_keepers_skip_blocks_no_withdrawal(net):
     queue_trigger(client, keeper)
     keeper.skip_orders(VENUE)
     keeper.liquidate(VENUE, 2 * ETH)
-    keeper.publish(VENUE, 3_000)
+    keeper.price_by_feed(VENUE, 3_000)
     assert client.withdraw("all", chain=HUB).amount > 1_900 * USD
-    assert "was cancelled (perps: no position): it had ended" in client.history().entries[0].note
+    assert "(perps: the position changed): it had ended" in client.history().entries[0].note
 
 
 @pytest.mark.parametrize("filler", ["keepers", "client", "nobody"])
@@ -853,7 +866,7 @@ def test_protection_waits_for_the_close_of_a_stop_that_keepers_fired(net, monkey
         elif filler == "keepers":
             keeper.work()
         else:
-            keeper.publish(VENUE, 2_890)
+            keeper.price_by_feed(VENUE, 2_890)
 
     client.connection.progress = progress
     with suppress(RefusedError):

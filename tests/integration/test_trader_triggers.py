@@ -2,7 +2,6 @@
 
 import json
 import time
-from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -10,13 +9,10 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
-from keeper.common.units import symbol
-from keeper.contracts import encode_call, topic
+from keeper.contracts import topic
 from keeper.devnet.chains import free_port
 from keeper.trader import Client, RefusedError
-from keeper.trader.account.newest import read_venue
 from keeper.trader.connection import session as connection
-from keeper.trader.connection.session import ContractCall
 from keeper.trader.intents.intent import IntentStore
 from keeper.trader.protection import watch as protection
 from tests.support.anvil import anvil_binary
@@ -211,7 +207,7 @@ def test_show_tells_how_far_a_stop_has_got(net, said):
     keeper.fire(VENUE)
     keeper.skip_orders(VENUE)
     assert problem() == "has fired, and its close waits for its price"
-    keeper.publish(VENUE, 3_000)
+    keeper.price_by_feed(VENUE, 3_000)
     assert "run `keeper trade account fill`" in problem()
     with pytest.raises(RefusedError, match="is closing the position, so it would open"):
         client.order("ETH-USD", 1, chain=VENUE)
@@ -219,7 +215,7 @@ def test_show_tells_how_far_a_stop_has_got(net, said):
     client.fill(chain=VENUE)
     client.order("ETH-USD", 1, chain=VENUE, stop=2_950)
     keeper.stop_market(VENUE)
-    assert problem().startswith("may close late")
+    assert problem() == ""
 
 
 @pytest.mark.parametrize("is_intent", [False, True])
@@ -236,9 +232,6 @@ def test_an_addition_is_not_sent_if_the_stop_is_filled_during_its_wait_for_credi
         monkeypatch.setattr(keeper, "work", work)
         publish(keeper, 2_990)
         keeper.fire(OTHER_VENUE)
-        keeper.publish(OTHER_VENUE, 2_990)
-        keeper.skip_orders(OTHER_VENUE)
-        client.fill(chain=OTHER_VENUE)
         work()
 
     monkeypatch.setattr(keeper, "work", stop_and_work)
@@ -259,14 +252,19 @@ def test_stops_in_two_markets_are_checked_against_a_joint_fall(net, said):
 
 
 def test_a_cancelled_first_opening_says_that_its_triggers_have_ended(net):
-    client, _ = net
+    client, keeper = net
+
+    def order_beyond_limit(stop):
+        keeper.quotes[VENUE] = 3_100
+        client.order("ETH-USD", 1, chain=VENUE, stop=stop)
+
     with pytest.raises(RefusedError, match="cancelled the order"):
-        client.order("ETH-USD", 1, chain=VENUE, worst=2_950, stop=2_900)
+        order_beyond_limit(2_900)
     note = "perps: beyond the price limit; this ended the stop loss of $2,900.00"
     assert client.history().entries[0].note == note
     client.order("ETH-USD", 1, chain=VENUE, stop=2_950)
     with pytest.raises(RefusedError, match=r"already open now has the stop loss of \$2,500"):
-        client.order("ETH-USD", 1, chain=VENUE, worst=2_950, stop=2_500)
+        order_beyond_limit(2_500)
     assert client.history().entries[0].note.endswith("$2,500.00, which it set, stays")
 
 
@@ -377,48 +375,3 @@ def test_a_protection_is_shown_as_this_computers_only_while_it_checks(net, monke
     assert [(one.kind, one.watcher) for one in seen] == [("stop", "this computer")]
     monkeypatch.setattr("keeper.trader.protection.trigger_watchers.GAP_S", -1)
     assert stored(client) == {}
-
-
-@pytest.mark.parametrize("is_intent", [False, True])
-def test_a_waiting_close_that_another_markets_order_cancels_is_sent_again(
-    net, folder, said, monkeypatch, is_intent
-):
-    client, keeper = net
-    client.order("ETH-USD", 1, chain=VENUE)
-    client.order("BTC-USD", 1, chain=VENUE, wait=False)
-    link = keeper.link
-    chain = link.chain(VENUE)
-
-    def fill_after_a_minute():
-        link.request(VENUE, "evm_increaseTime", 60)
-        link.request(VENUE, "evm_mine")
-        keeper.skip_orders(VENUE)
-        data = encode_call("Perps", "fill", client.connection.account, b"\x01" * 32)
-        with suppress(RefusedError):
-            link.send(VENUE, [ContractCall(link.address(chain, "Perps"), data)], "")
-
-    def work():
-        (waiting,) = read_venue(link, chain, "waiting", client.connection.account)
-        if "sending it again" not in str(said) and len(orders()) == 3:
-            Client(folder, KEY, check_margin=False).order(
-                "BTC-USD", 1, chain=VENUE, close=True, wait=False
-            )
-        elif len(orders()) == 5 and waiting == 1:
-            keeper.publish(VENUE, 3_000)
-        fill_after_a_minute()
-
-    topics = topic("Perps", "Ordered"), client.connection.account
-    orders = link.watch(VENUE, link.address(chain, "Perps"), topics, 0)
-    fill_after_a_minute()
-    keeper.stop_market(VENUE)
-    monkeypatch.setattr(keeper, "work", work)
-    if is_intent:
-        assert client.execute(client.plan_position("ETH-USD", 0)).state == "completed"
-    else:
-        assert client.order("ETH-USD", 1, chain=VENUE, close=True).state == "filled"
-    assert "has cancelled the waiting close of ETH-USD; sending it again" in str(said)
-    assert [log.data[32:64] for log in orders()].count(symbol("ETH-USD")) == 3
-    assert client.show().positions == ()
-    assert "this close left the position open" in str(
-        [one.note for one in client.history().entries]
-    )

@@ -2,9 +2,13 @@
 
 import json
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
+from itertools import count
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import trio
 from coincurve import PrivateKey
@@ -16,11 +20,13 @@ from keeper.contracts import encode_call, leaves, topic
 from keeper.contracts.calls import PROOF, SEAL
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.positions import pool_account
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import playground
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
+from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
@@ -28,14 +34,33 @@ from keeper.trader import Client
 from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.session import ContractCall
 from tests.support.anvil import chain_of
-from tests.support.contracts import NETWORK, make_seal, members
+from tests.support.contracts import NETWORK, make_seal, members, voted
+from tests.support.released_contracts import creation_data
 
 HUB, VENUE, OTHER_VENUE, USD = ChainId(31501), ChainId(31502), ChainId(31503), 10**6
+CONFIG = b"\x01" * 32
 KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
 
 
+@contextmanager
+def _deploying(version: int) -> Iterator[None]:
+    """Let `deploy_chain` create the contracts of a version."""
+
+    def code(name: str, *args: object) -> bytes:
+        return creation_data(name, version, *args)
+
+    with (
+        patch("keeper.network.deploy.creation.deploy_data", code),
+        patch("keeper.network.deploy.contracts.CURRENT_VERSION", version),
+    ):
+        yield
+
+
 async def deploy_network(
-    anvils: Sequence[Anvil], folder: Path, markets: Sequence[str] = ("ETH-USD",)
+    anvils: Sequence[Anvil],
+    folder: Path,
+    markets: Sequence[str] = ("ETH-USD",),
+    order_delay_s: int = ORDER_DELAY_S,
 ) -> dict[str, str]:
     """Deploy the contracts, fund `KEY`, write network.json, and return the chains' URLs."""
     parameters = Parameters.devnet([anvil.chain for anvil in anvils])
@@ -49,11 +74,12 @@ async def deploy_network(
                 hub=chain == HUB, venue=chain != HUB, assets=[("USDC", 10**8)],
                 markets=[NewMarket(symbol(name), 3_000 * 10**8) for name in markets],
                 receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
+                order_delay_s=order_delay_s,
             )
         )  # fmt: skip
     group_key = int.from_bytes(GROUP.public_key.format()[1:], "big")
     await install_committee(
-        wallets, specs, epoch=1, group_key=group_key, config=b"\x01" * 32, members=members()
+        wallets, specs, epoch=1, group_key=group_key, config=CONFIG, members=members()
     )
     spec = NetworkSpec(
         NETWORK,
@@ -73,16 +99,26 @@ async def deploy_network(
 
 @contextmanager
 def running_chains(
-    binary: Path, folder: Path, chains: Sequence[ChainId], markets: Sequence[str] = ("ETH-USD",)
+    binary: Path,
+    folder: Path,
+    chains: Sequence[ChainId],
+    markets: Sequence[str] = ("ETH-USD",),
+    version: int = CURRENT_VERSION,
 ) -> Iterator[dict[str, str]]:
-    """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs."""
+    """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs.
+
+    A venue of an earlier version has no order delay, so the feed's next round fills an order.
+    """
+    delay_s = ORDER_DELAY_S if version == CURRENT_VERSION else 0
+    creation_data("Rounds", version)  # this skips the test if the history lacks that version
     ready, done, urls = threading.Event(), threading.Event(), dict[str, str]()
 
     async def serve() -> None:
         async with AsyncExitStack() as stack:
             try:
                 anvils = [await stack.enter_async_context(chain_of(binary, one)) for one in chains]
-                urls.update(await deploy_network(anvils, folder, markets))
+                with _deploying(version):
+                    urls.update(await deploy_network(anvils, folder, markets, delay_s))
             finally:
                 ready.set()
             await trio.to_thread.run_sync(done.wait)
@@ -110,13 +146,16 @@ def reverting(client: Client) -> Iterator[None]:
 
 
 class ApprovingKeeper:
-    """Grants every credit and withdrawal of one account, and fills its orders."""
+    """Grants every credit and withdrawal of one account, and fills its orders at `prices`."""
 
     def __init__(self, folder: Path, account: bytes) -> None:
         self.link, self.account = Client(folder, mnemonic_key(0)).connection, account
         self.prices = {chain.id: 3_000 for chain in self.link.venues}
+        self.quotes: dict[ChainId, int] = {}
+        """The dollars of a venue's next quote, if that is not the feed's price."""
         self.credits: list[tuple[int, int]] = []
-        self._answered: set[bytes] = set()
+        self._answered: set[tuple[bytes, bytes]] = set()
+        self._views = count(2)
 
     def _send(
         self, chain: ChainSpec, contract: str, to: bytes, function: str, *args: object
@@ -151,6 +190,18 @@ class ApprovingKeeper:
         feed = next(feed for feed in chain.feeds if feed.market == symbol("ETH-USD"))
         self._send(chain, "DevFeed", feed.address, "set_answer", dollars * 10**8)
 
+    def let_pass(self, seconds: int) -> None:
+        """Advance the time of all chains."""
+        for chain in self.link.chains:
+            self.link.request(chain.id, "evm_increaseTime", seconds)
+            self.link.request(chain.id, "evm_mine")
+
+    def price_by_feed(self, chain_id: ChainId, dollars: int) -> None:
+        """Let the due order's time for a quote pass, and publish the round that then prices it."""
+        self.skip_orders(chain_id)
+        self.let_pass(ORDER_DELAY_S)
+        self.publish(chain_id, dollars)
+
     def stop_market(self, chain_id: ChainId) -> None:
         """Stop openings in ETH-USD, as keepers do if its feed is frozen."""
         change = symbol("ETH-USD"), int(RestrictedAction.INCREASE), int(BreakerLevel.STOP), 1
@@ -171,15 +222,59 @@ class ApprovingKeeper:
         chain, now = self.link.chain(chain_id), self.link.clock(chain_id)
         venue, to = (self.link.address(chain, name) for name in ("Perps", "Awards"))
         task = now.to_bytes(32), self.account, venue, symbol("ETH-USD"), size, 0
-        award = *task, [self.link.owner], now, 600, 1, now + 601, now + 602, 0, 10_000
-        seal = make_seal(GROUP, 1, 1, leaves.AWARD_LEAF.leaf(NETWORK, 1, chain_id, to, *award))
-        self._send(chain, "Awards", to, "execute", seal, (), award, size, b"\x01" * 32)
+        turns = [self.link.owner], now, 600, 1, now + 601, now + 602
+        award: tuple[Any, ...] = *task, *turns, 0, 10_000
+        if self.link.spec.contracts_on(chain_id).award_names_price:
+            ((held, _, _),) = read_venue(self.link, chain, "position", self.account, task[3])
+            award, kind = (
+                (*award, held, self.prices[chain_id] * 10**8),
+                leaves.AWARD_WITH_PRICE_LEAF,
+            )
+            self._store(chain, votes := self.vote(kind.leaf(NETWORK, 1, chain_id, to, *award)))
+            seal = *votes[:3], 0, 0, 0
+        else:
+            kind = leaves.AWARD_LEAF
+            seal = make_seal(GROUP, 1, 1, kind.leaf(NETWORK, 1, chain_id, to, *award))
+        types = f"{SEAL},{PROOF},({','.join(kind.types)}),uint256,bytes32"
+        data = calldata(f"execute({types})", seal, [], award, size, b"\x01" * 32)
+        self.link.send(chain_id, [ContractCall(to, data)], "")
+
+    def vote(self, leaf: bytes) -> tuple[Any, ...]:
+        """Return the arguments of `ensure_votes` for a new view whose only leaf is this one."""
+        view = int(time.time() * 1000) * 1000 + next(self._views)  # other keepers use other views
+        fields, signatures = voted(leaf, epoch=1, view=view, config=CONFIG)
+        return *fields, signatures
+
+    def quote(self, chain_id: ChainId, price_e8: int) -> tuple[int, bytes, tuple[Any, ...]]:
+        """Vote for a price of the due order, and return its number, its terms and the votes."""
+        venue = self.link.address(self.link.chain(chain_id), "Perps")
+        due = self.link.watch(chain_id, venue, (topic("Perps", "Due"), self.account), 0)()[-1]
+        number, terms = unsigned(due.data, 0), due.data[32:64]
+        leaf = leaves.quote_leaf(chain_id, venue, self.account, number, terms, price_e8)
+        return number, terms, self.vote(leaf)
+
+    def _store(self, chain: ChainSpec, votes: Sequence[Any]) -> None:
+        snapshots = self.link.address(chain, "Snapshots")
+        self._send(chain, "Snapshots", snapshots, "ensure_votes", *votes)
+
+    def _fill(self, chain: ChainSpec) -> None:
+        venue, parties = self.link.address(chain, "Perps"), (self.account, b"\x01" * 32)
+        if not self.link.spec.contracts_on(chain.id).quotes_orders:
+            self._send(chain, "Perps", venue, "fill", *parties)
+            return
+        market, _, _ = read_venue(self.link, chain, "pending_order", self.account, 0)
+        feed = next(feed for feed in chain.feeds if feed.market == market)
+        price_e8 = self.link.feed_answer(chain.id, feed.address)
+        price_e8 = self.quotes.pop(chain.id, 0) * 10**8 or price_e8
+        *_, votes = self.quote(chain.id, price_e8)
+        self._store(chain, votes)
+        self._send(chain, "Perps", venue, "fill_quoted", *parties, price_e8, *votes[:2], [])
 
     def _new(self, chain: ChainSpec, contract: str, event: str) -> list[Log]:
         topics = (topic(contract, event), self.account)
         logs = self.link.watch(chain.id, self.link.address(chain, contract), topics, 0)()
-        new = [log for log in logs if log.transaction not in self._answered]
-        self._answered |= {log.transaction for log in new}
+        new = [log for log in logs if (log.transaction, log.data) not in self._answered]
+        self._answered |= {(log.transaction, log.data) for log in new}
         return new
 
     def skip_orders(self, chain_id: ChainId) -> None:
@@ -202,9 +297,7 @@ class ApprovingKeeper:
                 self._decide(chain, "Perps", leaves.CREDIT_LEAF, *credit, seen_loss=lost)
             for _ in self._new(chain, "Perps", "Ordered"):
                 self.publish(chain.id, self.prices[chain.id])
-                self._send(
-                    chain, "Perps", self.link.address(chain, "Perps"), "fill", account, b"\x01" * 32
-                )
+                self._fill(chain)
         for chain in self.link.chains:
             for log in self._new(chain, "Vault", "WithdrawRequested"):
                 amount, nonce = unsigned(log.data, 0), unsigned(log.data, 2)

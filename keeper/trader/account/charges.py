@@ -1,5 +1,6 @@
 """Count what keepers will charge for liquidations at an outvoted feed, before these are final.
 
+From contract version 7 on, an award names its price, so only older venues have such charges.
 Keepers name each open award with the charge for its whole size. The newest position shows how much
 of it is closed. A close by the owner looks the same, so the estimate can be too high.
 """

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from keeper.common.amounts import format_units
-from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
+from keeper.common.units import ceil_div, ppm_ceil, symbol_text
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.errors import RefusedError
@@ -18,9 +18,10 @@ class Market:
         initial_ppm: the initial margin ratio.
         max_funding_ppm: the daily funding rate once longs less shorts reach `skew_scale`.
         gap_ppm: the price jump that the venue's liquidity pool must be able to cover.
-        fill_fee: µUSD paid to the caller that executes an order at the next oracle price. It is
-            None at a venue of the first release, where orders trade at once.
-        threshold_ppm: how much worse than the last price a fill is if the feed stays quiet.
+        fill_fee: µUSD paid to the caller that executes an order. It is None at a venue of the
+            first release, where orders trade at once.
+        threshold_ppm: the move at which the feed publishes a round.
+        is_quoted: whether members vote for the prices of orders, as from contract version 7 on.
     """
 
     chain: ChainSpec
@@ -34,6 +35,7 @@ class Market:
     gap_ppm: int
     fill_fee: int | None
     threshold_ppm: int = 0
+    is_quoted: bool = False
 
     def notional(self, size: int) -> int:
         """Return the value of a size in µUSD."""
@@ -51,7 +53,11 @@ class Market:
 
     def worst_price(self, slippage_ppm: int, *, buys: bool) -> int:
         """Return the limit that accepts a price so much worse than the latest."""
-        return self.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
+        return self.price_e8 + ppm_ceil(self.price_e8, slippage_ppm) * (1 if buys else -1)
+
+    def bound(self, *, buys: bool) -> int:
+        """Return the latest price, worsened by the threshold. A quiet feed gives that price."""
+        return self.worst_price(self.threshold_ppm, buys=buys)
 
     def describe(self, size: int, close: bool) -> str:
         """Return an order in words."""
@@ -67,5 +73,6 @@ def market_terms(connection: Connection, chain: ChainSpec, name: bytes) -> tuple
         (fill_fee,) = read_venue(connection, chain, "fill_fee")
     except RefusedError:
         fill_fee = None
-    terms = initial, fee, max_funding, skew_scale, gap, fill_fee, threshold
+    is_quoted = connection.spec.contracts_on(chain.id).quotes_orders
+    terms = initial, fee, max_funding, skew_scale, gap, fill_fee, threshold, is_quoted
     return Market(chain, symbol_text(name), decimals, 0, *terms), bytes.fromhex(feed[2:])

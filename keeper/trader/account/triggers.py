@@ -17,7 +17,7 @@ from keeper.trader.connection.session import Connection
 TriggerKind = Literal["stop", "take"]
 TRIGGER_NAMES = {"stop": "stop loss", "take": "take profit"}
 MAX_READ_ORDERS = 16
-"""An owner can queue eight orders, and flows and triggers add theirs."""
+"""An owner can queue up to eight orders, and flows and triggers add theirs."""
 LOCAL_STOP = "`keeper trade intent protect --stop` watches the price from this computer"
 
 

@@ -21,6 +21,8 @@ class OutcomeUnknownError(StillPendingError):
     """A call may have been executed by another transaction. Repeating it sends it again."""
 
 
+ORDER_PENDING, LIMIT_TOO_TIGHT = "perps: order pending", "perps: limit too tight"
+NOT_PRICED = "perps: price not yet available"
 _WAIT_FOR_FILL = "wait until the pending orders are filled, or run `keeper trade account fill`"
 _BREAKER = "try again later; `keeper audit breaker` on a keeper shows the cause"
 _CAUSES = {
@@ -46,21 +48,30 @@ _CAUSES = {
     ),
     "perps: beyond the price limit": (
         "the price was worse than the order's limit",
-        "this order traded nothing; order again with a wider limit, or close without one",
+        "this order traded nothing, but may have paid the fill fee; order again"
+        " with a wider limit, or close without one",
+    ),
+    LIMIT_TOO_TIGHT: (
+        "a limit must allow the feed's price, worsened by the feed's threshold",
+        "order again with a wider limit, or close without one",
+    ),
+    "perps: quote expired": (
+        "the order's quote has expired, so the feed's next round gives its price",
+        "try again after that round",
     ),
     "perps: the position changed": (
         "another trade or a liquidation changed the position before the fill",
         "check `keeper trade account show` before you order again",
     ),
     "perps: too many pending orders": ("the account has too many pending orders", _WAIT_FOR_FILL),
-    "perps: order pending": ("the account has a pending order", _WAIT_FOR_FILL),
+    ORDER_PENDING: ("the account has a pending order", _WAIT_FOR_FILL),
     "perps: no pending order": (
         "the account has no pending order here",
         "nothing needs to be done",
     ),
-    "perps: price not yet available": (
-        "the feed has not published the order's price yet",
-        "try again in a minute; in a stopped market, it waits for the feed's next round",
+    NOT_PRICED: (
+        "the order has no price yet",
+        "try again in a minute; without one from keepers, it waits for the feed's next round",
     ),
     "perps: credit reserved by a flow": (
         "an atomic flow has reserved the account's credit",
@@ -69,7 +80,7 @@ _CAUSES = {
     "perps: stale price": ("the market's price feed is out of date", "try again after its update"),
     "perps: no price": ("the market's feed has no valid price", "try again after its update"),
     "perps: feed unavailable": (
-        "the market's feed gave no price in time, or before an order in another market was due",
+        "the market's feed gave no price in time",
         "this order has not changed the position; order again",
     ),
     "perps: no position": (
@@ -101,11 +112,11 @@ _CAUSES = {
     "breaker: cursed": ("the chain has been halted after a finality failure", _BREAKER),
 }
 _CURRENT_BY_RELEASED_REASON = {
-    "perps: the price is yet to come": "perps: price not yet available",
+    "perps: the price is yet to come": NOT_PRICED,
     "perps: a flow is to open": "perps: credit reserved by a flow",
     "perps: the house is full": "perps: insufficient pool credit",
     "perps: the feed is gone": "perps: feed unavailable",
-    "perps: an order waits": "perps: order pending",
+    "perps: an order waits": ORDER_PENDING,
     "perps: no order waits": "perps: no pending order",
     "perps: too many orders wait": "perps: too many pending orders",
     "perps: not that much open": "perps: size exceeds position",

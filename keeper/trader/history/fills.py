@@ -2,9 +2,12 @@
 
 A venue logs these events of the account, in this order:
 
-    a fill           Realised (the fill fee), Position, Realised (result less trading fee), Filled
+    a fill           Position, Realised (result less trading fee), Realised (the fill fee), Filled
     a cancellation   Realised (any fees), Filled
     a liquidation    Position, Realised (result less bonus), and the Awards contract's Executed
+
+Before contract version 7, the fill fee comes first. From then on, `Due` names the last second in
+which an order can be filled at a quote, and no earlier block can fill it at the feed.
 """
 
 import csv
@@ -13,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import lru_cache, partial
+from itertools import takewhile
 
 from keeper.chain.port import Log
 from keeper.common.amounts import dollars, format_units
@@ -20,8 +24,10 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.formatting import utc_time
 from keeper.common.text import printable
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ppm_ceil
+from keeper.contracts.quotes import OrderTerms
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import (
+    DUE_TOPIC,
     FILLED_TOPIC,
     FUNDING_TOPIC,
     POSITION_TOPIC,
@@ -39,6 +45,9 @@ from keeper.trader.history.triggers import TriggerEvents, trigger_events
 
 DEFAULT_ENTRIES, MAX_ENTRIES = 20, 1_000
 """Each entry costs a request for its time."""
+_CSV_HEADER = (
+    "time,chain,kind,market,size,price_usd,fee_usd,realised_usd,transaction,note,pricing\n"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +61,8 @@ class HistoryEntry:
         realised_uusd: the profit with funding, before that fee.
         note: the cause of a cancellation, and the triggers that placed or ended with the entry.
         trigger: "stop" or "take" if a stop loss or a take profit placed the order, or else empty.
+        is_quoted: whether the order got the members' quote, and not the feed's price after 90 s.
+            It is None before contract version 7.
     """
 
     chain: ChainId
@@ -67,13 +78,20 @@ class HistoryEntry:
     realised_uusd: int | None = None
     note: str = ""
     trigger: str = ""
+    is_quoted: bool | None = None
 
     def __str__(self) -> str:
         size = f"{format_units(abs(self.size), self.decimals)} " if self.size else ""
         price = f" at {dollars(self.price_e8 // 100)}" if self.price_e8 else ""
+        price += f" ({self.pricing})" if price and self.pricing else ""
         fee = f", for a fee of {dollars(self.fee_uusd)}" if self.fee_uusd else ""
         kind = f"{self.kind} ({TRIGGER_NAMES[self.trigger]})" if self.trigger else self.kind
         return f"{kind}: {size}{self.market} on chain {self.chain}{price}{fee}"
+
+    @property
+    def pricing(self) -> str:
+        """The value of `is_quoted` in words."""
+        return {True: "quoted", False: "not quoted", None: ""}[self.is_quoted]
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,13 +146,13 @@ class TradeHistory:
             return f"'{value}" if value.lstrip().startswith(tuple("=+-@")) else value
 
         file = io.StringIO()
-        file.write("time,chain,kind,market,size,price_usd,fee_usd,realised_usd,transaction,note\n")
+        file.write(_CSV_HEADER)
         csv.writer(file, lineterminator="\n").writerows(
             (
                 utc_time(entry.time), entry.chain, entry.kind, text(entry.market),
                 number(entry.size, entry.decimals), number(entry.price_e8, PRICE_DECIMALS),
                 number(entry.fee_uusd), number(entry.realised_uusd), entry.transaction,
-                text(entry.note),
+                text(entry.note), entry.pricing,
             )
             for entry in self.entries
         )  # fmt: skip
@@ -145,8 +163,9 @@ class TradeHistory:
 class _VenueChange:
     """One entry's events. `before` and `after` are `Position` events, and `last` ends the entry.
 
-    `paid` is what the account paid just before, and `result` what the trade then added to its
-    realised total. `is_from_start` means that all earlier events were read.
+    `result` is what the trade added to the account's realised total, and `paid` what it paid
+    besides. `is_from_start` means that all earlier events were read. `quoted_until` is the end of
+    an order's time for a quote, if its `Due` was read.
     """
 
     last: Log
@@ -155,12 +174,14 @@ class _VenueChange:
     paid: int | None
     result: int | None
     is_from_start: bool = False
+    quoted_until: int | None = None
 
 
 def _changes(run: Sequence[Log], *, is_from_start: bool) -> Iterator[_VenueChange]:
     """Group the events of an unbroken range of blocks."""
     logs = [log for log in run if log.topics[0] in (POSITION_TOPIC, REALISED_TOPIC, FILLED_TOPIC)]
     positions, index = dict[bytes, Log](), 0
+    deadlines = _quote_deadlines(run)
     total = 0 if is_from_start else None
     earlier: int | None = None  # the realised total before the present entry
     while index < len(logs):
@@ -173,21 +194,48 @@ def _changes(run: Sequence[Log], *, is_from_start: bool) -> Iterator[_VenueChang
             total = signed(log.data, 0)
             continue
         if log.topics[0] == FILLED_TOPIC:
-            yield _VenueChange(log, None, None, paid, 0)
+            yield _VenueChange(log, None, None, paid, 0, quoted_until=deadlines.get(log))
         else:
             before, positions[log.topics[2]] = positions.get(log.topics[2]), log
-            rest = [
-                later for later in logs[index : index + 2] if later.transaction == log.transaction
-            ]
+            rest = _results_after(logs, index)
             is_resized = not before or signed(before.data, 0) != signed(log.data, 0)
-            if not (is_resized and rest and rest[0].topics[0] == REALISED_TOPIC):
+            if not (is_resized and rest):
                 continue  # only funding was settled
-            if rest[-1].topics[0] != FILLED_TOPIC or not signed(rest[-1].data, 2):
-                del rest[1:]
-            result = None if total is None else signed(rest[0].data, 0) - total
-            total, index = signed(rest[0].data, 0), index + len(rest)
-            yield _VenueChange(rest[-1], before, log, paid, result, is_from_start)
+            traded = signed(rest[0].data, 0)
+            result = None if total is None else traded - total
+            total, index = signed(rest[max(0, len(rest) - 2)].data, 0), index + len(rest)
+            if len(rest) > 2:
+                paid = traded - total
+            last = rest[-1]
+            yield _VenueChange(last, before, log, paid, result, is_from_start, deadlines.get(last))
         earlier = total
+
+
+def _results_after(logs: Sequence[Log], index: int) -> list[Log]:
+    """Return the events that complete the `Position` event before an index.
+
+    These are a fill's `Realised` events and its `Filled`, or else at most one `Realised`. An owner
+    that fills its own order pays and receives the fill fee, so a fill has up to three.
+    """
+    transaction = logs[index - 1].transaction
+    later = [log for log in logs[index : index + 4] if log.transaction == transaction]
+    results = list(takewhile(lambda log: log.topics[0] == REALISED_TOPIC, later))
+    end = later[len(results) :][:1]
+    if results and end and end[0].topics[0] == FILLED_TOPIC and signed(end[0].data, 2):
+        return results + end
+    return results[:1]
+
+
+def _quote_deadlines(run: Sequence[Log]) -> dict[Log, int]:
+    """Return the last second for a quote by the `Filled` of each order whose `Due` was read."""
+    due, deadlines = dict[int, int](), {}
+    for log in run:
+        # The words of a `Due` event are: number, terms. A renewal logs another one.
+        if log.topics[0] == DUE_TOPIC:
+            due[unsigned(log.data, 0)] = OrderTerms.decode(log.data[32:64]).expiry
+        elif log.topics[0] == FILLED_TOPIC and unsigned(log.data, 0) in due:
+            deadlines[log] = due.pop(unsigned(log.data, 0))
+    return deadlines
 
 
 def has_liquidation(logs: ChainLogs, last: int) -> bool:
@@ -264,6 +312,8 @@ class HistoryReader:
             chain.id, last.block.number, block.timestamp,
             hex_of(last.transaction), "cancelled", market.name, market.decimals,
         )  # fmt: skip
+        if change.quoted_until is not None:
+            entry = replace(entry, is_quoted=block.timestamp <= change.quoted_until)
         # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.
         if after is None:
             reason = printable(last.data[128:160].rstrip(b"\0").decode(errors="replace"))

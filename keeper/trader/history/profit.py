@@ -31,6 +31,7 @@ from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader.account.discount import discount_on, discount_ppm
+from keeper.trader.account.expected_fill import quoted_fill
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.past_values import PastValues, PastValueStore
 from keeper.trader.account.queued_releases import polled_releases
@@ -158,14 +159,15 @@ class ProfitReader:
         return replace(known, totals=replace(known.totals, pools_uusd=pools, profit_uusd=profit))
 
     def _closing_result(self, position: PerpPosition) -> int:
-        """Return the result of closing a position at a feed that publishes no new price."""
+        """Return the result of closing a position at a quote, or else at a quiet feed."""
         chain = self._connection.chain(position.chain)
         market = self._history.market(chain, symbol(position.market))[0]
         feed_e8 = position.venue_price_e8
         if abs(feed_e8 - position.price_e8) * PPM > position.price_e8 * MAX_GAP_PPM:
             feed_e8 = position.price_e8
-        spread_e8 = ppm_ceil(feed_e8, market.threshold_ppm)
-        price_e8 = feed_e8 + (spread_e8 if position.size < 0 else -spread_e8)
+        market = replace(market, price_e8=feed_e8)
+        quoted = quoted_fill(self._connection, market, -position.size)
+        price_e8 = quoted.price_e8 if quoted else market.bound(buys=position.size < 0)
         change = position.size * (price_e8 - position.price_e8) // 10 ** (position.decimals + 2)
         fees = replace(market, price_e8=price_e8).fees(position.size)
         return int(position.profit_uusd + position.funding_uusd + change - fees)

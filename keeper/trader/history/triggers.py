@@ -16,7 +16,7 @@ from keeper.trader.account.triggers import TriggerKind, kind_of, trigger_text
 from keeper.trader.connection.errors import cause_of
 
 NO_PRICE = "perps: feed unavailable"
-_ENDED = "perps: no position", "perps: no trigger"
+_ENDED = "perps: no position", "perps: no trigger", "perps: the position changed"
 
 
 @dataclass(frozen=True, slots=True)

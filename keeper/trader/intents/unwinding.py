@@ -85,8 +85,7 @@ def _close(connection: Connection, step: UnwindStep, market: Market, size: int) 
 
 def _worst(step: UnwindStep, market: Market) -> int:
     held, _ = step.terms.sizes[str(market.chain.id)]
-    slippage_ppm = step.terms.slippage_ppm
-    return market.price_e8 * (PPM + (slippage_ppm if held < 0 else -slippage_ppm)) // PPM
+    return market.worst_price(step.terms.slippage_ppm, buys=held < 0)
 
 
 def _next_orders(connection: Connection, step: UnwindStep) -> Orders | None:

@@ -35,6 +35,7 @@ from keeper.trader.vault import balances as vault
 from keeper.trader.vault.cash_out import kept_for_losses
 from keeper.trader.venue import perps
 from keeper.trader.venue.largest_order import largest_opening, pool_room
+from keeper.trader.venue.price_limits import default_slippage_ppm
 
 Planned = tuple[TraderIntent, OrderPreview | None]
 _HEDGE_REMEDY = "deposit, or close both sides with `keeper trade intent hold MARKET 0`"
@@ -147,10 +148,10 @@ class _OrderForm(_Form, tag="trade"):
             _exact(without_dollar_sign(self.take), PRICE_DECIMALS, "Take profit"),
         )
 
-    def _slippage_ppm(self, *, close: bool) -> int | None:
+    def _slippage_ppm(self, market: Market, *, close: bool) -> int | None:
         """Return the limit. A close has none by default, because it must succeed in a crash."""
         if not self.slippage.strip():
-            return None if close else perps.OPENING_SLIPPAGE_PPM
+            return None if close else default_slippage_ppm(market)
         return min(PPM - 1, _percent_ppm(self.slippage, "Slippage"))
 
     def _open(self, client: Client, market: Market, held: VenuePosition) -> Planned:
@@ -163,7 +164,7 @@ class _OrderForm(_Form, tag="trade"):
         intent = planner.trade(
             market,
             sign * size,
-            self._slippage_ppm(close=False),
+            self._slippage_ppm(market, close=False),
             close=False,
             triggers=self._triggers(),
             force=bool(self.force),
@@ -187,7 +188,10 @@ class _OrderForm(_Form, tag="trade"):
         planner.warn(risk.text)
         order = preview_reversal(connection, market, held, sign * size)
         _refuse_uncovered(client, market, order, sign, closed)
-        slippages = self._slippage_ppm(close=True), self._slippage_ppm(close=False)
+        slippages = (
+            self._slippage_ppm(market, close=True),
+            self._slippage_ppm(market, close=False),
+        )
         intent = planner.reverse(
             market, held, size, slippages, triggers=self._triggers(), force=bool(self.force)
         )
@@ -217,7 +221,8 @@ class _OrderForm(_Form, tag="trade"):
             warning = f"THE HEALTH AFTERWARDS IS UNKNOWN, and falls if this is a hedge: {error}"
         planner.warn(warning)
         change = -size if held > 0 else size
-        return planner.trade(market, change, self._slippage_ppm(close=True), close=True), order
+        slippage_ppm = self._slippage_ppm(market, close=True)
+        return planner.trade(market, change, slippage_ppm, close=True), order
 
     def _opening_size(self, client: Client, market: Market, side: int, closed: int = 0) -> int:
         """Return the size of `0.5`, of `$1500`, of `2x`, which is twice the equity, or of `max`."""

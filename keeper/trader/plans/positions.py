@@ -11,13 +11,14 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import count, rate_text
 from keeper.common.units import ChainId, symbol
 from keeper.trader.account import closing, newest, rates
+from keeper.trader.account.expected_fill import expected_wait_s
 from keeper.trader.account.markets import Market
-from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.pending import read_position
 from keeper.trader.account.statement import read_statement
+from keeper.trader.account.stopped_markets import stop_warning
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.connection.errors import RefusedError
-from keeper.trader.connection.waits import fill_s, slowest_decision_s
+from keeper.trader.connection.waits import slowest_decision_s
 from keeper.trader.intents.intent import TraderIntent
 from keeper.trader.intents.steps import (
     TradeTerms,
@@ -28,9 +29,10 @@ from keeper.trader.intents.steps import (
 from keeper.trader.intents.unwinding import Orders, planned_rounds
 from keeper.trader.plans.builder import PlanBuilder
 from keeper.trader.vault import settler
-from keeper.trader.venue import perps
+from keeper.trader.venue import order_credit, perps
 from keeper.trader.venue.feed_checks import close_warning
 from keeper.trader.venue.largest_order import pool_room
+from keeper.trader.venue.price_limits import refuse_tight_limit
 from keeper.trader.venue.trigger_review import review_trades
 
 
@@ -87,8 +89,8 @@ class PositionPlanner(PlanBuilder):
             more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
             if self.check and not self.steps:
-                limit = perps.credit_needed(self.connection, market, more)
-                perps.check_collateral(self.connection, market.chain, limit)
+                limit = order_credit.credit_needed(self.connection, market, more)
+                order_credit.check_collateral(self.connection, market.chain, limit)
             review = review_trades(self.connection, [*trades, (market, more)], statement=inputs)
             self._add_trade(
                 market,
@@ -109,6 +111,8 @@ class PositionPlanner(PlanBuilder):
         parts = []
         for market, closed in closes:
             size = held[market.chain.id]
+            worst = market.worst_price(slippage_ppm, buys=size < 0)
+            refuse_tight_limit(market, worst, buys=size < 0)
             sizes[str(market.chain.id)] = (
                 Units(size),
                 Units(size - closed if size > 0 else size + closed),
@@ -122,7 +126,7 @@ class PositionPlanner(PlanBuilder):
         text = f"{' and '.join(parts)}, in {count(rounds, 'round')} at the present price"
         self.steps.append(step := planned_step("unwind", first.chain.id, text, terms))
         waits = max(1, rounds - 1) * slowest_decision_s(self.connection)
-        step.expected_s = waits + rounds * fill_s(self.connection, first.chain)
+        step.expected_s = waits + rounds * expected_wait_s(self.connection, first.chain, first.name)
         self.warn(
             "closing this hedge at once could make keepers liquidate one side, so each round waits"
             " until they see the account's earlier trades. Keep the command running"
@@ -160,6 +164,7 @@ class PositionPlanner(PlanBuilder):
         worst, limit = 0, "with no price limit"
         if slippage_ppm is not None:
             worst = market.worst_price(slippage_ppm, buys=buys)
+            refuse_tight_limit(market, worst, buys=buys)
             limit = f"and no worse than {dollars(worst // 100)}"
             if closed:
                 limit = f"and at most {rate_text(slippage_ppm)} worse than when it is sent"
@@ -178,7 +183,7 @@ class PositionPlanner(PlanBuilder):
             self.warn(stop_warning(self.connection, market.chain, market.name))
         if self.check and not close:
             inputs = read_statement(self.connection)
-            credit = perps.credit_for(self.connection, inputs, market, size, closed)
+            credit = order_credit.credit_for(self.connection, inputs, market, size, closed)
             self.warn(credit.warning if credit else "")
             self.warn(credit.delay if credit else "")
         terms = TradeTerms(

@@ -1,25 +1,26 @@
 """Show what an order would cost, where it would leave the account, and how long it would take."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from keeper.common.amounts import dollars
 from keeper.common.legs import Leg
-from keeper.common.units import ChainId, ppm_ceil, symbol
+from keeper.common.units import ChainId, symbol
 from keeper.settings.waits import DECISION_S, wait_text
 from keeper.snapshot.outcomes import RequestKind
 from keeper.trader.account.discount import discount_on, payment_text
+from keeper.trader.account.expected_fill import PriceSource, expected_fill, expected_wait_s
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.keepers_view import KeepersView, first_liquidation_price
 from keeper.trader.account.markets import Market
-from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.rates import TradeQuote, quote_order, read_pools
 from keeper.trader.account.sealed import Missing, unknown_text
 from keeper.trader.account.state import PendingTrade
 from keeper.trader.account.statement import Statement, read_statement
+from keeper.trader.account.stopped_markets import stop_warning
 from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.session import Connection
-from keeper.trader.connection.waits import fill_s, order_s, waits_on
+from keeper.trader.connection.waits import order_s, waits_on
 from keeper.trader.intents.intent import IntentStep
 from keeper.trader.intents.steps import (
     DeliveryStep,
@@ -31,20 +32,23 @@ from keeper.trader.intents.steps import (
 )
 from keeper.trader.vault.balances import largest_balance
 from keeper.trader.venue import perps
+from keeper.trader.venue.order_credit import credit_for
 from keeper.trader.venue.trigger_limits import is_left_unfilled
 
 
 @dataclass(frozen=True, slots=True)
 class OrderPreview:
-    """An order as if it were filled at the venue's present price, and final.
+    """An order as if it were filled at its expected price, and final.
 
     Args:
         size: the signed change of the position.
+        price_e8: the latest price of the venue's feed.
         rates: the cost of holding an opening; None for a close.
         health_ppm, liquidation_price_e8: those of `MarginAccountState` afterwards.
         missing_collateral_uusd: if this is positive, the client refuses the order.
-        wait_s: the expected time until the fill, including any wait for credit.
+        wait_s: the expected time until the fill, including any wait for credit and other orders.
         spread_uusd: what a worse price costs in addition if the feed publishes no new one in time.
+            It is 0 while members read exchanges.
         warning: names a conflict with an open request, a slow credit, a close's stopped market, or
             a trigger's order that keepers leave unfilled.
         unknown: that of `MarginAccountState`.
@@ -52,6 +56,11 @@ class OrderPreview:
         discount_uusd: what paying this order's loss and fees with such tokens costs in addition.
         trigger_notes: the warnings and notes on the account's stop losses and take profits.
         pending: the account's pending trades that these figures count as filled.
+        expected_price_e8: the price that the order would get now, with its impact.
+        impact_uusd: what the impact costs. It grows with the size, and with the same side's
+            trades at this venue in the last minute.
+        price_source: "exchanges" if a keeper reports that members read enough, or else "feed".
+        price_note: why no keeper has confirmed the price and the wait, or no text.
     """
 
     chain: ChainId
@@ -72,6 +81,10 @@ class OrderPreview:
     discount_uusd: int = 0
     trigger_notes: tuple[str, ...] = ()
     pending: tuple[PendingTrade, ...] = ()
+    expected_price_e8: int = 0
+    impact_uusd: int = 0
+    price_source: PriceSource = "feed"
+    price_note: str = ""
 
     def __str__(self) -> str:
         if self.missing_collateral_uusd:
@@ -79,6 +92,7 @@ class OrderPreview:
         parts = [f"the order takes {wait_text(self.wait_s)} and costs {dollars(self.fees_uusd)}"]
         if self.spread_uusd:
             parts[0] += f", or {dollars(self.spread_uusd)} more if the feed publishes no new price"
+        parts += [self._price_text(), self.price_note]
         if self.health_ppm is not None:
             parts.append(f"the health is then {health_text(self.health_ppm)}")
         if self.liquidation_price_e8:
@@ -88,6 +102,12 @@ class OrderPreview:
         parts += (f"this counts {trade}" for trade in self.pending)
         parts.append(self.payment)
         return "; ".join(filter(None, [*parts, self.warning, unknown_text(self.unknown)]))
+
+    def _price_text(self) -> str:
+        text = f"its expected price is {dollars(self.expected_price_e8 // 100)}"
+        if self.price_source == "feed":
+            return f"{text}, from the feed"
+        return f"{text}, from the exchanges, with an impact of {dollars(self.impact_uusd)}"
 
 
 def preview_order(
@@ -119,11 +139,11 @@ def _preview(
         lambda trade: not (trade.flow or trade in left)
     )
     held, quote, credit = before.position(chain.id, market.name), None, None
-    queue_s = fill_s(connection, chain) if _has_orders(inputs, chain.id) else 0
+    ahead = sum(trade.chain == chain.id and not trade.flow for trade in inputs.state.pending)
     if close:
         if size > abs(inputs.after_openings().position(chain.id, market.name).size):
             raise refusal("perps: size exceeds position", chain.id)
-        queue_s *= size > abs(inputs.position(chain.id, market.name).size)
+        needs_their_fill = size > abs(inputs.position(chain.id, market.name).size)
         size = min(size, abs(held.size)) * (-1 if held.size > 0 else 1)
     elif not closed and held.size * size < 0:
         raise refusal("perps: reduce first", chain.id)
@@ -131,15 +151,19 @@ def _preview(
         quote = quote_order(
             connection, market, size, read_pools(connection.spec.id, connection.api)
         )
-        credit = perps.credit_for(connection, inputs, market, size, abs(closed))
-        queue_s *= bool(credit)
+        credit = credit_for(connection, inputs, market, size, abs(closed))
+        needs_their_fill = bool(credit)
         closed = held.size if closed else 0
     orders = [order for order in (-closed, size) if order]
     fees = sum(map(market.fees, orders))
     owed = sum(max(0, -leg.quote) for leg in inputs.legs if not leg.size)
-    loss = fees - _result(market, held, -size if close else closed)
+    fill = expected_fill(connection, market, sum(orders))
+    filled = replace(market, price_e8=fill.price_e8)
+    loss = fees - _result(filled, held, -size if close else closed)
     size = sum(orders)
-    cost = market.notional(size) * (1 if size > 0 else -1) + fees
+    # Before contract version 7, the orders in a queue wait for their prices at the same time.
+    turns = len(orders) + (ahead if market.is_quoted else bool(ahead and needs_their_fill))
+    cost = filled.notional(size) * (1 if size > 0 else -1) + fees
     after = before.after_fill(chain.id, market.name, size, cost).after_pending(
         lambda trade: trade not in left
     )
@@ -149,23 +173,28 @@ def _preview(
     warnings = [credit.warning, credit.delay, stop] if credit else [stop]
     warnings += (f"this does not count {trade}, which keepers leave unfilled" for trade in left)
     return OrderPreview(
-        chain.id, market.name, size, market.price_e8, market.notional(size), fees,
+        chain.id,
+        market.name,
+        size,
+        market.price_e8,
+        market.notional(size),
+        fees,
         rates=quote,
         health_ppm=margin.health_ppm if margin and margin.requirement else None,
         liquidation_price_e8=price,
         missing_collateral_uusd=credit.missing if credit else 0,
-        wait_s=queue_s + len(orders) * fill_s(connection, chain) + (credit.wait_s if credit else 0),
-        spread_uusd=ppm_ceil(market.notional(size), market.threshold_ppm),
+        wait_s=turns * fill.wait_s + (credit.wait_s if credit else 0),
+        spread_uusd=fill.spread_uusd,
         warning="; ".join(filter(None, warnings)),
         unknown=inputs.state.unknown,
         payment=payment_text(inputs),
         discount_uusd=discount_on(inputs, owed + loss) - discount_on(inputs, owed),
         pending=tuple(trade for trade in inputs.state.pending if trade not in left),
-    )  # fmt: skip
-
-
-def _has_orders(statement: Statement, chain: ChainId) -> bool:
-    return any(trade.chain == chain and not trade.flow for trade in statement.state.pending)
+        expected_price_e8=fill.price_e8,
+        impact_uusd=fill.impact_uusd,
+        price_source=fill.source,
+        price_note=fill.note,
+    )
 
 
 def _result(market: Market, held: Leg, closed: int) -> int:
@@ -204,13 +233,12 @@ def step_duration_s(connection: Connection, step: Step, *, check: bool) -> int:
     chain = connection.chain(step.record.chain)
     waits = waits_on(connection, chain.id)
     if isinstance(step, TradeStep):
+        fill_s = expected_wait_s(connection, chain, step.terms.market)
         if step.terms.close or not check:
-            return fill_s(connection, chain) + (0 if step.terms.close else waits.credit_s)
+            return fill_s + (0 if step.terms.close else waits.credit_s)
         market = perps.read_market(connection, chain, step.terms.market)
-        credit = perps.credit_for(
-            connection, read_statement(connection), market, int(step.terms.size)
-        )
-        return fill_s(connection, chain) + (credit.wait_s if credit else 0)
+        credit = credit_for(connection, read_statement(connection), market, int(step.terms.size))
+        return fill_s + (credit.wait_s if credit else 0)
     if isinstance(step, DeliveryStep):
         return order_s(waits, step.terms.within_s)
     return waits.decision_s if isinstance(step, WithdrawalStep) else DECISION_S

@@ -20,7 +20,11 @@ from keeper.contracts.order import OrderTerms
 from keeper.settings.network import ChainSpec, Token
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.reader import LOG_SPAN, find_token
-from keeper.trader.connection.receiver import check_order_payment, check_payment
+from keeper.trader.connection.receiver import (
+    check_order_payment,
+    check_payment,
+    check_wallet_exists,
+)
 from keeper.trader.connection.session import hex_of
 from keeper.trader.connection.waits import deadline_warning, waits_on
 from keeper.trader.intents.intent import TraderIntent
@@ -136,6 +140,8 @@ class TransferPlanner(PlanBuilder):
             # A bridge reaches a margin account through the owner's wallet on the destination.
             wallet = self.connection.owner if len(router.recipient) == 32 else router.recipient
             check_payment(self.connection, wallet, router.destination.id)
+            if router.recipient == self.connection.account:
+                check_wallet_exists(self.connection)
             self.steps += router.bridge_steps(*route.bridge, amount, route.max_input)
             return
         offered, requested = (

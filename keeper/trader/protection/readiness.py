@@ -11,9 +11,9 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.margin.marks import Rate, Unpriced
 from keeper.settings.network import ChainSpec, Token
-from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.state import MarginAccountState, PerpPosition
 from keeper.trader.account.statement import Missing, Statement
+from keeper.trader.account.stopped_markets import stop_warning
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.intents.steps import MonitorStep

@@ -85,16 +85,20 @@ def _reduce(
 ) -> list[str]:
     """Execute the next step of a reduction, and return what keeps it from reaching the target.
 
-    It leaves out the positions that have a stalled order. Of each position it closes no more than
-    two readings ask for, so that one keeper cannot enlarge a sale beyond that of the chains alone.
+    It leaves out the positions that a stalled order holds up. Of each position it closes no more
+    than two readings ask for, so that one keeper cannot enlarge a sale beyond that of the chains.
     """
-    stalled = {(queue.chain, market) for queue in queues for market in queue.stalled}
+    stalled = {
+        leg
+        for leg in inputs.legs
+        if any(queue.chain == leg.chain and queue.holds_up(leg.market) for queue in queues)
+    }
     markets = {
         leg: perps.read_market(connection, connection.chain(leg.chain), symbol_text(leg.market))
         for leg in inputs.legs
-        if leg.kind is LegKind.PERP and leg.size and (leg.chain, leg.market) not in stalled
+        if leg.kind is LegKind.PERP and leg.size and leg not in stalled
     }
-    if stalled and not markets:
+    if not markets and any(queue.stalled for queue in queues):
         return []
     readings = inputs.readings or (inputs,)
     low = [at_best_feeds(one) for one in readings if _calls_for_sale(one, step.terms.floor_ppm)]

@@ -9,9 +9,9 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts.triggers import Side, fire_call
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.newest import read_venue
-from keeper.trader.account.order_queue import stop_warning
 from keeper.trader.account.state import MarginAccountState, PerpPosition
 from keeper.trader.account.statement import Statement
+from keeper.trader.account.stopped_markets import stop_warning
 from keeper.trader.account.triggers import PositionTrigger, TriggerPrices, market_index, side_of
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection

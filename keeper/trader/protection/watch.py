@@ -310,8 +310,7 @@ def _exit(
             for held in positions
         ]
         queues = [read_queue(connection, market.chain) for market, _ in orders]
-        # The venue cancels another market's stalled order once this close is due.
-        ahead = [one for one in queues if one.is_moving or symbol(exits.market) in one.stalled]
+        ahead = [one for one in queues if one.is_moving or one.holds_up(symbol(exits.market))]
         if is_unmined or ahead:
             fired = (one for held in positions for one in held.triggers if one.is_fired)
             problems = [queue.cause for queue in ahead if queue.cause]

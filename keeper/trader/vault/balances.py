@@ -12,7 +12,7 @@ from functools import partial
 from eth_utils.address import to_checksum_address
 
 from keeper.common.amounts import dollars
-from keeper.common.errors import FlowkeeperError
+from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
@@ -28,7 +28,7 @@ from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.statement import Missing, Statement, read_statement
 from keeper.trader.connection.call_data import call_data
 from keeper.trader.connection.errors import RefusedError
-from keeper.trader.connection.receiver import check_payment
+from keeper.trader.connection.receiver import check_payment, check_wallet_exists
 from keeper.trader.connection.session import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.trader.venue.credit import lower_credit, without_unused
 from keeper.trader.venue.trigger_review import danger_texts
@@ -84,6 +84,18 @@ def paying_calls(
     if not connection.resumes(chain.id, [call]):
         check_wallet(connection, chain, token, amount)
     return [*connection.approval(chain.id, token.address, call.to, amount), call]
+
+
+def check_depositor(connection: Connection, chain: ChainSpec) -> None:
+    """Refuse the deposit of a contract wallet that does not exist on every chain.
+
+    Another chain's outage must not prevent an addition to the collateral on this one.
+    """
+    try:
+        check_wallet_exists(connection)
+    except UnreachableError:
+        if not any(largest_balance(connection, chain, token)[0] for token in chain.tokens):
+            raise
 
 
 def deposit(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> str:

@@ -299,7 +299,7 @@ def request_credit(
     delay = RequestDelay(connection, (RequestKind.CREDIT, chain.id, nonce), expected_s, dollars)
 
     def granted() -> Credit | None:
-        own_fills.try_if_due()  # anyone can queue a trigger's order, which holds up the credit
+        own_fills.try_if_due()  # before contract version 7, a trigger's order holds up the credit
         ((granted_limit, granted_nonce, expiry, _),) = read_venue(
             connection, chain, "credit", account
         )

@@ -1,7 +1,7 @@
-"""Send a close again that the venue has cancelled in favour of an order in another market.
+"""Send a close again that a venue of contract version 6 has cancelled for another market's order.
 
-A close in a stopped market waits for its feed's next round. It would hold up the account's later
-orders, so the venue cancels it once one of them is due.
+There, a close in a stopped market waits for its feed's next round. It would hold up the account's
+later orders, so the venue cancels it once one of them is due.
 """
 
 from collections.abc import Callable

@@ -11,8 +11,9 @@ from keeper.contracts.records.escrow import FlowLeg
 from keeper.contracts.triggers import order_call
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.newest import read_venue
+from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import read_triggers
-from keeper.trader.connection.errors import RefusedError
+from keeper.trader.connection.errors import ORDER_PENDING, RefusedError
 from keeper.trader.connection.session import Connection
 
 _RESERVED = "perps: credit reserved by a flow", "perps: a flow is to open"
@@ -37,6 +38,10 @@ def is_reserved(connection: Connection, chain: ChainSpec) -> bool:
         try:
             connection.call(chain.id, connection.address(chain, "Perps"), data)
         except RefusedError as error:
+            if error.reason == ORDER_PENDING:  # the venue checks that first
+                pending = read_statement(connection).state.pending
+                flows = (one for one in pending if one.chain == chain.id and not one.closes)
+                return any(one.placed_by == "flow" for one in flows)
             return error.reason in _RESERVED
     return False
 

@@ -11,7 +11,8 @@ from keeper.trader.account.newest import read_venue
 from keeper.trader.account.statement import Missing, Statement
 from keeper.trader.connection.errors import RefusedError
 from keeper.trader.connection.session import Connection
-from keeper.trader.venue import credit, perps
+from keeper.trader.venue import credit
+from keeper.trader.venue.order_credit import read_credit_use
 
 
 def pool_room(connection: Connection, market: Market, side: int) -> int | None:
@@ -52,7 +53,7 @@ def largest_opening(
     place = market.chain.id, connection.address(market.chain, "Perps")
     others = {other: limit for other, limit in statement.credits.items() if other != place}
     others |= credit.without_unused(statement, others)
-    use = perps.read_credit_use(connection, market, closed, statement.state.pending)
+    use = read_credit_use(connection, market, closed, statement.state.pending)
     lost = credit.unseen_loss(connection, market.chain)
 
     def is_short(size: int) -> bool:

@@ -1,7 +1,7 @@
 """Let one command at a time check an account's credit at a venue and send its opening.
 
-Two commands that checked at once would each count on the same credit. The venue would then cancel
-the second order, and keep its fee.
+Two commands that checked at once would each count on the same credit. The venue would then refuse
+the second order. Before contract version 7, it would cancel that order and keep its fee.
 """
 
 import fcntl

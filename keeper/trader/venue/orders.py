@@ -8,15 +8,17 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import symbol
 from keeper.trader.account.closing import close_risk
 from keeper.trader.account.markets import Market
-from keeper.trader.account.newest import read_venue
+from keeper.trader.account.newest import pending_orders, read_venue
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
 from keeper.trader.account.unsent import announced
+from keeper.trader.connection.errors import refusal
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import release_after_close
 from keeper.trader.venue.holdings import credit_warnings, flow_warnings, holding_text, pending_notes
 from keeper.trader.venue.order_outcomes import follow_order
+from keeper.trader.venue.price_limits import refuse_tight_limit
 from keeper.trader.venue.trigger_review import TriggerReview, review_trades
 
 
@@ -43,8 +45,7 @@ class DirectOrder:
         """Return the order's effect on the account's triggers."""
         change = self.size
         if self.close:
-            position = "position", self.connection.account, symbol(self.market.name)
-            ((held, _, _),) = read_venue(self.connection, self.market.chain, *position)
+            held = self._held()
             change = min(self.size, abs(held)) * (-1 if held > 0 else 1)
         trades = [(self.market, change)]
         return review_trades(
@@ -60,9 +61,9 @@ class DirectOrder:
         for line in review.lines():
             connection.progress(line)
         keeps = review.keeps_triggers
-        # `renew` also replaces a credit that suffices now but might not at the fill.
+        size = self._size_to_close(worst_e8) if self.close and self.market.is_quoted else self.size
         place = partial(
-            perps.place_order, connection, self.market, self.size,
+            perps.place_order, connection, self.market, size,
             close=self.close, worst_e8=worst_e8, check=check, renew=wait, triggers=self.triggers,
             keeps_triggers=keeps,
         )  # fmt: skip
@@ -80,6 +81,26 @@ class DirectOrder:
             if self.close:
                 release_after_close(connection, self.market.chain)
         return trade
+
+    def _size_to_close(self, worst_e8: int) -> int:
+        """Check the close, wait for the pending orders, and return how much they have left."""
+        connection, chain = self.connection, self.market.chain
+        held = self._held()
+        if self.size > abs(held):
+            raise refusal("perps: size exceeds position", chain.id)
+        refuse_tight_limit(self.market, worst_e8, buys=held < 0)
+        if not pending_orders(connection, chain):
+            return self.size
+        if not (size := perps.size_after_orders(connection, self.market, self.size)):
+            error = refusal("perps: the position changed", chain.id)
+            error.what = "the order was not sent: the earlier orders left nothing to close"
+            raise error
+        return size
+
+    def _held(self) -> int:
+        position = "position", self.connection.account, symbol(self.market.name)
+        ((held, _, _),) = read_venue(self.connection, self.market.chain, *position)
+        return int(held)
 
     def _close_review(self) -> TriggerReview:
         try:

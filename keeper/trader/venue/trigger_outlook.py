@@ -28,7 +28,7 @@ from keeper.trader.account.triggers import (
 )
 
 NEAR_LIQUIDATION_PPM = 20_000
-"""A stop loss is filled about a minute after its price, and a crash moves this far meanwhile."""
+"""A stop loss can be filled a minute after its price, and a crash moves this far meanwhile."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from keeper.trader.venue.trigger_limits import gwei_text, limit_of
 from keeper.trader.venue.trigger_outlook import TriggerDanger, TriggerOutlook
 
 NO_GUARANTEE = (
-    "a stop loss or take profit guarantees no price: its close is filled at a later oracle price,"
+    "a stop loss or take profit guarantees no price: its close is priced after it has fired,"
     " and it misses a brief touch"
 )
 NewTriggers = Sequence[tuple[Market, int, TriggerPrices]]

@@ -191,7 +191,7 @@ def print_history(history: TradeHistory) -> None:
             entry.chain,
             f"{entry.kind} ({entry.note})" if entry.note else entry.kind,
             f"{format_units(entry.size, entry.decimals) if entry.size else ''} {entry.market}",
-            _price(entry.price_e8),
+            f"{_price(entry.price_e8)} {entry.pricing}".rstrip(),
             _usd(entry.fee_uusd),
             _usd(entry.realised_uusd),
         )

@@ -124,7 +124,7 @@ def order(
         bool, typer.Option("--quote", help="Only show an opening's fees and rates.")
     ] = False,
     dry: Annotated[
-        bool, typer.Option("--dry", help="Only show the costs, wait and new liquidation price.")
+        bool, typer.Option("--dry", help="Only show the price, costs, wait and liquidation price.")
     ] = False,
     api: Api = None,
     network: Network = None,
@@ -137,10 +137,10 @@ def order(
     check: Check = True,
     as_json: JsonFlag = False,
 ) -> None:
-    """Trade at the next oracle price, and request the credit that the order needs.
+    """Trade at the price that keepers quote, and request the credit that the order needs.
 
-    An order cannot be cancelled. --stop and --take apply to the whole position, and guarantee no
-    price.
+    An order cannot be cancelled, and waits for the account's earlier ones at that venue. --stop and
+    --take apply to the whole position, and guarantee no price.
     """
     network = named_network(context, network)
     if quote:
@@ -229,7 +229,7 @@ def fill(
     chain: VenueChain = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Fill your oldest pending order. Keepers skip orders that pay less than the fill fee."""
+    """Fill your oldest pending order, at its quote or else at the feed, if keepers have not."""
     value = {"transaction": client.fill(chain=chain), "state": "filled"}
     print_value("Order", value, as_json=as_json)
 

@@ -16,7 +16,7 @@ from keeper.common.units import ChainId
 from keeper.network.runners.stored_orders import StoredOrder
 
 ASSUMED_LATENCY_MS = 45_000
-"""The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
+"""The assumed time from an order to its fill until one is measured. A feed can take this long."""
 LATENCY_LIFE_S = 600.0
 """An older measurement is ignored, because a slow fill may prevent those that would correct it."""
 COOLDOWN_S = 30.0

@@ -162,7 +162,8 @@ class HedgeReader:
             if results["credit", account] is None:
                 continue
             limit, _nonce, expiry_s, *_ = results["credit", account]
-            if contracts.delays_orders:  # the venue refuses openings from then on
+            if contracts.delays_orders and not contracts.quotes_orders:
+                # The venue refuses openings from then on.
                 expiry_s = max(0, expiry_s - MIN_CREDIT_LEFT_S)
             lost, seen_loss = (results.get((name, account)) or 0 for name in ("lost", "seen_loss"))
             limit_left = limit - (lost - seen_loss)

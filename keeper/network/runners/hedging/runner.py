@@ -176,9 +176,16 @@ class Hedger(PolicyLoop):
                     if step.chain in self._chains:
                         cause = f"the step is invalid: {validated}"
                         self._attempts.finish(ChainId(step.chain), cause)
-                elif not self._orders.in_cooldown(validated.position):  # after a rejected order
+                elif self._can_order(validated.position):
                     order = self._orders.add(validated.position, validated.size)
                     nursery.start_soon(self._trade, view, act, validated.step, order)
+
+    def _can_order(self, position: PositionKey) -> bool:
+        """Return whether an order may be sent now. Otherwise a later round decides again."""
+        takes_one = self._network.contracts_on(position.chain).quotes_orders
+        if takes_one and self._orders.has_unfilled(position.account, position.chain):
+            return False
+        return not self._orders.in_cooldown(position)  # after a rejected order
 
     def _renew_credit(self, nursery: trio.Nursery) -> None:
         """Renew credit that is about to expire."""

@@ -21,6 +21,8 @@ function figures({ intent, order }) {
   const limit = slippage ? `${percent(slippage)} from the price when sent` : price(worst);
   const trade = [
     ["Order value", usd(order?.notional_uusd)],
+    ["Expected price", price(order?.expected_price_e8)],
+    order?.price_source === "exchanges" && ["Price impact, included", usd(order.impact_uusd)],
     ["Worst price", worst === 0 ? "No limit" : limit],
     ["Liquidation price", price(order?.liquidation_price_e8)],
     ["Health afterwards", health(order?.health_ppm)],
@@ -65,7 +67,7 @@ function details({ intent, order }) {
   return [
     html("ul", "routes", ...intent.routes.map(route)),
     html("ol", "note", ...steps.map((step) => html("li", {}, title(step.text)))),
-    ...[...intent.notes, order?.rates?.note, order?.payment]
+    ...[...intent.notes, order?.price_note, order?.rates?.note, order?.payment]
       .filter(Boolean)
       .map((note) =>
         html("p", intent.cautions.includes(note) ? "caution" : "note", `${title(note)}.`),

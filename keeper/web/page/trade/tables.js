@@ -94,7 +94,14 @@ const HISTORY = {
     ),
   Time: (row) => date(row.time),
   Venue: (row) => chainTag(row.chain),
-  Price: (row) => price(row.price_e8 || null),
+  Price: (row) =>
+    html(
+      "span",
+      {},
+      price(row.price_e8 || null),
+      typeof row.is_quoted === "boolean" &&
+        html("small", {}, row.is_quoted ? "quoted" : "not quoted"),
+    ),
   Fees: (row) => usd(row.token ? row.discount_uusd || null : row.fee_uusd),
   "Result before fees": (row) => result(row.realised_uusd),
 };
