@@ -183,7 +183,7 @@ def test_a_contract_wallet_deposits_only_once_it_exists_on_every_chain(net, fold
             attempt()
     create_wallet(OTHER_VENUE)
     cut_off = owner(rpc={OTHER_VENUE: f"http://127.0.0.1:{free_port()}"})
-    with pytest.raises(UnreachableError, match="the contract wallet .* may not exist there"):
+    with pytest.raises(UnreachableError, match=r"the contract wallet .* may not exist there"):
         cut_off.deposit(1, chain=VENUE)
     assert not sent.called
     for depositor, chain in ((owner(), VENUE), (cut_off, HUB)):  # the hub has collateral already
