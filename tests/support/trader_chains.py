@@ -35,25 +35,10 @@ from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.session import ContractCall
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members, voted
-from tests.support.released_contracts import creation_data
 
 HUB, VENUE, OTHER_VENUE, USD = ChainId(31501), ChainId(31502), ChainId(31503), 10**6
 CONFIG = b"\x01" * 32
 KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
-
-
-@contextmanager
-def _deploying(version: int) -> Iterator[None]:
-    """Let `deploy_chain` create the contracts of a version."""
-
-    def code(name: str, *args: object) -> bytes:
-        return creation_data(name, version, *args)
-
-    with (
-        patch("keeper.network.deploy.creation.deploy_data", code),
-        patch("keeper.network.deploy.contracts.CURRENT_VERSION", version),
-    ):
-        yield
 
 
 async def deploy_network(
@@ -107,17 +92,16 @@ def running_chains(
 ) -> Iterator[dict[str, str]]:
     """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs.
 
-    A venue of an earlier version has no order delay, so the feed's next round fills an order.
+    A venue of version 6 has no order delay, so the feed's next round fills an order.
     """
     delay_s = ORDER_DELAY_S if version == CURRENT_VERSION else 0
-    creation_data("Rounds", version)  # this skips the test if the history lacks that version
     ready, done, urls = threading.Event(), threading.Event(), dict[str, str]()
 
     async def serve() -> None:
         async with AsyncExitStack() as stack:
             try:
                 anvils = [await stack.enter_async_context(chain_of(binary, one)) for one in chains]
-                with _deploying(version):
+                with patch("keeper.network.deploy.contracts.CURRENT_VERSION", version):
                     urls.update(await deploy_network(anvils, folder, markets, delay_s))
             finally:
                 ready.set()
@@ -226,10 +210,8 @@ class ApprovingKeeper:
         award: tuple[Any, ...] = *task, *turns, 0, 10_000
         if self.link.spec.contracts_on(chain_id).award_names_price:
             ((held, _, _),) = read_venue(self.link, chain, "position", self.account, task[3])
-            award, kind = (
-                (*award, held, self.prices[chain_id] * 10**8),
-                leaves.AWARD_WITH_PRICE_LEAF,
-            )
+            kind = leaves.AWARD_WITH_PRICE_LEAF
+            award += held, self.prices[chain_id] * 10**8
             self._store(chain, votes := self.vote(kind.leaf(NETWORK, 1, chain_id, to, *award)))
             seal = *votes[:3], 0, 0, 0
         else:

@@ -8,10 +8,10 @@ from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.creation import FEE_PPM
 from keeper.network.deploy.network_plan import MarketPlan, NetworkPlan
-from keeper.settings.contract_versions import CONTRACT_VERSIONS
+from keeper.settings.contract_versions import CONTRACT_VERSIONS, Contracts
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import ChainParameters, Parameters
-from keeper.settings.waits import Waits, chain_waits, wait_text
+from keeper.settings.waits import EXCHANGE_QUOTE_S, FEED_QUOTE_S, Waits, chain_waits, wait_text
 from keeper.snapshot.clearing.leverage import max_leverage_ppm
 
 
@@ -43,7 +43,7 @@ def terms_rows(
             rows[f"allowance on chain {chain.id}"] = _allowance_text(terms, timings[chain.id], own)
         if chain.markets:
             own = own.with_order_delay(chain.order_delay(contracts))
-            rows[f"trading on chain {chain.id}"] = _trading_text(own)
+            rows[f"trading on chain {chain.id}"] = _trading_text(own, contracts)
             rows[f"leverage on chain {chain.id}"] = "; ".join(
                 _leverage_text(parameters, prices, chain.id, market, own)
                 for market in chain.markets
@@ -69,10 +69,13 @@ def _allowance_text(terms: ChainParameters, timing: BlockTiming, waits: Waits) -
     )
 
 
-def _trading_text(waits: Waits) -> str:
+def _trading_text(waits: Waits, contracts: Contracts) -> str:
+    fill = f"on a quiet feed {wait_text(waits.fill_s)}"
+    if contracts.quotes_orders:
+        fill = f"{wait_text(EXCHANGE_QUOTE_S)}, or up to {FEED_QUOTE_S} s without exchanges"
     return (
-        f"credit on final collateral takes {wait_text(waits.credit_s)}, and a fill on a quiet feed"
-        f" {wait_text(waits.fill_s)}; a filled reduction counts against a liquidation after"
+        f"credit on final collateral takes {wait_text(waits.credit_s)}, and a fill"
+        f" {fill}; a filled reduction counts against a liquidation after"
         f" {wait_text(waits.answer_s)}; a close becomes cash in"
         f" {wait_text(waits.close_to_cash_s)}, apart from a new gain and a small remainder"
     )

@@ -79,14 +79,19 @@ class BalanceChange:
         return self.kind in ("payment", "payout")
 
     def value(self, chain: ChainSpec, past: PastValues, dollars: Sequence[bytes]) -> int:
-        """Return the signed µUSD at that time. The settlement assets `dollars` count at par."""
+        """Return the signed µUSD at that time. The settlement assets `dollars` count at par.
+
+        Keepers value another token in the first of them, as this does if the chain has its feed.
+        """
         price_e8: int = PAR_E8
         if self.token.asset not in dollars:
-            feed = next((feed for feed in chain.feeds if feed.market == self.token.asset), None)
-            if feed is None:
+            feeds = {feed.market: feed.address for feed in chain.feeds}
+            if self.token.asset not in feeds:
                 name = symbol_text(self.token.asset)
                 raise UnreachableError(f"chain {chain.id} has no feed of {name}")
-            price_e8 = past.prices(self.log, feed.address)[0]
+            price_e8 = past.prices(self.log, feeds[self.token.asset])[0]
+            if dollars[0] in feeds and (unit_e8 := past.prices(self.log, feeds[dollars[0]])[0]) > 0:
+                price_e8 = price_e8 * PAR_E8 // unit_e8
         divisor: int = 10 ** (self.token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
         return self.amount * price_e8 // divisor
 

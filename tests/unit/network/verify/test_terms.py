@@ -79,11 +79,12 @@ def test_a_liquidation_restores_the_margin_of_a_new_position(tmp_path):
     assert restored >= margin.initial_requirement
 
 
-def test_a_fill_waits_for_the_fixed_order_delay_whatever_the_plan_says(tmp_path):
+def test_a_fill_waits_for_its_quote_whatever_the_plan_says(tmp_path):
     plan, *inputs = planned(tmp_path, BASE, 960)
     other = replace(plan, chains=tuple(replace(chain, order_delay_s=0) for chain in plan.chains))
     assert terms_rows(other, *inputs) == terms_rows(plan, *inputs)
-    assert "about 2 minutes" in terms_rows(plan, *inputs)[f"trading on chain {BASE}"]
+    text = terms_rows(plan, *inputs)[f"trading on chain {BASE}"]
+    assert "a fill about 5 s, or up to 75 s without exchanges" in text
 
 
 def test_a_venues_ratio_verifies_only_if_it_follows_from_the_deployed_latency(tmp_path):
