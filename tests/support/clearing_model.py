@@ -605,6 +605,11 @@ class ClearingEnv:
             status,
         )
 
+    def bond_members(self) -> None:
+        """Give every member a bond, without which no pool gets a credit."""
+        for member in self.addresses:
+            self.bond(member)
+
     def execute(self, decision: Decision, keeper: bytes, size: int | None = None) -> int:
         """Liquidate by an award as `keeper`; return the rank.
 

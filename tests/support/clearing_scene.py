@@ -20,6 +20,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice, Context, CutBlock, Decision
 from keeper.snapshot.marks import marks_of
 from tests.support.clearing_model import (
+    BOND,
     BTC,
     E8,
     ETH,
@@ -76,6 +77,7 @@ class Scene:
         self.chains = {chain: ModelChain(chain) for chain in sorted((here, other))}
         self.cut_times = dict.fromkeys(self.chains, NOW)
         self.ledger = LossLedger(default_market=BTC)
+        self.members: tuple[bytes, ...] = ()
         self.states: dict[str, bytes] = {}
         self.outstanding: list[Decision] = []
         self.prices: dict[bytes, AgreedPrice] = {}
@@ -106,7 +108,7 @@ class Scene:
             tick=403,
             now_ms=NOW * 1000,
             faults=1,
-            members=(),
+            members=self.members,
             cut=cut,
             tables=tables,
             prices=dict(self.prices),
@@ -144,6 +146,11 @@ class Scene:
         self.network = replace(self.network, chains=(spec, *self.network.chains))
         self.chains[BITCOIN], self.cut_times[BITCOIN] = ModelChain(BITCOIN), NOW
         self.price(WBTC, 40_000 * E8)
+
+    def bond_members(self) -> None:
+        """Add a member with a bond, without which no pool gets a credit."""
+        self.members = (bytes([100]) * 20,)
+        self.log("Bonds.Bond(address,uint256,uint256,uint8)", [*self.members], BOND, 0, 1, chain=A)
 
     def price(self, market: bytes, price_e8: int = 0, stale: bool = False, **more: Any) -> None:
         """Set a market's price, or only its flags."""

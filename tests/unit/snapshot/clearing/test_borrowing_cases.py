@@ -4,10 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.chain.index.observation import ObservationBody, SeenPrice
 from keeper.common.units import PPM
 from keeper.contracts.records.pool import BorrowingIndex
 from keeper.margin.borrowing import YEAR_S
 from keeper.snapshot.clearing.borrowing import MAX_CHARGED, PoolUse, charge_borrowing
+from keeper.snapshot.decisions import AttachedObservation
 from tests.support.clearing_model import (
     ETH,
     UNIT,
@@ -26,9 +28,11 @@ from tests.support.clearing_scene import (
 ONE_PERCENT = BorrowingIndex(NOW, NOW, collecting=10_000 * YEAR_S)
 
 
-def charge(scene, index, use=None):
+def charge(scene, index, use=None, published_at=NOW):
+    body = ObservationBody(0, (), (SeenPrice(ETH, scene.prices[ETH].price_e8, published_at),))
+    context = scene.context(observed=(AttachedObservation(0, b"", body),))
     ledger = replace(scene.ledger, borrowing={scene.here: index})
-    ledger = charge_borrowing(scene.context(), ledger, {scene.here: use} if use else {})
+    ledger = charge_borrowing(context, ledger, {scene.here: use} if use else {})
     return scene.booked(ledger), ledger.borrowing[scene.here]
 
 
@@ -119,3 +123,11 @@ def test_a_long_collection_charges_each_account_once_over_two_nettings():
     fees, index = charge(scene, index)
     assert fees == {**dict.fromkeys(accounts[-3:], 20 * USD), scene.pool: -60 * USD}
     assert index == BorrowingIndex(NOW, NOW)
+
+
+@pytest.mark.parametrize(("late_s", "pays"), [(0, True), (1, False)])
+def test_a_position_pays_nothing_once_its_feed_is_stale(scene, late_s, pays):
+    scene.hold(ALICE, 1_000 * USD)
+    scene.position(ALICE, UNIT)
+    published_at = NOW - scene.parameters.breakers.oracle_age_s - late_s
+    assert bool(charge(scene, ONE_PERCENT, published_at=published_at)[0]) is pays

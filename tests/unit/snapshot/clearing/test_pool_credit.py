@@ -24,6 +24,12 @@ from tests.support.clearing_model import (
 ALICE = trader(1)
 
 
+def bonded(**options) -> ClearingEnv:
+    env = ClearingEnv(**options)
+    env.bond_members()
+    return env
+
+
 def lend(env: ClearingEnv, views: int = 6) -> int:
     """Deliver the pool credits of some views, and return their number."""
     total = 0
@@ -52,7 +58,7 @@ def with_position(env: ClearingEnv, size: int) -> None:
 
 
 def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, A, 4_000 * USD)
     env.deposit(HOUSE, B, 1_000 * USD)
     assert lend(env) == 1
@@ -61,7 +67,7 @@ def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
 
 
 def test_traders_gains_reduce_the_pool_credit() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     with_position(env, 2 * UNIT)
     lend(env)
@@ -74,7 +80,7 @@ def test_traders_gains_reduce_the_pool_credit() -> None:
 
 
 def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     with_position(env, 10 * UNIT)
     env.prices[ETH] = 1_700 * 10**8  # 3,000 lost on collateral of 2,000
@@ -84,7 +90,7 @@ def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
 
 def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
     """A feed that is retired must not end growth in all other markets."""
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 10_000 * USD)
     with_position(env, UNIT // 2)
     lend(env)
@@ -94,7 +100,7 @@ def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
 
 
 def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     late = [decision for _ in range(4) for decision in env.view().decisions]
     env.deposit(HOUSE, B, 1_000 * USD)
@@ -105,7 +111,7 @@ def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
 
 
 def test_a_pool_credit_is_renewed_at_half_time() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     for chain in (A, B):
@@ -117,13 +123,13 @@ def test_a_pool_credit_is_renewed_at_half_time() -> None:
 
 
 def test_generation_1_venues_get_no_pool_credit() -> None:
-    env = ClearingEnv(network=FIRST_NETWORK)
+    env = bonded(network=FIRST_NETWORK)
     env.deposit(HOUSE, B, 1_000 * USD)
     assert lend(env) == 0
 
 
 def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     (credit,) = [decision for _ in range(4) for decision in env.view().decisions]
     decoded = replace(credit, fields=(bytes(bytearray(HOUSE)), *credit.fields[1:]))
@@ -134,7 +140,7 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
 
 @pytest.mark.parametrize(("slots", "limits"), [(1, [0]), (0, [])])
 def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limits) -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
@@ -145,7 +151,7 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit(monkeypatch, slots, limit
 
 
 def test_a_credit_that_expired_while_the_network_was_down_is_renewed() -> None:
-    env = ClearingEnv()
+    env = bonded()
     env.deposit(HOUSE, B, 1_000 * USD)
     lend(env)
     for chain in (A, B):

@@ -35,6 +35,11 @@ from tests.support.clearing_scene import (
 )
 
 
+@pytest.fixture(autouse=True)
+def _bonded(scene):
+    scene.bond_members()
+
+
 def serve(scene, **view):
     context = scene.context(**view)
     pools = serve_pools(context, scene.ledger, available_balances(context, {}))
