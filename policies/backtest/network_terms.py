@@ -14,8 +14,8 @@ ROUND_MS = 4_000
 """The two views for which a node reserves bond for a bid."""
 EXECUTION_MS = 10_000
 """From the price that sizes a task to the block with its execution, as whole members take."""
-EXECUTION_GAS = 200_000
-"""The gas of executing an award."""
+EXECUTION_GAS = 225_000
+"""The gas of executing an award with its votes."""
 MAX_BIDS = 32
 """One keeper's bids in a round."""
 MAX_STANDING = 16

@@ -21,7 +21,10 @@ def main() -> bool:
         for row in rows
     ]
     gas = {row.name: row.gas for row in rows}
-    few, many = gas["Awards.execute: winner, n = 4"], gas["Awards.execute: winner, n = 31"]
+    few, many = (
+        gas["Awards.execute: winner, under a stored root, n = 4"],
+        gas["Awards.execute: winner, under a stored root, n = 31"],
+    )
     good.append(at_most("winner at n = 31 over n = 4", many / few, "ratio", 1.001))
     seal = gas["seal, exec: with the epoch's key and expiry"]
     for name, minimum in (("3-of-4", 2.0), ("11-of-16", 6.0), ("21-of-31", 10.0)):

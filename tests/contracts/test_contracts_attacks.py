@@ -90,8 +90,8 @@ def test_an_award_for_another_chain_epoch_or_contract_is_refused(
         "chain": auction.chain + 1,
         "contract": auction.at["Bonds"],
     }
-    leaf = leaves.AWARD_LEAF.leaf(*{**place, where: other[where]}.values(), **fields)
-    sealed = auction.seal(leaf)
+    leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*{**place, where: other[where]}.values(), **fields)
+    sealed = keep_root(auction, auction.seal(leaf))
     with auction.reverts("awards: invalid Merkle proof"):
         execute(auction, sealed, leaf, fields, sender="keeper 0")
     sealed, leaf = seal_award(auction, fields)
@@ -169,15 +169,14 @@ def test_fewer_shares_than_the_threshold_cannot_seal(env: ContractEnv) -> None:
 
 def test_too_few_signatures(auction: ContractEnv) -> None:
     # Fewer than t shares give an invalid signature, so any wrong scalar can stand in for it.
-    fields, sealed, leaf = award(auction)
+    task = keccak(b"task")
+    leaf = auction.attest("Awards", "Healed(bytes32 task)", task)
+    sealed = auction.seal(leaf)
     *rest, s = sealed.seal
-    forged = Sealed((*rest, s - 1), sealed.leaves)
-    with auction.reverts("seal: not valid"):
-        execute(auction, forged, leaf, fields, sender="keeper 0")
-    thief = auction.seal(leaf, key=PrivateKey(keccak(b"one share")))
-    with auction.reverts("seal: not valid"):
-        execute(auction, thief, leaf, fields, sender="keeper 0")
-    execute(auction, sealed, leaf, fields, sender="keeper 0")
+    for seal in ((*rest, s - 1), auction.seal(leaf, key=PrivateKey(keccak(b"one share"))).seal):
+        with auction.reverts("seal: not valid"):
+            auction.call("Awards", "void", seal, sealed.proof(leaf), task)
+    auction.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
 
 
 def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
@@ -308,22 +307,8 @@ def test_selective_non_reveal_costs_its_penalty(auction: ContractEnv) -> None:
 
 
 def test_a_sybil_below_the_floor(auction: ContractEnv) -> None:
-    fields, sealed, leaf = award(auction)
-    auction.mine(9)
     with auction.reverts("bonds: below the minimum"):
         auction.call("Bonds", "join", auction.actor("a"), b"", sender="sybil", value=ETHER - 1)
-    with auction.reverts("awards: not bonded"):
-        execute(auction, sealed, leaf, fields, sender="sybil")
-    auction.call("Bonds", "join", auction.actor("a"), b"", sender="sybil", value=ETHER)
-    execute(auction, sealed, leaf, fields, sender="sybil")
-
-
-def test_a_leaving_keeper_cannot_execute_in_the_open_window(auction: ContractEnv) -> None:
-    fields, sealed, leaf = award(auction)
-    auction.mine(9)
-    auction.call("Bonds", "leave", auction.actor("keeper 3"), sender="admin 3")
-    with auction.reverts("awards: not bonded"):
-        execute(auction, sealed, leaf, fields, sender="keeper 3")
 
 
 def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
@@ -350,7 +335,7 @@ def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
     kept = keep_root(auction, old).seal
     rotate(auction)
     auction.call("ETH feed", "set_answer", 1_800 * E8, sender="deployer")
-    with auction.reverts("seal: not valid"):
+    with auction.reverts("snapshots: expired epoch"):
         execute(auction, sealed, leaf, fields, sender="keeper 1")
     for seal, reason in (
         (old.seal, "seal: not valid"),

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from keeper.common.hashing import keccak
+from keeper.contracts import leaves
 from tests.support.contracts import (
     E8,
     ETHER,
@@ -106,7 +107,8 @@ def test_the_split_loses_nothing_to_rounding(unhealthy: ContractEnv) -> None:
         ("keeper 4", 8, "awards: not your turn"),
         ("keeper 4", 9, None),
         ("keeper 0", 9, None),
-        ("outsider", 9, "awards: not bonded"),
+        ("outsider", 8, "awards: not your turn"),
+        ("outsider", 9, None),
     ],
 )
 def test_each_rank_can_execute_only_from_its_window_on(
@@ -192,16 +194,33 @@ def test_an_owner_that_closes_its_position_cannot_get_the_winner_fined(
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
-@pytest.mark.parametrize("what", ["the price falls", "it was too much"])
-def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
-    unhealthy: ContractEnv, what: str
+@pytest.mark.parametrize("answer", [0, 1, 2_500])
+def test_a_position_closes_at_the_awards_price_whatever_the_feed_says(
+    unhealthy: ContractEnv, answer: int
 ) -> None:
-    # the bonus is 450 now
-    fields, sealed, leaf = award(
-        unhealthy, price=400 * USD + 51 * USD * (what == "it was too much")
-    )
-    if what == "the price falls":
-        set_price(unhealthy, "ETH", 1_590)
+    fields, sealed, leaf = award(unhealthy, mark=1_700 * E8, price=0)
+    before = realised(unhealthy, "trader")
+    set_price(unhealthy, "ETH", answer)
+    execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    assert realised(unhealthy, "trader") - before == -(3_000 + 425) * USD
+
+
+def test_an_award_carries_its_votes_and_a_seal_is_not_sufficient(unhealthy: ContractEnv) -> None:
+    fields = award_fields(unhealthy)
+    leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*unhealthy.place("Awards"), **fields)
+    sealed = unhealthy.seal(leaf)
+    with unhealthy.reverts("seal: needs votes"):
+        execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    bare = Sealed((*sealed.seal[:3], 0, 0, 0), sealed.leaves)
+    for signers in (0, 2):
+        with unhealthy.reverts("snapshots: bad certificate"):
+            execute(unhealthy, bare, leaf, fields, sender="keeper 0", signers=signers)
+    execute(unhealthy, bare, leaf, fields, sender="keeper 0", signers=3)
+    assert unhealthy.call("Awards", "state", fields["task"]).value == 1
+
+
+def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(unhealthy: ContractEnv) -> None:
+    fields, sealed, leaf = award(unhealthy, price=451 * USD)  # the bonus is $450
     receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
     bonus = unhealthy.events(receipt, "Awards", "Executed")[0]["bonus"]
     assert bonus < fields["price"]
@@ -283,14 +302,14 @@ def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
             execute(unhealthy, sealed, leaf, fields, sender=actor)
 
 
-def test_only_ranked_keepers_execute_on_a_chain_without_bonds(unhealthy: ContractEnv) -> None:
-    unhealthy.deploy("Awards", unhealthy.at["Snapshots"], bytes(20), alias="Far")
+def test_only_the_awards_contract_and_the_venue_that_are_bound_work_together(
+    unhealthy: ContractEnv,
+) -> None:
+    unhealthy.deploy("Awards", unhealthy.at["Snapshots"], alias="Far")
     near, unhealthy.at["Awards"] = unhealthy.at["Awards"], unhealthy.at["Far"]
     try:
         fields, sealed, leaf = award(unhealthy)
         unhealthy.mine(9)
-        with unhealthy.reverts("awards: caller is not ranked"):
-            execute(unhealthy, sealed, leaf, fields, sender="keeper 4")
         with unhealthy.reverts("awards: unknown venue"):
             execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
         unhealthy.call("Far", "bind", unhealthy.at["Perps"], sender="deployer")
@@ -336,17 +355,20 @@ def test_an_award_closes_only_what_the_owner_has_not(
     left = env.call("Perps", "position", fields["account"], fields["market"]).value[0]
     assert left == side * (held - closed) * E8
     assert env.events(receipt, "Awards", "Executed")[0]["size"] == closed * E8
-    (given,) = env.events(receipt, "Awards", "Given")
-    assert given["amount"] == realised(env, "keeper 0") == closed * 40 * USD
+    assert realised(env, "keeper 0") == closed * 40 * USD
 
 
-@pytest.mark.parametrize("position", [0, 9 * E8, -10 * E8])
-def test_a_caller_cannot_change_an_awards_position(unhealthy: ContractEnv, position: int) -> None:
+@pytest.mark.parametrize(
+    "changed", [{"position": 0}, {"position": 9 * E8}, {"position": -10 * E8}, {"mark": 1}]
+)
+def test_a_caller_cannot_change_an_awards_position_or_price(
+    unhealthy: ContractEnv, changed: dict[str, int]
+) -> None:
     fields, sealed, leaf = award(unhealthy, position=10 * E8)
     with unhealthy.reverts("awards: invalid Merkle proof"):
-        execute(unhealthy, sealed, leaf, fields | {"position": position}, sender="keeper 0")
+        execute(unhealthy, sealed, leaf, fields | changed, sender="keeper 0")
     place = (unhealthy.chain, unhealthy.at["Awards"])
-    lock = ("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
+    lock = ("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place)
     with unhealthy.reverts("bonds: invalid Merkle proof"):
-        unhealthy.call(*lock, position)
-    unhealthy.call(*lock, 10 * E8)
+        unhealthy.call(*lock, award_tuple(fields | changed))
+    unhealthy.call(*lock, award_tuple(fields))

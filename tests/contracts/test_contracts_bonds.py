@@ -355,7 +355,7 @@ def test_a_lock_ends_with_its_task_or_its_time(bonds: ContractEnv) -> None:
 
 def test_a_lock_for_another_chain_ends_with_its_time_only(bonds: ContractEnv) -> None:
     fields = award_fields(bonds)
-    leaf = leaves.AWARD_LEAF.leaf(NETWORK, EPOCH, 31502, bonds.at["Awards"], **fields)
+    leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(NETWORK, EPOCH, 31502, bonds.at["Awards"], **fields)
     sealed = bonds.seal(leaf)
     args = (31502, bonds.at["Awards"], award_tuple(fields))
     bonds.call("Bonds", "lock", sealed.seal, sealed.proof(leaf), *args)

@@ -98,8 +98,6 @@ def test_positions_of_a_retired_feed_are_wound_down_by_anyone(env: ContractEnv) 
     env.call("Perps", "order", 0, ETH_USD, E8, True, 0, sender="alice")
     for silent in (DAY, DAY):
         env.mine(10, silent)
-        with env.reverts("perps: price not yet available"):
-            fill(env, "alice")
         with env.reverts("perps: feed is still active"):
             env.call("Perps", "wind_down", account, ETH_USD)
     env.mine(10, DAY + 3_600)
@@ -107,7 +105,7 @@ def test_positions_of_a_retired_feed_are_wound_down_by_anyone(env: ContractEnv) 
     with env.reverts("perps: no position"):
         env.call("Perps", "wind_down", account, ETH_USD)
     assert env.call("Perps", "engaged", account).value is True
-    with env.reverts("perps: feed unavailable"):
+    with env.reverts("perps: the position changed"):
         fill(env, "alice")
     assert env.call("Perps", "engaged", account).value is False
 

@@ -18,7 +18,7 @@ def test_the_documented_gas_is_measured_and_within_its_limits() -> None:
     rows = measure()
     assert [row for row in rows if row.limit is not None and row.gas > row.limit] == []
     by_name = {row.name: row.gas for row in rows}
-    few, many = (by_name[f"Awards.execute: winner, n = {n}"] for n in (4, 31))
+    few, many = (by_name[f"Awards.execute: winner, under a stored root, n = {n}"] for n in (4, 31))
     assert abs(many - few) < 100  # calldata bytes that happen to be zero
     shown = documented()
     assert list(shown) == [row.name for row in rows], "stale: scripts/benches/gas.py --docs"
@@ -27,7 +27,7 @@ def test_the_documented_gas_is_measured_and_within_its_limits() -> None:
 
 
 ROWS = {
-    CallKind.AWARD: "Awards.execute: winner, n = 4",
+    CallKind.AWARD: "Awards.execute: winner, with 3 of 4 votes",
     CallKind.OPEN_ORDER: "Intents.open",
     CallKind.FILL_ORDER: "Intents.fill",
     CallKind.WITHDRAWAL_REQUEST: "Vault.request_withdraw",

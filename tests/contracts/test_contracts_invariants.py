@@ -28,6 +28,7 @@ from hypothesis.stateful import (
 )
 
 from keeper.common.hashing import abi_hash, keccak, type_hash
+from keeper.common.units import symbol_text
 from keeper.contracts import encode_call, leaves
 from tests.support.contracts import (
     BTC_USD,
@@ -62,8 +63,6 @@ TOKEN = st.sampled_from(TOKENS)
 AMOUNT = st.sampled_from([1, 7, USD, 100_000 * USD, 100_001 * USD, 150_000 * USD])
 KEYS = (PrivateKey(keccak(b"dealer")), PrivateKey(keccak(b"second group")))
 """Group keys of the two epochs; the first is the one the test environment is built with."""
-MAX_PENDING = 8
-"""The limit on pending orders of one account."""
 successes: Counter[str] = Counter()
 """How often each function succeeded, over all runs."""
 
@@ -331,19 +330,26 @@ class VenueChain(Chain):
         size=st.integers(-20 * E8, 20 * E8),
     )
     def grow(self, who: str, market: bytes, size: int) -> None:
-        self.send("Perps", "order", 0, market, size, False, 0, sender=who)
+        """An opening is taken only within the credit."""
+        env, account = self.env, account_id(self.env.actor(who))
+        if self.send("Perps", "order", 0, market, size, False, 0, sender=who):
+            limit, _, expiry, _ = env.call("Perps", "credit", account).value
+            imr, _, unrealised = env.call("Perps", "exposure", account).value
+            price = env.call(f"{symbol_text(market)[:3]} feed", "latestAnswer").value
+            assert imr + max(0, -unrealised) + abs(size) * price // 10**11 <= limit
+            assert env.now <= expiry
 
     @rule(who=WHO, market=st.sampled_from([ETH_USD, BTC_USD]), size=st.integers(1, 30 * E8))
     def shrink(self, who: str, market: bytes, size: int) -> None:
         account = account_id(self.env.actor(who))
         held = abs(self.env.call("Perps", "position", account, market).value[0])
-        full = self.env.call("Perps", "waiting", account).value == MAX_PENDING
+        is_busy = self.env.call("Perps", "waiting", account).value
         succeeded = self.send("Perps", "order", 0, market, min(size, held), True, 0, sender=who)
-        assert succeeded or held == 0 or full
+        assert succeeded or held == 0 or is_busy
 
     @rule(who=WHO)
     def fill(self, who: str) -> None:
-        """With a price, an order always completes and never opens beyond the credit."""
+        """With a price, an order always completes."""
         env, account = self.env, account_id(self.env.actor(who))
         if not env.call("Perps", "waiting", account).value:
             return
@@ -352,12 +358,6 @@ class VenueChain(Chain):
         self.changed = True
         (filled,) = env.events(done, "Perps", "Filled")
         successes["traded"] += filled["size"] != 0
-        held = env.call("Perps", "position", account, filled["market"]).value[0]
-        if held * filled["size"] > 0:
-            limit, _, expiry, _ = env.call("Perps", "credit", account).value
-            imr, _, unrealised = env.call("Perps", "exposure", account).value
-            assert imr + max(0, -unrealised) <= limit
-            assert env.now <= expiry
 
     @rule(feed=st.sampled_from([("ETH", 2_000), ("BTC", 60_000)]), ppm=st.integers(500, 2_000))
     def price(self, feed: tuple[str, int], ppm: int) -> None:
@@ -384,8 +384,8 @@ class VenueChain(Chain):
             price=price,
             ranks=(env.actor(KEEPERS[winner]), env.actor(KEEPERS[(winner + 1) % 3])),
         )
-        leaf = leaves.AWARD_LEAF.leaf(*self.place("Awards"), **fields)
-        sealed = self.seal(leaf)
+        leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*self.place("Awards"), **fields)
+        sealed = keep_root(env, self.seal(leaf))
         args = (sealed.seal, sealed.proof(leaf), award_tuple(fields), size)
 
         def bring(keeper: str) -> None:
@@ -516,7 +516,7 @@ class BondChain(Chain):
             ranks=(env.actor(KEEPERS[i]),),
             lock=amount,
         )
-        leaf = leaves.AWARD_LEAF.leaf(*self.place("Awards"), **fields)
+        leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*self.place("Awards"), **fields)
         rest = {"place": env.chain, "awards": env.at["Awards"], "award": award_tuple(fields)}
         self.decide("Bonds", "lock", leaf, rest, now)
 

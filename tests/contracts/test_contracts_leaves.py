@@ -141,7 +141,7 @@ def test_an_award_leaf_is_consumed_for_any_fields(
         last=last,
         lock=1,
     )
-    leaf = leaves.AWARD_LEAF.leaf(NETWORK, EPOCH, chain, contract, **fields)
+    leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(NETWORK, EPOCH, chain, contract, **fields)
     env.view += 1
     seal = make_seal(env.group, EPOCH, env.view, merkle_root((leaf,)))
     with env.anchor():

@@ -10,7 +10,7 @@ from eth.exceptions import Revert
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div
 from keeper.contracts import leaves
-from keeper.contracts.records.perps import MEMBER_FEE_PERCENT, MIN_CREDIT_LEFT_S
+from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
 from tests.support.contracts import (
     BTC_USD,
     E8,
@@ -150,17 +150,14 @@ def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(env: Cont
 
 
 def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
-    give_credit(env, "trader", 5_000 * USD, expiry=env.now + MIN_CREDIT_LEFT_S + 1)
-    increase(env, "trader", E8)
+    give_credit(env, "trader", 5_000 * USD, expiry=env.now + 1)
+    env.mine()
     order = ("Perps", "order", 0, ETH_USD, E8, False, 0)
     env.call(*order, sender="trader")
-    env.mine()
+    republish_prices(env)
+    fill(env, "trader")  # it was placed in time
     with env.reverts("perps: credit expired"):
         env.call(*order, sender="trader")
-    republish_prices(env)
-    env.mine(MIN_CREDIT_LEFT_S - 1)
-    with env.reverts("perps: credit expired"):  # placed in time, but filled too late
-        fill(env, "trader")
     reduce(env, "trader", E8)
     account = account_id(env.actor("trader"))
     fields: dict[str, Any] = {"account": account, "limit": 9, "nonce": 1, "expiry": NEVER}
@@ -189,21 +186,6 @@ def test_credit_is_lowered_by_the_owner_alone(env: ContractEnv) -> None:
     with env.reverts("perps: above the credit"):
         increase(env, "trader", 1)
     reduce(env, "trader", E8)
-
-
-def test_limit_prices_hold_on_both_sides(env: ContractEnv) -> None:
-    give_credit(env, "trader", 50_000 * USD)
-    with env.reverts("perps: beyond the price limit"):
-        increase(env, "trader", E8, 1_999 * E8)
-    increase(env, "trader", E8, 2_000 * E8)
-    with env.reverts("perps: beyond the price limit"):
-        reduce(env, "trader", E8, 2_001 * E8)
-    reduce(env, "trader", E8, 2_000 * E8)
-    with env.reverts("perps: beyond the price limit"):
-        increase(env, "trader", -E8, 2_001 * E8)
-    increase(env, "trader", -E8, 2_000 * E8)
-    with env.reverts("perps: beyond the price limit"):
-        reduce(env, "trader", E8, 1_999 * E8)
 
 
 def test_a_position_cannot_be_flipped_or_reduced_below_zero(env: ContractEnv) -> None:
@@ -264,7 +246,7 @@ def test_a_bad_price_stops_trading(
 @pytest.mark.usefixtures("py_evm")
 def test_only_awards_liquidates_by_certificate(env: ContractEnv) -> None:
     receiver = account_id(env.actor("thief"))
-    call = ("Perps", "liquidate", keccak(b"t"), keccak(b"a"), ETH_USD, 1, receiver, 0, 1)
+    call = ("Perps", "liquidate", keccak(b"t"), keccak(b"a"), ETH_USD, 1, receiver, 0, 1, 1, 1)
     for sender in ("thief", "deployer"):
         with env.reverts("perps: only awards"):
             env.call(*call, sender=sender)

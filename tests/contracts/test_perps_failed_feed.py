@@ -79,23 +79,22 @@ def test_a_price_between_two_failures_restarts_the_wait(env):
 
 def test_a_pending_order_ends_and_frees_the_queue_and_its_reserved_credit(env):
     opened(env, "trader", market=BTC_USD)
-    leg = (env.actor("trader"), 0, ETH_USD, E8)
-    env.call("Perps", "promise", *leg, env.now, sender=env.at["Escrow"])
-    env.call("Perps", "open_for", *leg, True, sender=env.at["Escrow"])
-    env.call("Perps", "order", 0, BTC_USD, E8, True, 0, sender="trader")
+    env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")
     with failed_feed(env):
-        env.mine(1, 1_801)
+        env.mine(1, 3_601)
         with env.reverts("perps: feed unavailable"):
             fill(env, "trader")
-        fill(env, "trader")
-        env.call("Perps", "order", 0, BTC_USD, E8, False, 0, sender="trader")
+        set_price(env, "BTC", 60_000)
+        trade(env, "trader", E8 // 2, BTC_USD)
+    assert env.call("Perps", "at_risk").value == 45_000 * USD
 
 
 @pytest.mark.slow
 def test_too_little_gas_does_not_pass_for_a_failed_feed(env):
     account = opened(env, "trader")
     env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")
-    env.mine(1, 1_801)
+    republish_prices(env)
+    env.mine(1, 3_601)
     for gas in range(2_000, 30_000, 1_000):
         with pytest.raises(Reverted):
             env.call("Perps", "wind_down", account, ETH_USD, gas=gas)
@@ -120,17 +119,3 @@ def test_a_second_failure_after_a_wind_down_waits_three_days_again(env, closes):
         env.call("Perps", "wind_down", second, ETH_USD)
         with env.reverts("perps: feed is still active"):
             env.call("Perps", "wind_down", second, ETH_USD)
-
-
-def test_an_order_in_another_market_does_not_cancel_a_flows_close_at_a_stale_feed(env):
-    account = opened(env, "trader")
-    opened(env, "trader", market=BTC_USD)
-    env.mine(1, DAY)
-    env.call("Perps", "reduce_for", env.actor("trader"), 0, ETH_USD, E8, sender=env.at["Escrow"])
-    env.call("Perps", "order", 0, BTC_USD, E8, True, 0, sender="trader")
-    env.mine(1, 600)
-    with env.reverts("perps: price not yet available"):
-        fill(env, "trader")
-    republish_prices(env)
-    fill(env, "trader")
-    assert env.call("Perps", "position", account, ETH_USD).value[0] == 0

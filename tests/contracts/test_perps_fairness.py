@@ -5,14 +5,12 @@ from contextlib import suppress
 import pytest
 
 from tests.support.contracts import (
-    BTC_USD,
     E8,
     ETH_USD,
     USD,
     Reverted,
     account_id,
     back_house,
-    fill,
     give_credit,
     lose_keepers,
     perps_args,
@@ -38,25 +36,6 @@ def test_public_liquidation_waits_until_the_keepers_are_gone(env, caller):
         env.call(*liquidate, sender=caller)
     env.mine()
     assert env.call(*liquidate, sender=caller).value == 5_000 * USD
-
-
-@pytest.mark.parametrize("later", [{"ETH": 2_030}, {"ETH": 1_970}, {"BTC": 50_000}])
-@pytest.mark.parametrize(("price", "fills"), [(2_000, True), (2_100, False)])
-def test_later_prices_do_not_decide_whether_an_order_fills(env, price, fills, later):
-    give_credit(env, "trader", 26_500 * USD)
-    trade(env, "trader", E8, BTC_USD)
-    env.call("Perps", "order", 0, ETH_USD, 100 * E8, False, 0, sender="trader")
-    env.mine()
-    set_price(env, "ETH", price)
-    for feed, dollars in [*later.items()] * 3:
-        env.mine()
-        set_price(env, feed, dollars)
-    if fills:
-        (filled,) = env.events(fill(env, "trader"), "Perps", "Filled")
-        assert filled["price"] == price * E8
-    else:
-        with env.reverts("perps: above the credit"):
-            fill(env, "trader")
 
 
 @pytest.mark.usefixtures("py_evm")

@@ -1,4 +1,4 @@
-"""An opening's price comes after the order delay, and unseen losses use up its credit."""
+"""Unseen losses use up an opening's credit, and a full pool takes only the smaller side."""
 
 import pytest
 
@@ -6,39 +6,16 @@ from keeper.contracts import leaves
 from keeper.contracts.records.perps import LOST_TOPIC
 from tests.support.contracts import (
     E8,
-    ETH_USD,
     NEVER,
     USD,
     account_id,
     back_house,
     close,
-    fill,
     give_credit,
-    perps_args,
     seal_credit,
     set_price,
     trade,
 )
-
-
-@pytest.mark.parametrize(
-    ("observed_s", "due_s", "price"), [(1, 51, 2_211), (10, 51, 2_211), (11, 20, 2_200)]
-)
-def test_a_round_observed_within_the_order_delay_is_worsened_by_the_threshold(
-    env, observed_s, due_s, price
-):
-    env.deploy("Perps", *perps_args(env, order_delay=10))
-    back_house(env)
-    give_credit(env, "trader", 1_000 * USD)
-    env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")
-    placed = env.now
-    env.mine(20)
-    env.call("ETH feed", "report", 2_200 * E8, placed + observed_s, sender="deployer")
-    while env.now < placed + due_s:
-        with env.reverts("perps: price not yet available"):
-            fill(env, "trader")
-        env.mine()
-    assert env.events(fill(env, "trader"), "Perps", "Filled")[0]["price"] == price * E8
 
 
 @pytest.mark.parametrize(("seen", "needed"), [(0, 2_205), (1_500, 705), (2_004, 201), (9_999, 201)])

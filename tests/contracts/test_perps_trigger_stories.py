@@ -14,15 +14,16 @@ from tests.support.two_market_venue import (
     ABOVE,
     BELOW,
     BTC,
+    DELAY_S,
     ETH,
     MARKETS,
-    QUIET_S,
+    RENEWED,
     TwoMarketVenue,
     terms,
 )
 
 STEPS = 150
-PAUSES_S = [0, 2, 11, 31, QUIET_S] * 20 + [3_700]
+PAUSES_S = [0, 2, 11, 31, DELAY_S + 1] * 20 + [3_700]
 
 
 @dataclass(frozen=True, eq=False)
@@ -49,6 +50,8 @@ class Story:
         self.triggers = {}
         self.queue = deque()
         """The market of each pending order, and its trigger or None."""
+        self.due_held = 0
+        """The position in the due order's market, at the time when that order became due."""
         self.outcomes = Counter()
 
     def step(self):
@@ -66,8 +69,11 @@ class Story:
         }
         self.venue.env.mine(1, self.random.choice(PAUSES_S))
         (move,) = self.random.choices(list(weights), list(weights.values()))
+        due = self.venue.due
         with suppress(Reverted):
             move(self.random.choice([ETH, BTC]))
+        if self.venue.due is not due:
+            self.due_held = round(self.venue.held(self.queue[0][0]) * E8)
         assert self.venue.read("waiting") == len(self.queue)
         for market in (ETH, BTC):
             expected = [self.triggers.get((market, side)) for side in (BELOW, ABOVE)]
@@ -87,8 +93,11 @@ class Story:
     def open(self, market):
         trigger = self.random.choice([None, self.new_trigger(market)])
         sides = {("below", "above")[trigger.side]: trigger.terms} if trigger else {}
-        limit = self.random.choice([0, 0, self.prices[market]])
-        self.venue.open(self.new_size(market), market, limit=limit, **sides)
+        size = self.new_size(market)
+        limit = self.random.choice(
+            [0, 0, round(self.prices[market] * (1.003 if size > 0 else 0.997))]
+        )
+        self.venue.open(size, market, limit=limit, **sides)
         if trigger:
             self.remember(trigger)
         self.queue.append((market, None))
@@ -121,7 +130,14 @@ class Story:
         market, trigger = self.queue[0]
         held = round(self.venue.held(market) * E8)
         realised = self.venue.read("realised")
-        fill = self.venue.fill()
+        is_quotable = (
+            self.venue.env.now
+            <= self.venue.env.call("Perps", "pending_order", self.venue.account, 0).values[1]
+        )
+        if is_quotable:
+            fill = self.venue.quote(round(self.prices[market] * self.random.gauss(1, 0.003)))
+        elif (fill := self.venue.fill()) is RENEWED:
+            return
         self.queue.popleft()
         if trigger and fill.cancelled:
             assert self.venue.read("realised") == realised
@@ -130,7 +146,9 @@ class Story:
         elif trigger:
             assert self.triggers.pop((market, trigger.side)) is trigger
             assert fill.size * held < 0
-            assert abs(round(fill.size * E8)) == abs(held) * trigger.share_ppm // PPM
+            assert abs(round(fill.size * E8)) == min(
+                abs(held), abs(self.due_held) * trigger.share_ppm // PPM
+            )
         if trigger:
             self.outcomes["cancelled" if fill.cancelled else "filled"] += 1
         self.end_triggers_without_position(market)

@@ -5,7 +5,7 @@ import pytest
 from keeper.common.units import PPM
 from keeper.contracts import triggers
 from keeper.contracts.records import compaction
-from keeper.contracts.records.perps import TRIGGER_SET_TOPIC, logged_trigger
+from keeper.contracts.records.perps import ORDERED_TOPIC, TRIGGER_SET_TOPIC, logged_trigger
 from keeper.contracts.triggers import Side, Trigger
 from keeper.margin.breaker import BreakerLevel
 from tests.support.contracts import BTC_USD, E8, ETH_USD
@@ -14,7 +14,6 @@ from tests.support.two_market_venue import (
     BELOW,
     BTC,
     ETH,
-    QUIET_S,
     Fill,
     TwoMarketVenue,
     terms,
@@ -73,21 +72,20 @@ def test_a_stale_or_invalid_price_fires_nothing(env, reached):
 
 
 def test_a_queued_trigger_does_not_touch_a_later_position(reached):
-    reached.close(10)
     reached.open(3)
     reached.fire()
-    assert [reached.fill(QUIET_S).size, reached.fill().size] == [-10, 3]
-    assert reached.fill() == Fill(cancelled="perps: no trigger")
+    reached.liquidate(10)
+    assert reached.quote(1_990).size == 3
+    assert reached.quote(1_990) == Fill(cancelled="perps: the position changed")
     assert reached.held() == 3
 
 
-def test_it_queues_once_behind_a_full_queue_and_closes_the_size_at_its_fill(env, reached):
-    for _ in range(8):
-        reached.open(1)
+def test_it_queues_once_behind_an_order_and_closes_the_size_when_it_becomes_due(env, reached):
+    reached.open(1)
     reached.fire()
     with env.reverts("perps: not due"):
         reached.fire()
-    assert [reached.fill(QUIET_S).size for _ in range(9)] == [1] * 8 + [-18]
+    assert [reached.quote(1_990).size for _ in range(2)] == [1, -11]
 
 
 def test_a_partial_take_profit_fires_once_and_leaves_the_stop_loss(env, venue):
@@ -95,7 +93,7 @@ def test_a_partial_take_profit_fires_once_and_leaves_the_stop_loss(env, venue):
     venue.set_trigger(BELOW, terms(1_995))
     venue.publish(2_006)
     venue.fire(ABOVE)
-    assert venue.fill(QUIET_S) == Fill(size=-5, price=2_002.991)
+    assert venue.quote(2_006) == Fill(size=-5, price=2_006)
     with env.reverts("perps: no trigger"):
         venue.fire(ABOVE)
     assert venue.triggers() == [terms(1_995), 0]
@@ -103,11 +101,11 @@ def test_a_partial_take_profit_fires_once_and_leaves_the_stop_loss(env, venue):
 
 def test_one_order_opens_a_short_with_both_triggers(venue):
     venue.open(-1, BTC, below=terms(50_000), above=terms(60_100))
-    venue.fill(QUIET_S)
+    venue.quote(60_000)
     assert venue.triggers(BTC) == [terms(50_000), terms(60_100)]
     venue.publish(60_200, BTC)
     venue.fire(ABOVE, BTC)
-    assert venue.fill(QUIET_S) == Fill(size=1, price=60_290.3)
+    assert venue.quote(60_200) == Fill(size=1, price=60_200)
     assert venue.triggers(BTC) == [0, 0]
 
 
@@ -129,22 +127,22 @@ def test_an_owner_cannot_use_the_price_limits_of_triggers_and_flows(env, venue, 
 
 @pytest.mark.parametrize(("market", "left"), [(BTC, 0), (ETH, terms(900))])
 def test_a_cancelled_opening_ends_its_triggers_unless_there_is_a_position(venue, market, left):
-    venue.open(1, market, limit=1_000, below=terms(900))
-    assert venue.fill(QUIET_S).cancelled == "perps: beyond the price limit"
+    venue.open(1, market, limit=61_000, below=terms(900))
+    assert venue.quote(62_000).cancelled == "perps: beyond the price limit"
     assert venue.triggers(market) == [left, 0]
 
 
 def test_it_closes_what_a_partial_liquidation_has_left(reached):
     reached.fire()
     reached.liquidate(4)
-    assert reached.fill(QUIET_S).size == -6
+    assert reached.quote(1_990).size == -6
 
 
 def test_a_full_liquidation_cancels_its_order_for_free(reached):
     reached.fire()
     reached.liquidate(10)
     realised = reached.read("realised")
-    assert reached.fill(QUIET_S).cancelled == "perps: no position"
+    assert reached.quote(1_990).cancelled == "perps: the position changed"
     assert (reached.read("realised"), reached.triggers()) == (realised, [0, 0])
 
 
@@ -153,7 +151,7 @@ def test_no_expired_credit_pause_or_stop_of_the_whole_chain_delays_it(env, reach
     env.call("Breaker", "pause", bytes(32), sender="governor")
     reached.set_level(BreakerLevel.STOP, bytes(32))
     reached.fire()
-    assert reached.fill(QUIET_S) == Fill(size=-10, price=1_987.015)
+    assert reached.quote(1_990) == Fill(size=-10, price=1_990)
 
 
 @pytest.mark.parametrize("cause", ["outage", "stop"])
@@ -181,7 +179,7 @@ def test_terms_need_a_price_and_a_share_of_at_most_the_whole(env, venue, wanted)
 def test_a_trigger_needs_a_position(env, venue, market):
     with env.reverts("perps: no position"):
         venue.set_trigger(BELOW, terms(1), market)
-    with env.reverts("perps: no position"):
+    with env.reverts("perps: no trigger"):
         venue.fire(BELOW, market)
 
 
@@ -199,7 +197,8 @@ def test_the_bindings_set_fire_and_remove_triggers_as_the_venue_reads_them(env, 
     stop = Trigger(BTC, Side.of_stop_loss(-1), 60_100 * E8, PPM // 4)
     take = Trigger(BTC, Side.of_take_profit(-1), 50_000 * E8)
     placed = send(triggers.order_call(0, BTC_USD, -E8, False, 0, [stop]))
-    (_, topics, data), (_, _, ordered) = placed
+    logged = {topics[0]: (topics, data) for _, topics, data in placed}
+    (topics, data), (_, ordered) = logged[TRIGGER_SET_TOPIC], logged[ORDERED_TOPIC]
     assert logged_trigger(topics, data) == (stop.slot, stop)
     assert triggers.ordering_side(ordered) is None
     venue.publish(60_000, BTC)
@@ -212,14 +211,14 @@ def test_the_bindings_set_fire_and_remove_triggers_as_the_venue_reads_them(env, 
     venue.publish(60_100, BTC)
     assert stop.is_reached(60_100 * E8)
     assert not stop.is_reached(60_100 * E8 - 1)
-    ((_, _, ordered),) = send(triggers.fire_call(venue.account, stop.slot))
+    (_, _, ordered), _ = send(triggers.fire_call(venue.account, stop.slot))
     assert triggers.ordering_side(ordered) is Side.ABOVE
     word = venue.read("triggers", stop.slot)
     assert triggers.decode_trigger(stop.slot, word) == stop
     assert triggers.last_order_number(word) == 3
     venue.publish(60_100, BTC)
     assert venue.fill().size * E8 == stop.closed_size(-E8)
-    assert len(send(triggers.order_call(0, BTC_USD, E8 // 2, True, 0))) == 1
+    assert len(send(triggers.order_call(0, BTC_USD, E8 // 2, True, 0))) == 2
 
 
 @pytest.mark.parametrize(("price", "share"), [(0, PPM), (2**64, PPM), (1, 0), (1, PPM + 1)])

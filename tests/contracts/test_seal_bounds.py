@@ -28,7 +28,6 @@ from tests.support.contracts import (
     perps_args,
     seal_award,
     seat,
-    trade,
 )
 
 LAST, STEP, DAY = 2**64 - 1, 2**24, 86_400
@@ -132,8 +131,6 @@ def test_the_owner_cannot_block_the_cancellation_of_its_credit(env):
     env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="thief")
     for _ in range(3):
         env.call("Perps", "request_credit", 0, USD, sender="thief")
-    with env.reverts("perps: order pending"):
-        credit(env, 1, 4, env.now)
     assert credit(env, 0, 2, env.now)["limit"] == 0
 
 
@@ -228,16 +225,6 @@ def test_an_award_names_only_the_bound_venue(env):
             env.call("Awards", "bind", fields["venue"], sender=sender)
     with env.reverts("awards: unknown venue"):
         execute(env, *seal_award(env, fields), fields, sender="keeper 0")
-
-
-@pytest.mark.parametrize(("price", "got"), [(0, 500), (50, 450), (10**9, 0)])
-def test_an_award_logs_what_its_payee_got(env, price, got):
-    give_credit(env, "trader", 10_000 * USD)
-    trade(env, "trader", 10 * E8)
-    fields = award_fields(env, price=price * USD)
-    receipt = execute(env, *seal_award(env, fields), fields, sender="keeper 0")
-    (given,) = env.events(receipt, "Awards", "Given")
-    assert given["amount"] == env.call("Perps", "realised", given["account"]).value == got * USD
 
 
 def test_voiding_a_task_and_stopping_an_exit_are_logged(env):

@@ -57,6 +57,7 @@ from tests.support.contracts import (
     set_price,
     trade,
     vote_digest,
+    vote_quote,
     voted,
 )
 
@@ -74,11 +75,6 @@ Evm = Callable[[int], ContractEnv]
 def osaka(operators: int) -> ContractEnv:
     """Return a chain that reports py-evm's gas. Osaka changed no price that the contracts use."""
     return build_env(exact=True, operators=operators)
-
-
-def quorum_of(operators: int) -> int:
-    """Return how many votes such a committee needs."""
-    return (operators + (operators - 1) // 3) // 2 + 1
 
 
 @dataclass(frozen=True)
@@ -118,19 +114,20 @@ def _prepare(evm: Evm, operators: int) -> tuple[ContractEnv, Callable[[], None]]
     env.call("Perps", "flag", account)
     env.mine(20)
     first, sealed, leaf = awarded(env, keccak(b"first"), max_size=E8, price=USD)
-    execute(env, sealed, leaf, first, sender="keeper 0")
+    execute(env, sealed, leaf, first, sender="keeper 0", signers=env.quorum)
     second, sealed, leaf = awarded(env, keccak(b"second"), max_size=E8, price=USD)
     env.mine(3)
-    execute(env, sealed, leaf, second, sender="keeper 1")
+    execute(env, sealed, leaf, second, sender="keeper 1", signers=env.quorum)
     return env, env.checkpoint()
 
 
 def awarded(env: ContractEnv, task: bytes, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
-    """Return (fields, seal, leaf) of an award under a root of 16 leaves."""
+    """Return (fields, seal, leaf) of an award under a root of 16 leaves, which is not stored."""
     fields = award_fields(env, task=task, **changes)
     fields["position"] = env.call("Perps", "position", fields["account"], ETH_USD).value[0] or E8
-    leaf = leaves.AWARD_WITH_POSITION_LEAF.leaf(*env.place("Awards"), **fields)
-    return fields, env.seal(leaf, *FILLER), leaf
+    leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*env.place("Awards"), **fields)
+    sealed = env.seal(leaf, *FILLER)
+    return fields, Sealed((*sealed.seal[:3], 0, 0, 0), sealed.leaves), leaf
 
 
 def public_liquidation(evm: Evm) -> int:
@@ -144,10 +141,10 @@ def public_liquidation(evm: Evm) -> int:
 
 
 def winner(evm: Evm, operators: int) -> tuple[int, int]:
-    """Return (gas of the winner's one transaction by a seal, overhead of it)."""
+    """Return (gas of the winner's transaction under a stored root, overhead of it)."""
     env = prepared(evm, operators)
     fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
-    done = execute(env, sealed, leaf, fields, sender="keeper 0")
+    done = execute(env, keep_root(env, sealed), leaf, fields, sender="keeper 0")
     if not done.inner:  # a mirror does not report the gas of inner calls
         return done.gas, 0
     (venue,) = [gas for to, gas in done.inner if to == env.at["Perps"]]
@@ -160,20 +157,18 @@ def winner(evm: Evm, operators: int) -> tuple[int, int]:
         keeper_account,
         fields["price"],
         PPM,
+        fields["position"],
+        fields["mark"],
     )
     bare = intrinsic(encode_call("Perps", "liquidate", *target)) + venue
     return done.gas, done.gas - bare
 
 
 def winner_by_votes(evm: Evm, operators: int) -> int:
-    """Return the gas of the same by ECDSA: the certificate, then the award under the kept root."""
+    """Return the gas of a view's first award, which stores the root by its votes."""
     env = prepared(evm, operators)
     fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
-    signers = range(quorum_of(operators))
-    finality, sigs = voted(sealed.seal[2], view=env.view, signers=signers)
-    stored = env.call("Snapshots", "ensure_votes", *finality, sigs).gas
-    bare = Sealed((EPOCH, env.view, sealed.seal[2], 0, 0, 0), sealed.leaves)
-    return stored + execute(env, bare, leaf, fields, sender="keeper 0").gas
+    return execute(env, sealed, leaf, fields, sender="keeper 0", signers=env.quorum).gas
 
 
 def fallback(evm: Evm) -> int:
@@ -181,7 +176,7 @@ def fallback(evm: Evm) -> int:
     env = prepared(evm)
     fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
     env.mine(3)
-    return execute(env, sealed, leaf, fields, sender="keeper 1").gas
+    return execute(env, keep_root(env, sealed), leaf, fields, sender="keeper 1").gas
 
 
 def execution_rows(evm: Evm) -> Iterator[Row]:
@@ -189,11 +184,11 @@ def execution_rows(evm: Evm) -> Iterator[Row]:
     yield Row("Perps.liquidate_public: without a seal", public_liquidation(evm))
     for operators in (4, 31):
         gas, overhead = winner(evm, operators)
-        yield Row(f"Awards.execute: winner, n = {operators}", gas)
+        yield Row(f"Awards.execute: winner, under a stored root, n = {operators}", gas)
         yield Row(f"winner's overhead, n = {operators}", overhead, 60_000)
     yield Row("Awards.execute: second-ranked keeper", fallback(evm))
     for operators, quorum in ((4, 3), (7, 5), (16, 11), (31, 21)):
-        name = f"the winner by {quorum}-of-{operators} ECDSA instead of a seal"
+        name = f"Awards.execute: winner, with {quorum} of {operators} votes"
         yield Row(name, winner_by_votes(evm, operators))
 
 
@@ -238,16 +233,17 @@ def account_rows(evm: Evm) -> Iterator[Row]:
     yield Row("Perps.apply_credit: renewal", renewed.gas)
     for closes, name in ((False, "to increase: two markets held"), (True, "to close")):
         order = ("Perps", "order", 0, ETH_USD, E8, closes, 0)
-        yield Row(f"Perps.order {name}", env.call(*order, sender="other").gas)
-        republish_prices(env)
-        yield Row(f"Perps.fill {name}", fill(env, "other").gas)
+        placed = env.call(*order, sender="other")
+        yield Row(f"Perps.order {name}", placed.gas)
+        quote = vote_quote(env, env.events(placed, "Perps", "Due")[0], 1_650 * E8)
+        yield Row(f"Perps.fill_quoted {name}", fill(env, "other", quote=quote).gas)
     reached = 500_000 << 64 | 10**6 * E8  # half of the position, at or below $1,000,000
     yield Row(
         "Perps.set_trigger", env.call("Perps", "set_trigger", 0, 0, reached, sender="other").gas
     )
     yield Row("Perps.trigger", env.call("Perps", "trigger", credit["account"], 0).gas)
     republish_prices(env)
-    yield Row("Perps.fill of a trigger", fill(env, "other").gas)
+    yield Row("Perps.fill of a trigger, at the feed", fill(env, "other").gas)
     for text in (b"first", b"later"):
         leaf = leaves.header_leaf(NETWORK, EPOCH, env.view + 1, keccak(text))
         sealed = env.seal(leaf, keccak(b"decision"), *FILLER)
@@ -336,10 +332,8 @@ def bond_rows(evm: Evm) -> Iterator[Row]:
     yield Row("Bonds.join", joined.gas)
     fields, sealed, leaf = awarded(env, keccak(b"lock"))
     place = (env.chain, env.at["Awards"])
-    locked = env.call(
-        *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields)),
-        fields["position"],
-    )
+    seal = keep_root(env, sealed).seal
+    locked = env.call("Bonds", "lock", seal, sealed.proof(leaf), *place, award_tuple(fields))
     yield Row("Bonds.lock", locked.gas)
     config, view = keccak(b"config"), 7
 
@@ -374,8 +368,8 @@ def seal_rows(evm: Evm) -> Iterator[Row]:
     known = env.call("Committee", "verify_seal", epoch, view, root, rx, ry, s)
     yield Row("seal, exec: with the epoch's key and expiry", known.execution, 9_200)
     for operators in (4, 7, 16, 31):
-        quorum = quorum_of(operators)
         env = evm(operators)
+        quorum = env.quorum
         fields, sigs = voted(keccak(b"root"), signers=range(quorum))
         spent = env.call("Committee", "verify_votes", *fields, sigs).execution
         yield Row(f"{quorum}-of-{operators} ECDSA votes, exec", spent)
@@ -385,7 +379,7 @@ def committee_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas for the largest committee, which must fit into a transaction (EIP-7825)."""
     operators = 64
     env = evm(operators)
-    quorum, filler = range(quorum_of(operators)), keccak(b"filler")
+    quorum, filler = range(env.quorum), keccak(b"filler")
     fields, sigs = voted(keccak(b"root"), signers=quorum)
     stored = env.call("Snapshots", "ensure_votes", *fields, sigs)
     yield Row("Snapshots.ensure_votes, n = 64", stored.gas, MAX_UINT)

@@ -6,11 +6,9 @@ from typing import Any
 
 from keeper.common.units import PPM
 from keeper.contracts import leaves
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from tests.support import contracts
 from tests.support.contracts import BTC_USD, E8, ETH_USD, USD, ContractEnv, Receipt, account_id
-from tests.support.released_contracts import creation_data
 
 ETH = 0
 BTC = 1
@@ -18,9 +16,8 @@ MARKETS = (ETH_USD, BTC_USD)
 FEEDS = ("ETH feed", "BTC feed")
 BELOW = 0
 ABOVE = 1
-DELAY_S = 30
-QUIET_S = DELAY_S + 41
-"""The time after which an order gets its feed's unchanged price."""
+DELAY_S = 90
+MAX_AGE_S = 3_600
 GRACE_S = 1_800
 THRESHOLD_PPM = 1_500
 FILL_FEE = 100_000
@@ -40,26 +37,32 @@ class Fill:
     cancelled: str = ""
 
 
+RENEWED = Fill()
+"""A flow's order that had no price, and has become due again."""
+
+
 class TwoMarketVenue:
     """Ether is at $2,000 and bitcoin at $60,000. An actor stands for the escrow.
 
     A call that the venue refuses raises `Reverted`.
     """
 
-    def __init__(self, env: ContractEnv, version: int = CURRENT_VERSION) -> None:
+    def __init__(self, env: ContractEnv) -> None:
         self.env = env
         self.owner = env.actor("trader")
         self.account = account_id(self.owner)
         self._nonces = count(1)
-        self._deploy(version)
+        self.due: dict[str, Any] = {}
+        """The last `Due` event of the trader."""
+        self._deploy()
         contracts.back_house(env)
         contracts.give_credit(env, "trader", 100_000 * USD)
         self.open(10)
+        self.quote(2_000)
         self.publish(2_000)
         self.publish(60_000, BTC)
-        self.fill()
 
-    def _deploy(self, version: int) -> None:
+    def _deploy(self) -> None:
         env = self.env
         sequencer = env.deploy("DevFeed", "uptime", 0, alias="Sequencer")
         env.mine(1, GRACE_S)
@@ -72,19 +75,23 @@ class TwoMarketVenue:
             sequencer=sequencer,
             escrow=env.actor("escrow"),
         )
-        code = creation_data("Perps", version, *arguments)
-        env.deploy_compiled("Perps", {"bytecode": code.hex(), "abi": env.abis["Perps"]})
+        env.deploy("Perps", *arguments)
         governor = env.actor("governor")
         env.deploy("Breaker", env.at["Snapshots"], governor, *contracts.BREAKER_STEPS)
         env.call("Perps", "bind", env.at["Breaker"], sender="deployer")
         env.call("Awards", "bind", env.at["Perps"], sender="deployer")
 
+    def call(self, function: str, *args: object, sender: str = "stranger") -> Receipt:
+        receipt = self.env.call("Perps", function, *args, sender=sender)
+        self.due = next(iter(self.env.events(receipt, "Perps", "Due")), self.due)
+        return receipt
+
     def as_owner(self, function: str, *args: object) -> Receipt:
-        return self.env.call("Perps", function, 0, *args, sender="trader")
+        return self.call(function, 0, *args, sender="trader")
 
     def as_escrow(self, function: str, market: int, size: float, *args: object) -> None:
         leg = self.owner, 0, MARKETS[market], round(size * E8)
-        self.env.call("Perps", function, *leg, *args, sender="escrow")
+        self.call(function, *leg, *args, sender="escrow")
 
     def open(
         self, size: float, market: int = ETH, *, limit: int = 0, below: int = 0, above: int = 0
@@ -99,7 +106,7 @@ class TwoMarketVenue:
         return self.as_owner("set_trigger", 2 * market + side, wanted)
 
     def fire(self, side: int = BELOW, market: int = ETH) -> None:
-        self.env.call("Perps", "trigger", self.account, 2 * market + side, sender="stranger")
+        self.call("trigger", self.account, 2 * market + side)
 
     def publish(self, dollars: float, market: int = ETH, *, after_s: int = DELAY_S + 1) -> None:
         self.env.mine(1, after_s)
@@ -107,8 +114,23 @@ class TwoMarketVenue:
 
     def fill(self, after_s: int = 0) -> Fill:
         self.env.mine(1, after_s)
-        receipt = self.env.call("Perps", "fill", self.account, b"\1" * 32, sender="stranger")
-        (event,) = self.env.events(receipt, "Perps", "Filled")
+        return self._ended(self.call("fill", self.account, b"\1" * 32))
+
+    def vote(self, dollars: float) -> tuple[Any, ...]:
+        """Return the members' quote for the order that became due last."""
+        return contracts.vote_quote(self.env, self.due, round(dollars * E8))
+
+    def fill_quoted(self, quote: tuple[Any, ...]) -> Fill:
+        return self._ended(self.call("fill_quoted", self.account, b"\1" * 32, *quote))
+
+    def quote(self, dollars: float) -> Fill:
+        """End the due order at a quote of this price."""
+        return self.fill_quoted(self.vote(dollars))
+
+    def _ended(self, receipt: Receipt) -> Fill:
+        if not (events := self.env.events(receipt, "Perps", "Filled")):
+            return RENEWED
+        (event,) = events
         if not event["size"]:
             return Fill(cancelled=event["why"].rstrip(b"\0").decode())
         return Fill(size=event["size"] / E8, price=event["price"] / E8)
@@ -127,9 +149,9 @@ class TwoMarketVenue:
 
     def liquidate(self, size: float, market: int = ETH) -> None:
         task = next(self._nonces).to_bytes(32)
-        fields = contracts.award_fields(
-            self.env, task=task, market=MARKETS[market], max_size=round(size * E8), price=0
-        )
+        fields = contracts.award_fields(self.env, task=task, market=MARKETS[market], price=0)
+        fields["max_size"] = round(size * E8)
+        fields["mark"] = self.env.call(FEEDS[market], "latestAnswer").value
         sealed, leaf = contracts.seal_award(self.env, fields)
         contracts.execute(self.env, sealed, leaf, fields, sender="keeper 0")
 
