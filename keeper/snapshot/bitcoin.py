@@ -75,13 +75,13 @@ def has_unmoved_coins(
 
 
 def signing_keys(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], epoch: int, spec: ChainSpec
+    network: NetworkSpec, tables: Mapping[ChainId, Table], epoch: int, spec: ChainSpec, table: Table
 ) -> frozenset[bytes] | None:
     """Return a ledger's keys that are not retired, or None while the hub does not show them."""
     from keeper.chain.bitcoin.ledger import VAULT_KEY_TOPIC  # slow import
 
     keys = [group_key_of(network, tables, epoch - age) for age in (0, 1)]
-    newest = (tables[spec.id].get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
+    newest = (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
     return frozenset((*keys, newest)) if all(keys) else None
 
 
@@ -89,7 +89,7 @@ def stranded_balance(context: Context, spec: ChainSpec, account: bytes) -> int:
     """Return the part of an account's balance that only coins under a retired key could pay."""
     if not spec.ledger or (table := context.tables.get(spec.id)) is None:
         return 0
-    keys = signing_keys(context.network, context.tables, context.epoch, spec)
+    keys = signing_keys(context.network, context.tables, context.epoch, spec, table)
     return 0 if keys is None else _stranded(spec, table, keys, account)
 
 
@@ -117,7 +117,7 @@ def stranded_collateral(
             continue
         from keeper.chain.bitcoin.ledger import COINS_TOPIC  # slow import
 
-        keys, paying = signing_keys(network, tables, epoch, spec), Counter[bytes]()
+        keys, paying = signing_keys(network, tables, epoch, spec, table), Counter[bytes]()
         for decision in in_flight:
             is_payment = decision.chain == spec.id and decision.kind in ("Release", "Transfer")
             if is_payment and not is_used(decision, tables):

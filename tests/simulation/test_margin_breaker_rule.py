@@ -9,6 +9,7 @@ import pytest
 
 from keeper.chain.index.observation import SeenHead
 from keeper.margin.breaker import (
+    ENDLESS_PAUSE,
     GLOBAL_SCOPE,
     BreakerLevel,
     RestrictedAction,

@@ -29,20 +29,20 @@ Prices = Mapping[bytes, AgreedPrice]
 
 
 def _other_marks(marks: Marks, prices: Sequence[AgreedPrice]) -> Iterator[Marks]:
-    """Yield the marks with one asset at its other answer, and with all at their lower or higher.
-
-    Symbols with the same price in dollars, and their other answer on the same side, are one asset.
-    """
-    others = {price.market: price.other_e8 for price in prices if price.other_e8}
-    assets = {
-        price.market: (price.dollars_e8, price.other_e8 > price.price_e8)
-        for price in prices
-        if price.other_e8
-    }
-    choices = {frozenset(m for m in assets if assets[m] == asset) for asset in assets.values()}
-    higher = frozenset(market for market, (_, is_higher) in assets.items() if is_higher)
-    for markets in filter(None, choices | {higher, frozenset(assets) - higher}):
+    """Yield the marks with one asset at its other answer, and with all at their lower or higher."""
+    paired = [price for price in prices if price.other_e8]
+    others = {price.market: price.other_e8 for price in paired}
+    choices = {frozenset(at.market for at in paired if _is_one_asset(at, one)) for one in paired}
+    higher = frozenset(price.market for price in paired if price.other_e8 > price.price_e8)
+    for markets in filter(None, choices | {higher, frozenset(others) - higher}):
         yield marks.replace(prices={**marks.prices, **{m: others[m] for m in markets}})
+
+
+def _is_one_asset(first: AgreedPrice, second: AgreedPrice) -> bool:
+    """Return whether two symbols have the same two answers, apart from their unit and rounding."""
+    difference = abs(first.other_e8 * second.price_e8 - second.other_e8 * first.price_e8)
+    is_alike = difference * PPM <= first.price_e8 * second.price_e8
+    return is_alike and first.dollars_e8 == second.dollars_e8
 
 
 def unhealthy_at_all_feeds(book: Book, prices: Prices, unhealthy: Bools) -> Bools:

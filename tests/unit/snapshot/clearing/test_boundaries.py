@@ -70,6 +70,7 @@ def test_a_profit_is_paid_in_other_tokens_without_a_haircut():
 
 def test_a_pools_credit_stays_covered_until_it_expires_or_is_replaced():
     env = ClearingEnv()
+    env.bond_members()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     run(env, 14)

@@ -132,6 +132,7 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
 
 def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
     env = ClearingEnv()
+    env.bond_members()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     run_views(env)

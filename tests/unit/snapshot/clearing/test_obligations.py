@@ -155,6 +155,7 @@ def test_a_debt_that_transfers_can_collect_is_no_deficit():
 def test_a_pools_credit_counts_a_debtors_ether_as_transfers_take_it():
     def pool_credit(amount, asset):
         env = ClearingEnv()
+        env.bond_members()
         pool = pool_account(env.network, B)
         env.deposit(pool, B, 100_000 * USD)
         env.deposit(ALICE, B, amount, symbol(asset))
