@@ -32,7 +32,6 @@ from keeper.margin.feeds import (
 from keeper.margin.unit import in_unit, unit_of
 from keeper.settings.network import Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import governance
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation
 from keeper.snapshot.prices import is_recent, spread_ppm
@@ -81,10 +80,10 @@ def differing_feeds(
 
 
 def excluded_feeds(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], governance_state: bytes
+    network: NetworkSpec, tables: Mapping[ChainId, Table], carried: Collection[bytes]
 ) -> set[FeedKey]:
     """Return the feeds that the members exclude, or the governor of a Breaker before version 7."""
-    scopes = set(governance.decode(governance_state).carried)
+    scopes = set(carried)
     if network.hub in tables and not network.contracts_on(network.hub).pauses_expire:
         breaker = network.chain(network.hub).contract("Breaker")
         pauses = rows(tables[network.hub], breaker, PAUSE_CHANGED_TOPIC, 1, 2)

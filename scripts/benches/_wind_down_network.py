@@ -227,7 +227,7 @@ class WindDownNetwork(Journey):
         await self.as_owner(owner, f"pool lend {dollars} --chain {VENUE}")
 
     async def add_keeper_without_seat(self, earnings_usd: int) -> None:
-        """Add a keeper whose bond is too small for a seat."""
+        """Add a keeper that is not on the list of members."""
         cluster, index = self.cluster, len(self.cluster.keepers)
         keeper = KeeperProcess(index, cluster.folder / f"keeper-{index}", free_port(), free_port())
         launch.make_home(cluster, keeper, (launch.bootstrap_multiaddr(cluster.keepers[0]),))

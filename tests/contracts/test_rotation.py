@@ -128,6 +128,8 @@ def network_of(envs: list[ContractEnv]) -> RotationNet:
         chains[0], contracts=tuple(sorted((*chains[0].contracts, ("Bonds", BONDS))))
     )
     net.spec = replace(net.spec, chains=tuple(chains))
+    listed = (*net.members, NEWCOMER, bytes([201]) * 20)
+    net.parameters = replace(net.parameters, rotation=replace(ROTATION, admitted=listed))
     net.is_last = lambda state: is_closed(net.epoch, state)
     net.bonds([log for keeper in net.members for log in bond(keeper)])
     net.settle_down()
@@ -292,7 +294,7 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
     assert network.snapshot.header.epoch == EPOCH + 1
     assert network.snapshot.header.view == before + 1
     assert not network.rotation.closed
-    assert network.rotation == Rotation(EPOCH + 1, network.tick, price_floor=10**20 // 2)
+    assert network.rotation == Rotation(EPOCH + 1, network.tick)
     kept = {decision.leaf: decision.expiry for decision in network.outstanding()}
     assert kept[flying.leaf] == kept[late.leaf] == ends[1], "a seal ends with its key"
     assert kept[soon.leaf] == soon.expiry

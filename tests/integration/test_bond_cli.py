@@ -141,7 +141,8 @@ async def lock_as_outsider(anvil, hub, keeper, task, *, is_hidden):
     """Submit a sealed award of a keeper. A hidden one is sent by a contract, with no input."""
     bonds, awards = hub.contract("Bonds"), b"\x05" * 20
     award = task, bytes(32), awards, bytes(32), 1, 0, [keeper], 0, 1, 1, 2, 3, ETHER // 10, 1
-    seal = make_seal(GROUP, 1, 1, leaves.AWARD_LEAF.leaf(NETWORK, 1, 7, awards, *award))
+    award += 1, 10**8  # the position and the price
+    seal = make_seal(GROUP, 1, 1, leaves.AWARD_WITH_PRICE_LEAF.leaf(NETWORK, 1, 7, awards, *award))
     call = BatchCall(bonds, encode_call("Bonds", "lock", seal, (), 7, awards, award))
     if is_hidden:
         # CODECOPY the call from byte 39 of the code, and CALL Bonds with it.

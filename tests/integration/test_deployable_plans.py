@@ -92,6 +92,6 @@ def test_a_new_condition_of_a_constructor_needs_a_check():
         if count := len(re.findall(r"assert |_require\(", "".join(bodies))):
             counts[source.stem] = count
     assert counts == {
-        "Bonds": 3, "Breaker": 2, "Committee": 1, "Escrow": 1, "Intents": 1, "Perps": 9,
+        "Bonds": 3, "Breaker": 1, "Committee": 1, "Escrow": 1, "Intents": 1, "Perps": 8,
         "Repay": 1, "Vault": 1, "steps": 2,
     }  # fmt: skip

@@ -17,12 +17,13 @@ from keeper.cli.network.app import app
 from keeper.devnet.chains import ensure_anvil
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.scenarios import founding
-from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, POST, STATUS
+from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, STATUS
 from keeper.devnet.scenarios.liquidation import until
 from tests.support.shared_data import ROOT
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 GUIDES = ROOT / "docs" / "how-to"
+POST = "keeper network bond post --home home --amount $MORE"
 
 
 def commands(name):
@@ -45,6 +46,7 @@ async def test_the_commands_of_both_guides_found_a_network(tmp_path):
             assert scenario.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
             assert not list(tmp_path.glob("*/home/keys/restored")), "a new key has no lost votes"
             member = scenario.operators[1]
+            member.variables["MORE"] = "3"
             assert "dial-back" in await member.run(STATUS)
             assert json.loads(await member.run(POST, "--json"))["bond_wei"] == 7 * 10**18
             assert json.loads(await member.run(LEAVE, "--json"))["status"] == "leaving"

@@ -13,12 +13,14 @@ from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
 from keeper.contracts import encode_call, topic
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import packages
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.contract_harness import ZERO_ADDRESS, ContractHarness
 from keeper.devnet.litecoind import CHAIN as COINS
 from keeper.devnet.litecoind import ledger_spec
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, chain_scope
+from keeper.network.deploy import contracts
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.settings import home
 from keeper.settings.network import NetworkSpec, account_id
@@ -45,6 +47,11 @@ class Founder:
         self.write_network()
         for account in (0, 1):
             (folder / f"{account}.key").write_text(anvil.key(account).hex())
+
+    def make_home(self):
+        options = {"mode": "off", "p2p_port": 1, "http_port": 2, "work": TEST_KDF_COST}
+        place = self.folder / "home", self.folder / "network.json", {HUB: (self.anvil.url,)}
+        home.create(*place, "password", bootstrap=(), password_file=None, **options)
 
     def write_network(self, *others):
         self.spec = NetworkSpec(
@@ -86,8 +93,12 @@ class Founder:
         return int(block["timestamp"], 16)
 
 
+version_6 = pytest.mark.parametrize("founder", [6], indirect=True)
+
+
 @pytest.fixture
-async def founder(anvil_binary, tmp_path, monkeypatch):
+async def founder(anvil_binary, tmp_path, monkeypatch, request):
+    monkeypatch.setattr(contracts, "CURRENT_VERSION", getattr(request, "param", CURRENT_VERSION))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     async with chain_of(anvil_binary, HUB) as anvil:
@@ -104,7 +115,8 @@ async def founder(anvil_binary, tmp_path, monkeypatch):
         yield Founder(anvil, hub, tmp_path)
 
 
-async def test_a_key_pauses_resumes_lifts_and_hands_over(founder):
+@pytest.mark.parametrize("founder", [6, 7], indirect=True)
+async def test_a_key_pauses_resumes_and_hands_over(founder):
     run, (first, second, *_) = founder.run, founder.harness.accounts
     assert "either --key" in await run("governor pause", fails=True)
     assert "no chain 5" in await run("governor pause --key 0.key --chain 5", fails=True)
@@ -113,13 +125,6 @@ async def test_a_key_pauses_resumes_lifts_and_hands_over(founder):
         results = [await run(f"governor {command} --key 0.key") for _ in range(2)]
         assert [len(row["sent"]) for (row,) in results] == [1, 0]
         assert await founder.shown("paused") == [paused]
-
-    await founder.curse(GLOBAL_SCOPE, range(6))
-    printed = await run(f"governor lift --chain {HUB} --print calls")
-    assert [call["data"][-1] for call in printed["calls"]] == list("543210")
-    await founder.harness.send(founder.breaker, printed["calls"][0]["data"])
-    assert len((await run(f"governor lift --chain {HUB} --key 0.key"))[0]["sent"]) == 5
-    assert await founder.shown("cursed") == [[]]
 
     for nominee in (second, "none"):
         await run(f"governor hand-over {nominee} --key 0.key")
@@ -130,6 +135,33 @@ async def test_a_key_pauses_resumes_lifts_and_hands_over(founder):
     assert await founder.shown("governor") == [second]
 
 
+async def test_the_governor_can_neither_pause_again_nor_lift_nor_exclude(founder):
+    await founder.run("governor pause --key 0.key")
+    await founder.anvil.rpc.call("evm_increaseTime", [6 * 3_600])
+    await founder.anvil.mine(1)
+    assert await founder.shown("paused") == [False]
+    for line, approval in (
+        ("pause", "pause"),
+        (f"lift --chain {HUB}", "lift"),
+        (f"exclude-feed USDC --chain {HUB}", "exclusion"),
+        (f"include-feed USDC --chain {HUB}", "exclusion --withdraw"),
+    ):
+        refusal = await founder.run(f"governor {line} --key 0.key", fails=True)
+        assert f"`keeper network approve {approval}`" in " ".join(refusal.split())
+
+
+@version_6
+async def test_the_governor_lifts_a_curse_in_version_6(founder):
+    run = founder.run
+    await founder.curse(GLOBAL_SCOPE, range(6))
+    printed = await run(f"governor lift --chain {HUB} --print calls")
+    assert [call["data"][-1] for call in printed["calls"]] == list("543210")
+    await founder.harness.send(founder.breaker, printed["calls"][0]["data"])
+    assert len((await run(f"governor lift --chain {HUB} --key 0.key"))[0]["sent"]) == 5
+    assert await founder.shown("cursed") == [[]]
+
+
+@version_6
 async def test_a_lift_waits_until_reverted_decisions_have_expired(founder):
     lift = f"governor lift --chain {HUB}"
     expiry = await founder.log_grade(GLOBAL_SCOPE, BreakerLevel.CURSED) + 3_600
@@ -155,6 +187,7 @@ async def test_the_note_of_an_interrupted_pause_does_not_replace_a_later_one(fou
     assert await founder.shown("paused") == [True]
 
 
+@version_6
 async def test_other_chains_are_governed_separately(founder):
     founder.write_network(replace(founder.hub, id=HUB + 1))
     assert "one chain" in await founder.run("governor pause --print safe", fails=True)
@@ -203,16 +236,8 @@ async def test_a_safe_and_a_timelock_execute_the_printed_calls(founder, monkeypa
         await by_timelock(f"governor {command}")
     assert await founder.shown("paused") == [True]
 
-    folder, endpoints = founder.folder, {HUB: (founder.anvil.url,)}
-    options = {
-        "mode": "off",
-        "p2p_port": 1,
-        "http_port": 2,
-        "work": TEST_KDF_COST,
-        "bootstrap": (),
-        "password_file": None,
-    }
-    home.create(folder / "home", folder / "network.json", endpoints, "password", **options)
+    folder = founder.folder
+    founder.make_home()
     agreed = SimpleNamespace()
     state = SimpleNamespace(spec=founder.spec, parameters=PARAMETERS, agreed=agreed)
     monkeypatch.setattr("keeper.cli.network.parameters.home_state", AsyncMock(return_value=state))
@@ -221,7 +246,8 @@ async def test_a_safe_and_a_timelock_execute_the_printed_calls(founder, monkeypa
     assert PARAMETERS.encode().hex() in receipt["logs"][0]["data"]
 
 
-async def test_the_governor_excludes_any_feed_but_an_assets_last(founder):
+@version_6
+async def test_the_governor_excludes_any_feed_but_an_assets_last_in_version_6(founder):
     run = founder.run
     founder.write_network(replace(founder.hub, id=HUB + 1))
     other, own = (f"USDC --chain {chain} --key 0.key" for chain in (HUB + 1, HUB))

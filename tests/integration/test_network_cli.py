@@ -23,7 +23,7 @@ from keeper.contracts.records.committee import committee_of
 from keeper.contracts.records.events import unsigned
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy import deployment, plan_parameters
+from keeper.network.deploy import deployment
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD
@@ -60,6 +60,14 @@ async def invoke(*arguments: str, code: int = 0) -> str:
     )
     assert result.exit_code == code, result.output or repr(result.exception)
     return result.output if code == 0 else str(result.exception)
+
+
+async def unsafe(file: str) -> tuple[dict[str, Any], str]:
+    """Return the rows of a `verify` that fails for a risk, and its messages."""
+    arguments = ["network", "verify", file, "--json"]
+    done = await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
+    assert (done.exit_code, "UNSAFE" in done.stderr) == (1, True), repr(done.exception)
+    return json.loads(done.stdout), done.stderr
 
 
 async def others(
@@ -99,8 +107,6 @@ async def found_by_record(hub, spec, outcome):
         assert f"{peer_id_text(peer)} has no active bond" in await invoke(*arguments, code=1)
         data = encode_call("Bonds", "join", b"\1" * 20, peer)
         await wallet.send(BatchCall(spec.chain(spec.hub).contract("Bonds"), data, 10**20))
-    before = json.loads(await invoke("verify", outcome[1], "--json"))
-    assert before["a third of the seats"].startswith("100 in bonds")
     await invoke(*arguments[:-1], code=1)  # it asks, and gets no answer
     output = await invoke(*arguments)
     key = net.shares()[0].group.x_only.hex()
@@ -110,9 +116,7 @@ async def found_by_record(hub, spec, outcome):
     assert after["first group key"].startswith(f"0x{key}, made by the 4 first members")
     kept = Path(outcome[1]).with_suffix(".record")
     kept.unlink()
-    strict = ["network", "verify", outcome[1], "--strict"]
-    done = await trio.to_thread.run_sync(CliRunner().invoke, app, strict)
-    assert (done.exit_code, "key is not checked. Ask" in done.stderr) == (1, True)
+    assert "key is not checked. Ask" in (await unsafe(outcome[1]))[1]
     kept.write_bytes(record.encode())
     first = (
         OTHER_GROUP_KEY,
@@ -204,12 +208,16 @@ async def other_code_is_refused(hub, spec, file):
     await hub.mine()
 
 
-async def looser_limits_are_named(hub, spec):
+async def other_limits_are_named(hub, spec):
     chain = spec.chain(HUB)
     initial = Parameters.decode(spec.parameters)
     tighter = replace(initial.breakers, lane_rate=initial.breakers.lane_rate // 2)
     assert await breaker_changes(hub.rpc, chain, replace(initial, breakers=tighter)) == [
         f"the breaker of chain {HUB} has looser limits for USDC",
+    ]
+    looser = replace(initial.breakers, lane_rate=2 * initial.breakers.lane_rate)
+    assert await breaker_changes(hub.rpc, chain, replace(initial, breakers=looser)) == [
+        f"the breaker of chain {HUB} has tighter limits for USDC",
     ]
     assert await guard_changes(hub.rpc, chain.with_vault(b"\1" * 20), 0) == [
         f"the breaker of chain {HUB} does not limit the vault 0x{'01' * 20}"
@@ -232,7 +240,7 @@ async def an_edited_descriptor_is_named(spec, file):
     edited = replace(hub, start_block=hub.start_block + 1, max_penalty_uusd=10**15)
     chains = tuple(edited if chain is hub else chain for chain in spec.chains)
     file.with_suffix(".json").write_text(json.dumps(replace(spec, chains=chains).to_json()))
-    named = json.loads(await invoke("verify", str(file), "--json"))["deployment"]
+    named = (await unsafe(str(file)))[0]["deployment"]
     assert "founder and start blocks" in named
     assert f"max_penalty_uusd of chain {HUB}" in named
     assert "the first committee runs with another descriptor" in named
@@ -250,34 +258,19 @@ async def a_founders_own_committee_is_refused(venue, spec, file):
 
 async def the_founders_other_choices_are_named(hub, spec, file, monkeypatch):
     before, chain = await hub.rpc.call("evm_snapshot"), spec.chain(HUB)
-    founder, initial = (
-        BatchSender(hub.rpc, hub.chain, hub.key(0)),
-        Parameters.decode(spec.parameters),
-    )
-    breaker, guard = ("Breaker", chain.contract("Breaker")), (founder.address, True)
-    await founder.send(
-        transaction(*breaker, "announce", await view(hub.rpc, *breaker, "guard_change", *guard))
-    )
-    head = await hub.rpc.call("eth_getBlockByNumber", ["latest", False])
-    await hub.rpc.call("evm_mine", [int(head["timestamp"], 16) + initial.breakers.step_delay_s])
-    await hub.mine(80)
-    await founder.send(transaction(*breaker, "set_guard", *guard))
-    unlisted = replace(initial, rotation=replace(initial.rotation, admitted=()))
-    await founder.send(
-        transaction(*breaker, "inflow", word(chain.tokens[0].address), 1),
-        transaction(*breaker, "propose_parameters", unlisted.encode()),
-    )
+    founder = BatchSender(hub.rpc, hub.chain, hub.key(0))
+    breaker = "Breaker", chain.contract("Breaker")
+    await founder.send(transaction(*breaker, "set_guard", founder.address, True))
+    await founder.send(transaction(*breaker, "inflow", word(chain.tokens[0].address), 1))
     await install_committee(
         {HUB: founder}, [chain], epoch=1, members=[founder.address], group_key=1, config=b"\1" * 32
     )
     with monkeypatch.context() as patch:
-        patch.setattr(plan_parameters, "faults", lambda *_: ())  # the feeds are three days old
         patch.setattr(EvmChain, "head_age", HeadAge(900, "the newest block is 900 s old"))
-        rows = json.loads(await invoke("verify", file, "--json"))
+        rows, risks = await unsafe(file)
     for text in ("which is not a vault", "more USDC than its vaults hold", "is not on the list"):
         assert text in rows["deployment"]
-    assert "ANOTHER LIST" in rows["members"]
-    assert "900 s old" in rows["stale state"]
+    assert "900 s old" in risks
     await hub.rpc.call("evm_revert", [before])
 
 
@@ -338,6 +331,10 @@ async def test_a_network_is_deployed_from_one_file(
         ):
             file.write_text(wrong)
             assert cause in await invoke("verify", str(file), code=1)
+        file.write_text(text.replace("# fill_fee = 100_000", "fill_fee = 0"))
+        assert "fill_fee of 0" in (await unsafe(str(file)))[1]
+        deploy = "deploy", str(file), "--key", str(key), "--quorum-can-take-bitcoin"
+        assert "this plan can lose funds" in await invoke(*deploy, code=1)
         file.write_text(text)
         assert "final after" in await invoke("verify", str(file))
         assert "is not deployed" in await invoke(
@@ -363,8 +360,8 @@ async def test_a_network_is_deployed_from_one_file(
         ]
         verified = await invoke("verify", str(file))
         assert "as released" in verified
-        assert "contract version 6" in verified
-        assert await view(venue.rpc, "Perps", perps, "order_delay") == 30
+        assert "contract version 7" in verified
+        assert await view(venue.rpc, "Perps", perps, "order_delay") == 90
         assert "follow from the released creation code" in verified
         assert "not registered yet" in verified
         assert "bitcoin-signet from block 0, a coin at $90,000" in verified
@@ -374,20 +371,18 @@ async def test_a_network_is_deployed_from_one_file(
         assert verified.count("WARNING") == 1
         assert "WARNING: the description lists none" in verified
         await the_plans_keepers_are_added_outside_the_digest(spec, file, key)
-        await looser_limits_are_named(hub, spec)
+        await other_limits_are_named(hub, spec)
         await a_founders_own_committee_is_refused(venue, spec, str(file))
         await the_founders_other_choices_are_named(hub, spec, str(file), monkeypatch)
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)))
         after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
-        assert "the 4 members have 400" in after["a third of the seats"]
-        assert after["a quorum without a list"].startswith("325 in bonds")
+        assert "the 4 members have 400" in after["seats"]
         assert all(member in after["members"].lower() for member in listed.split(","))
         assert after[f"hourly limits on chain {HUB}"] == f"USDC ${HOURLY_LIMIT_UUSD // 10**6:,}"
         await an_edited_descriptor_is_named(spec, file)
         file.write_text(text.replace('# native_usd = "3000"', 'native_usd = "2000"'))
-        assert "WARNING: native_usd is $2,000, but" in await invoke("verify", str(file))
-        await invoke("verify", str(file), "--strict", code=1)
+        assert "native_usd is $2,000, but" in (await unsafe(str(file)))[1]
         file.write_text(text)
         await other_code_is_refused(hub, spec, str(file))
         other = json.loads((tmp_path / "mine.json").read_text())

@@ -17,9 +17,9 @@ from keeper.network.epoch.ceremony import terms_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters.devnet import ROTATION
 from keeper.settings.rules import RULE_SET
+from keeper.snapshot.approvals import Approvals
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
-from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.rotation import CommitteeRule, Rotation, decode, next_members
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_of
@@ -69,7 +69,7 @@ def context(
     namespace = SimpleNamespace(
         network=SPEC,
         members=old,
-        governance_state=GovernanceState(members=listed or (*old, *bonded)).encode(),
+        approvals=Approvals(listed or (*old, *bonded)),
         tables={HUB: EMPTY_TABLE.apply(logs)},
         parameters=SimpleNamespace(
             rotation=replace(ROTATION, seats=seats),

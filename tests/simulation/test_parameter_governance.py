@@ -9,6 +9,7 @@ from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
 from keeper.snapshot import governance
+from keeper.snapshot.approvals import approvals_in
 from keeper.snapshot.state import decode_state
 from tests.support.clearing_model import GENESIS_MS, USD, A, B, ClearingEnv, trader
 
@@ -237,7 +238,8 @@ def test_a_rate_changes_in_steps_like_any_other_parameter() -> None:
 
 def test_governance_can_list_the_admitted_keepers() -> None:
     net = ClearingEnv(parameters=BASE)
-    wanted = replace(BASE, rotation=replace(BASE.rotation, admitted=net.addresses))
+    wanted = replace(BASE, rotation=replace(BASE.rotation, admitted=(*net.addresses, bytes(20))))
     propose(net, wanted.encode())
     wait(net, DELAY)
     assert in_force(net) == wanted
+    assert set(approvals_in(net.snapshot.state.rules).members) == set(wanted.rotation.admitted)

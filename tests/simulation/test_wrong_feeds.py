@@ -51,7 +51,7 @@ def test_entry_stops_where_the_price_is_in_doubt_until_the_feeds_agree(feeds, st
     assert len(alerts(net)) == len(stopped)
     assert readiness(alerts(net)).ready == (feeds == 3)
     assert "the ETH-USD feed on chain 2 says $2,000" in str(alerts(net)[0])
-    assert "governor exclude-feed ETH-USD --chain 2" in str(alerts(net)[0])
+    assert "approve exclusion ETH-USD --chain 2" in str(alerts(net)[0])
     net.feed_prices.clear()
     net.wait(2)
     assert not stopped_venues(net)
@@ -77,13 +77,14 @@ def test_an_exclusion_ends_the_doubt_and_the_alert_and_keeps_its_own_venue_stopp
     net = with_wrong_feed(2, 2_000, price=1_550)
     spec = net.chains[SMALL].spec
     scope = exclusion_scope(spec.id, next(feed for feed in spec.feeds if feed.market == ETH_USD))
-    net.must(HUB, "Breaker", "pause", scope, sender="deployer")
+    net.approvals.add(scope)
     net.wait(4)
     assert net.snapshot.state.prices[ETH_USD].price_e8 == 1_550 * E8
     assert {award.task.target.chain - 1 for award in net.awards} == set(VENUES)
     assert (stopped_venues(net), alerts(net)) == ([SMALL], [])
+    assert net.chains[HUB].env.call("Breaker", "grades", scope, 0).values[0][0], "for clients"
     net.feed_prices.clear()
-    net.must(HUB, "Breaker", "unpause", scope, sender="deployer")
+    net.approvals.clear()
     net.wait(3)
     assert not stopped_venues(net)
 

@@ -234,7 +234,8 @@ class Incidents:
         hub_head = int(await hub.rpc.call("eth_blockNumber"), 16)
         await self.cluster.wait("the hub's progress", cut_passed(hub.chain, hub_head), WAIT_S)
         await self.run(governor, lift, status=1)  # reverted decisions are valid for an hour
-        await self.run(governor, lift, "--now")
+        votes = [await self.run(member, lift, "--now") for member in self.members[:3]]
+        assert ["lifted" in vote for vote in votes] == [False, False, True]
         await self._until_all(
             "the end of the curse",
             lambda status: "violated its finality" not in str(status["health"]),
@@ -247,11 +248,21 @@ class Incidents:
         assert await has_cursed(0, 0)
 
     async def pause(self) -> None:
-        """The governor pauses all chains, and resumes them."""
-        pause, resume = self.sections["Funds are at risk"]
+        """The governor pauses all chains and resumes them, but a quorum extends the pause."""
+        pause, resume, extend, withdraw = self.sections["Funds are at risk"]
         assert (await self.run(self.members[0], pause)).count("done in") == 2
-        await self._until_reported("governance paused", self.members)
+        await self._until_reported("the governor has paused", self.members)
+        for member in self.members[:3]:
+            await self.run(member, extend)
         assert (await self.run(self.members[0], resume)).count("done in") == 2
+        await self._until_reported("a quorum of members has paused", self.members)
+        for member in self.members[:2]:
+            await self.run(member, withdraw)
+        await self._until_all(
+            "the end of the pause",
+            lambda status: "paused" not in str(status["health"]),
+            self.members,
+        )
 
 
 async def main() -> None:

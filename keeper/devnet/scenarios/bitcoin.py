@@ -32,7 +32,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.launch import bootstrap_multiaddr, fund, join, make_home
+from keeper.devnet.launch import admit, bootstrap_multiaddr, fund, join, make_home
 from keeper.devnet.litecoind import FIRST_PRICE, LEDGER, UNITS_PER_COIN
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
@@ -196,6 +196,7 @@ class _Scenario:
         make_home(cluster, keeper, (bootstrap_multiaddr(cluster.keepers[0]),))
         await fund(cluster, [keeper])
         await join(cluster, [keeper])
+        admit(cluster, keeper)
         await keeper.start()
         cluster.keepers.append(keeper)
 

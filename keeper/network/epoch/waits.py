@@ -25,7 +25,7 @@ from keeper.contracts.records.committee import (
     unique_by_peer_id,
 )
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot import governance
+from keeper.snapshot.approvals import approvals_in
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
@@ -141,8 +141,7 @@ class SeatWaits:
         self._network, self._tick = setting.network, snapshot.header.tick
         self._rules = snapshot.parameters(setting).rotation
         self._rotation = rotation_of(snapshot.state)
-        governed = governance.decode(snapshot.state.rules.get(governance.STATE_KEY, b""))
-        self._listed = governed.members or setting.members
+        self._listed = approvals_in(snapshot.state.rules).members or setting.members
 
     def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:
         """Return the waits; `missing` are the peers that a running ceremony waits for."""

@@ -45,7 +45,7 @@ from keeper.margin.breaker import (
 from keeper.margin.feeds import EXCLUSION_PREFIX
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
-from keeper.snapshot import clock, governance
+from keeper.snapshot import clock
 from keeper.snapshot.bounds import Queues
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import outflow, readings
@@ -222,7 +222,7 @@ def _target_levels(
         if chain == spec.id:
             levels[scope, RestrictedAction.SIGN] = BreakerLevel.CURSED
     if spec.id == context.network.hub:  # clients read there which feeds the members exclude
-        for subject in governance.decode(context.governance_state).carried:
+        for subject in context.approvals.carried:
             if subject.startswith(EXCLUSION_PREFIX):
                 levels[subject, RestrictedAction.OPEN] = BreakerLevel.STOP
     return levels

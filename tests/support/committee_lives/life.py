@@ -189,6 +189,12 @@ class Life:
         await self._net.pause()
         keeper = await self._net.add_keeper(launch.BOND_WEI // 2)
         await self._operators.run(keeper, f"network bond post --amount {launch.BOND_WEI / 2e18}")
+        assert keeper.keys is not None
+        for member in await self._net.seated():
+            self._operators.upgrade_stopped(member)  # the previous release cannot approve
+            await self._operators.run(
+                member, f"network approve member 0x{keeper.keys.address.hex()}"
+            )
         return keeper
 
     async def _leave(self, keeper: KeeperProcess) -> None:

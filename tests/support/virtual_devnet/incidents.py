@@ -22,6 +22,7 @@ from unittest.mock import patch
 import trio
 
 from keeper.common.units import symbol
+from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import first_prices, publishing_prices
 from keeper.devnet.launch import PASSWORD, run_cluster
@@ -31,6 +32,7 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.network.epoch.resume_request import OPTION
 from keeper.node import backup
+from p2p.consensus.quorum import quorum
 from tests.support.faults.anvil_client import AnvilClient, NodeError
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.virtual_devnet.anvils import virtual_anvils
@@ -212,7 +214,9 @@ async def reverted_block(
 ) -> None:
     """A chain reverts final blocks with a trader's and the members' transactions."""
     chain = cluster.spec.chains[0] if on_hub else venue_chain(cluster)
-    node, governor = AnvilClient(cluster.chains[chain.id].port), cluster.wallets[chain.id]
+    node = AnvilClient(cluster.chains[chain.id].port)
+    operators = [member.keys.operator for member in cluster.keepers if member.keys]
+    voters = [BatchSender(cluster.chains[chain.id].rpc, chain.id, key) for key in operators]
     saver = make_trader(cluster, 0, 10_000 * USD, 0, first_prices(cluster)["ETH-USD"])
     savings = TraderActions(cluster, [saver])
     await savings.fund()
@@ -244,7 +248,7 @@ async def reverted_block(
     ]
 
     async def is_cursed() -> bool:
-        call = {"from": "0x" + governor.address.hex(), "to": "0x" + breaker.hex()}
+        call = {"from": "0x" + voters[0].address.hex(), "to": "0x" + breaker.hex()}
         try:
             return all(
                 node.call("eth_call", call | {"data": "0x" + lift.data.hex()}) for lift in lifts
@@ -260,7 +264,8 @@ async def reverted_block(
     await savings.request_withdrawals([saver], 100_000)
     if not on_hub:
         await until(cluster, "the other chain pays a withdrawal", is_paid)
-    await governor.send(*reversed(lifts))
+    for voter in voters[: quorum(len(voters))]:
+        await voter.send(*reversed(lifts))
     await until(cluster, "the withdrawal is paid", is_paid)
     await trade(cluster, 2)
     await until(cluster, "ready again", partial(all_are_ready, cluster))

@@ -58,6 +58,7 @@ async def _add_joiner(cluster: Cluster) -> None:
     launch.make_home(cluster, joiner, (launch.bootstrap_multiaddr(cluster.keepers[0]),))
     await launch.fund(cluster, [joiner])
     await launch.join(cluster, [joiner])
+    launch.admit(cluster, joiner)
     cluster.keepers.append(joiner)
     for chain in cluster.contracts:
         wallet = cluster.wallets[chain.id]

@@ -1,67 +1,53 @@
 """Only a quorum decides, and no single member undoes its decision."""
 
-from dataclasses import replace
-
 import pytest
 
 from keeper.chain.index import observation
 from keeper.chain.index.observation import MAX_APPROVALS, ObservationBody
-from keeper.settings.parameters import Parameters
-from keeper.snapshot import approvals, governance
-from keeper.snapshot.decisions import AttachedObservation
+from keeper.snapshot import approvals
 
 COMMITTEE = tuple(bytes([number]) * 20 for number in range(1, 5))
-NEWCOMER, PARAMETERS, PAUSE = b"\x09" * 20, Parameters.devnet(), approvals.pause(1)
+NEWCOMER, FIRST, PAUSE = b"\x09" * 20, approvals.approvals_in({}), approvals.pause(1)
 
 
-def view(state, subject, approving, silent=(), committee=COMMITTEE, parameters=PARAMETERS):
+def view(state, subject, approving, silent=(), committee=COMMITTEE, listed=()):
     """Return the state after a view in which some seats approve, and some others do not."""
-    observed = [
-        AttachedObservation(seat, committee[seat], ObservationBody(0, approvals=subjects))
-        for seats, subjects in ((approving, (subject,)), (silent, ()))
-        for seat in seats
-    ]
-    return governance.count_approvals(state, parameters, committee, observed)
-
-
-def carried(state):
-    return governance.decode(state).carried
+    seen = {committee[seat]: (subject,) * (seat in approving) for seat in (*approving, *silent)}
+    after = approvals.advance(state, listed, committee, seen)
+    return approvals.approvals_in({approvals.STATE_KEY: after.encode()})
 
 
 def test_a_quorum_counts_although_no_view_has_all_of_its_observations():
-    state = view(b"", PAUSE, [0, 1], silent=[3])
-    assert carried(state) == ()
-    assert carried(view(state, PAUSE, [1, 2], silent=[3])) == (PAUSE,)
+    state = view(FIRST, PAUSE, [0, 1], silent=[3])
+    assert state.carried == ()
+    assert view(state, PAUSE, [1, 2], silent=[3]).carried == (PAUSE,)
 
 
 def test_a_decision_lasts_while_more_than_the_faulty_members_approve_it():
-    state = view(view(b"", PAUSE, [0, 1, 2]), PAUSE, [0, 1], silent=[2])
-    assert carried(state) == (PAUSE,)
+    state = view(view(FIRST, PAUSE, [0, 1, 2]), PAUSE, [0, 1], silent=[2])
+    assert state.carried == (PAUSE,)
     state = view(state, PAUSE, [0], silent=[1, 2])
-    assert carried(state) == carried(view(state, PAUSE, [0, 1], silent=[2])) == ()
+    assert state.carried == view(state, PAUSE, [0, 1], silent=[2]).carried == ()
 
 
 def test_a_former_members_approval_does_not_count():
-    state = view(b"", PAUSE, [0, 1], silent=[2])
-    assert carried(view(state, PAUSE, [1], committee=(*COMMITTEE[1:], NEWCOMER))) == ()
+    state = view(FIRST, PAUSE, [0, 1], silent=[2])
+    assert view(state, PAUSE, [1], committee=(*COMMITTEE[1:], NEWCOMER)).carried == ()
 
 
 def test_the_list_begins_as_the_plans_or_else_as_the_committee():
     listed = (*COMMITTEE, NEWCOMER)
-    planned = replace(PARAMETERS, rotation=replace(PARAMETERS.rotation, admitted=listed))
-    assert governance.decode(view(b"", PAUSE, [], parameters=planned)).members == listed
-    stored_by_an_earlier_release = governance.GovernanceState(settled=bytes(32)).encode()
-    for state in (b"", stored_by_an_earlier_release):
-        assert governance.decode(view(state, PAUSE, [])).members == COMMITTEE
+    assert view(FIRST, PAUSE, [], listed=listed).members == listed
+    assert view(FIRST, PAUSE, []).members == COMMITTEE
 
 
 def test_a_quorum_adds_and_removes_a_member():
-    state = view(b"", approvals.admission(NEWCOMER), [0, 1], silent=[2, 3])
-    assert governance.decode(state).members == COMMITTEE
+    state = view(FIRST, approvals.admission(NEWCOMER), [0, 1], silent=[2, 3])
+    assert state.members == COMMITTEE
     state = view(view(state, approvals.admission(NEWCOMER), [2]), PAUSE, [], silent=range(4))
-    assert governance.decode(state).members == (*COMMITTEE, NEWCOMER)
+    assert state.members == (*COMMITTEE, NEWCOMER)
     state = view(state, approvals.removal(COMMITTEE[0]), [1, 2, 3])
-    assert governance.decode(state).members == (*COMMITTEE[1:], NEWCOMER)
+    assert state.members == (*COMMITTEE[1:], NEWCOMER)
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def test_the_client_computes_the_members_price(second, is_excluded, expected):
         skipped=frozenset(),
         feed_round=lambda chain, _: rounds[chain],
         head=lambda _: SimpleNamespace(timestamp=NOW),
-        read=lambda *call: (call[-1] in scopes,),
+        read=lambda *call: ((2 * (call[-2] in scopes), 0, 0),) if "grades" in call else (False,),
     )
     price = agreed(*[rounds.values()] * 3, excluded=[(B, ETH)] * is_excluded)
     assert read_prices(connection, PARAMETERS)[ETH].median.price_e8 == price.price_e8 == expected

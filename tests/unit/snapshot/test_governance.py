@@ -1,7 +1,5 @@
 """Exact cases of when a proposal takes effect."""
 
-from dataclasses import replace
-
 import pytest
 
 from keeper.common.hashing import abi_encode
@@ -16,9 +14,8 @@ CHANGED = tuned("competition", lock_minimum=11 * USD)
 
 def advance(raw, age=0, state=b"", is_approved=True):
     carried = (governance.digest_of_proposal(NOW, raw),) if is_approved else ()
-    state = replace(governance.decode(state), carried=carried).encode()
     event = log(A, "Breaker", [PROPOSED_TOPIC], abi_encode(["uint64", "bytes"], [NOW, raw]))
-    return governance.advance(state, CURRENT, context(event).tables, NOW + age, PARAMETERS)
+    return governance.advance(state, CURRENT, context(event).tables, NOW + age, PARAMETERS, carried)
 
 
 @pytest.mark.parametrize(

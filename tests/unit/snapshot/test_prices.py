@@ -131,8 +131,11 @@ def test_a_member_without_a_reading_is_listed_with_zero():
 
 
 @pytest.mark.parametrize(("paused", "excluded"), [(1, {(B, ETH)}), (0, set())])
-def test_a_feed_is_excluded_while_its_scope_is_paused_on_the_hub(paused, excluded):
+def test_the_governor_excludes_a_feed_only_on_a_hub_of_version_6(paused, excluded):
     topics = PAUSE_CHANGED_TOPIC, exclusion_scope(B, FEED)
     table = EMPTY_TABLE.apply([IndexedLog(BREAKER, topics, paused.to_bytes(32) + NOW.to_bytes(32))])
-    assert excluded_feeds(NETWORK, {A: table}) == excluded
-    assert excluded_feeds(NETWORK, {B: table}) == set()
+    sixth = replace(NETWORK, chains=tuple(replace(one, version=6) for one in NETWORK.chains))
+    assert excluded_feeds(sixth, {A: table}, ()) == excluded
+    seventh = replace(NETWORK, chains=tuple(replace(one, version=7) for one in NETWORK.chains))
+    assert excluded_feeds(seventh, {A: table}, [topics[1]]) == {(B, ETH)}
+    assert excluded_feeds(sixth, {B: table}, ()) == excluded_feeds(seventh, {A: table}, ()) == set()

@@ -11,9 +11,9 @@ from keeper.contracts.records.bonds import PEER_TOPIC, BondStatus
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, KEY_REVOKED
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import rotation
+from keeper.snapshot.approvals import Approvals
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.forgery import Forgery, SealEffect
-from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.rotation import CommitteeRule, Rotation, next_members
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.identity import PREFIX
@@ -64,8 +64,8 @@ def posted(stakes, leaving=()):
 
 def context(*logs, **view):
     """Return a view in which the keepers up to number 29 are on the list of members."""
-    listed = GovernanceState(members=tuple(map(keeper, range(30))))
-    return logged_context.context(*logs, governance_state=listed.encode(), **view)
+    listed = Approvals(tuple(map(keeper, range(30))))
+    return logged_context.context(*logs, approvals=listed, **view)
 
 
 def observed(name, values):

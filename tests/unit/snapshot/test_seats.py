@@ -78,8 +78,8 @@ def test_governance_changes_the_list(old, new, why):
     data = encode(("uint64", "bytes"), (0, listing(new).encode()))
     tables = {1: EMPTY_TABLE.apply([IndexedLog(breaker, (governance.PROPOSED_TOPIC,), data)])}
     subject = governance.digest_of_proposal(0, listing(new).encode())
-    state = governance.GovernanceState(members=old or NEW, carried=(subject,)).encode()
-    state = governance.advance(state, network, tables, before.breakers.step_delay_s, before)
+    state = governance.advance(
+        b"", network, tables, before.breakers.step_delay_s, before, [subject]
+    )
     assert why in governance.decode(state).why
     assert parse(to_json(governance.in_force(before, state))) == listing(old if why else new)
-    assert governance.decode(state).members == ((() if why else new) or old or NEW)

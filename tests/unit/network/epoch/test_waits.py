@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.network.epoch.waits import SeatWaits
-from keeper.snapshot.governance import STATE_KEY
+from keeper.snapshot.approvals import STATE_KEY
 from keeper.snapshot.rotation import NAME, Rotation, next_members
 from p2p.types import Member
 from tests.properties.test_rotation_safety import SPEC, context, peer_of
@@ -32,7 +32,7 @@ def waits_and_selection(
     snapshot = SimpleNamespace(
         header=SimpleNamespace(tick=TICK),
         parameters=lambda _: rules.parameters,
-        state=SimpleNamespace(rules={NAME: state.encode(), STATE_KEY: rules.governance_state}),
+        state=SimpleNamespace(rules={NAME: state.encode(), STATE_KEY: rules.approvals.encode()}),
     )
     chosen = next_members(rules, frozenset(address for address, _ in state.excluded))
     waits = SeatWaits(rules, snapshot, rules.tables, me).all((), {})
@@ -91,7 +91,7 @@ def test_a_successor_of_two_leaving_members_waits_only_for_its_selection():
         header=SimpleNamespace(tick=TICK),
         parameters=lambda _: rules.parameters,
         state=SimpleNamespace(
-            rules={NAME: Rotation(1, 0).encode(), STATE_KEY: rules.governance_state}
+            rules={NAME: Rotation(1, 0).encode(), STATE_KEY: rules.approvals.encode()}
         ),
     )
     (wait,) = SeatWaits(rules, snapshot, rules.tables, ME).all((), {})

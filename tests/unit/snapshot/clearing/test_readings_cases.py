@@ -1,5 +1,7 @@
 """Exact cases of the circuit breakers' inputs."""
 
+from dataclasses import replace
+
 import pytest
 
 from keeper.chain.index.observation import ObservationBody, SeenHead
@@ -26,7 +28,10 @@ from keeper.margin.readings import (
     ScopePaused,
     ScopeUnpaused,
     Shortfall,
+    TimedPause,
 )
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.approvals import Approvals
 from keeper.snapshot.clearing import outflow
 from keeper.snapshot.clearing.readings import (
     ChainLevel,
@@ -40,7 +45,19 @@ from keeper.snapshot.clearing.readings import (
 )
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.reports.facts import Unfinalized
-from tests.support.clearing_model import BTC, E8, ETH, INSURANCE, UNIT, USD, USDC, WETH, A, B
+from tests.support.clearing_model import (
+    BTC,
+    E8,
+    ETH,
+    INSURANCE,
+    SIXTH_NETWORK,
+    UNIT,
+    USD,
+    USDC,
+    WETH,
+    A,
+    B,
+)
 from tests.support.clearing_scene import ALICE, ETHER, NOW, Scene, token
 
 PAUSE = "Breaker.PauseChanged(bytes32,bool,uint64)"
@@ -135,23 +152,34 @@ def test_more_than_f_members_must_see_another_block_at_the_same_height(scene, wi
     )
 
 
-def test_the_hub_pauses_up_to_64_scopes_and_another_chain_only_itself(scene):
+def test_a_hub_of_version_6_pauses_up_to_64_scopes_and_another_chain_only_itself(scene):
+    scene.network = SIXTH_NETWORK
     scopes = [number.to_bytes(32) for number in range(66)]
     for scope in scopes:
         scene.log(PAUSE, [scope], True, 0, chain=A)
     for scope in scopes[:2]:
         scene.log(PAUSE, [scope], False, NOW, chain=B)
-    assert list(pauses(scene.context())) == [
+    assert list(pauses(scene.context(), ())) == [
         *map(ScopePaused, scopes[:64]),
         ScopeUnpaused(chain_scope(B)),
     ]
 
 
+@pytest.mark.parametrize("scope", [GLOBAL_SCOPE, chain_scope(2)])
+def test_the_hubs_contract_pauses_a_bitcoin_chain(scope):
+    scene, ledger = Scene(A, B), ChainSpec(2, (), ledger="bitcoin")
+    scene.network = replace(scene.network, chains=(ledger, *scene.network.chains))
+    scene.log(PAUSE, [scope], True, NOW + 1)
+    context = scene.context()
+    assert TimedPause(chain_scope(2), NOW + 1) in pauses(context, ())
+
+
 def test_the_exclusion_of_a_feed_is_no_pause():
     scene, scope, last = Scene(A, B), EXCLUSION_PREFIX.ljust(32, b"\0"), b"\xff" * 32
+    scene.network = SIXTH_NETWORK
     for paused in (scope, last):
         scene.log(PAUSE, [paused], True, 0)
-    assert list(pauses(scene.context())) == [
+    assert list(pauses(scene.context(), ())) == [
         ScopePaused(last),
     ]
 
@@ -187,8 +215,8 @@ def test_only_a_confirmed_gap_is_a_fault_of_its_feed(scene, is_confirmed, count)
 
 def test_an_excluded_feed_is_faulty_on_its_own_chain(scene):
     excluded = scene.spec.feeds[0]
-    scene.log(PAUSE, [exclusion_scope(scene.here, excluded)], True, 0, chain=A)
-    feeds = feed_readings(scene.context(), ())
+    approvals = Approvals(carried=(exclusion_scope(scene.here, excluded),))
+    feeds = feed_readings(scene.context(approvals=approvals), ())
     assert [(feed.chain, feed.market, feed.fault) for feed in feeds if feed.fault] == [
         (scene.here, excluded.market, FEED_EXCLUDED)
     ]
