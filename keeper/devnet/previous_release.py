@@ -10,6 +10,9 @@ from pathlib import Path
 VERSION = "0.7.0"
 COMMIT = "cbb89719"
 RULE_SET = 7
+CONTRACT_VERSION = 6
+ORDER_DELAY_S = 1
+"""Its orders wait for the feed, so a devnet of that release has a short delay."""
 _CHECKOUT = Path(__file__).resolve().parents[2]
 
 

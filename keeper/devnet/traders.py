@@ -26,7 +26,7 @@ from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.crowd import CROWD_OWNER, granted_credits, send_for_crowd
 from keeper.devnet.sizing import KEYED_TRADERS, added_margin_ppm, lowered_leverage_ppm, pool_funds
-from keeper.network.deploy.contract_calls import bulk_view, transaction, view
+from keeper.network.deploy.contract_calls import bulk_view, transaction
 from keeper.network.deploy.creation import Arguments
 from keeper.settings.network import ChainSpec
 from keeper.transactions.calls import BatchCall
@@ -279,10 +279,9 @@ class TraderActions:
         await self._send_as_traders(
             self.venue.id, [(trader, [order(trader)]) for trader in traders]
         )
-        await self._wait_for_order_delay()
-        if any(not trader.secret for trader in traders):
-            await self._fill(traders)
-        self.cluster.price_requested = True  # the devnet then publishes its prices at once
+        if not self.cluster.spec.contracts_on(self.venue.id).quotes_orders:
+            await self._wait_for_order_delay()
+            self.cluster.price_requested = True  # the devnet then publishes its prices at once
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
         with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):
@@ -297,7 +296,7 @@ class TraderActions:
         raise LocalError(f"keepers did not fill {len(traders)} orders in {FILL_TIMEOUT_S} s")
 
     async def _wait_for_order_delay(self) -> None:
-        """Wait until a price in the next block would count for every order that is mined."""
+        """Wait until the next block's price would count for every order at an older venue."""
         rpc = self.cluster.chains[self.venue.id].rpc
 
         async def now_s() -> int:
@@ -308,18 +307,6 @@ class TraderActions:
             with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):
                 while await now_s() < due_s:  # noqa: ASYNC110 - a chain can only be polled
                     await trio.sleep(0.25)
-
-    async def _fill(self, traders: Sequence[Trader]) -> None:
-        """Publish the price again and fill the orders. Keepers fill only 64 in a block."""
-        wallet, perps = self.cluster.wallets[self.venue.id], _contract(self.venue, "Perps")
-        feed = next(it.address for it in self.venue.feeds if it.market == symbol("ETH-USD"))
-        price = await view(wallet.rpc, "DevFeed", feed, "latestAnswer")
-        fills = [
-            BatchCall(perps, bulk_call_data("Perps", "fill", trader.account, self._pool_account))
-            for trader in traders
-        ]
-        publish = transaction("DevFeed", feed, "set_answer", price, gas=200_000)
-        await send_for_crowd(wallet, fills, may_fail=True, first=[publish])
 
     async def _call_view(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
         """Return the result of the venue's view function for each account."""

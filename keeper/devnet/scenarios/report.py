@@ -16,7 +16,9 @@ from typing import Any
 from keeper.common.units import ChainId
 from keeper.contracts import selector, topic
 from keeper.contracts.records.awards import VOIDED_TOPIC
+from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.ledger import decode as decode_ledger
+from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
 from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.results import (
@@ -115,6 +117,7 @@ def make_report(
         "double_executions": sum(len(logs) > 1 for logs in by_task.values()),
         "keeper_restarts": record.restarts,
         "tick_to_final_ms": percentiles(tick_to_final(cluster.spec, stores)),
+        "order_to_fill_s": percentiles(order_to_fill(venue)),
         "shock_to_award_s": percentiles(shock_to_award(stores, record)),
         "shock_to_claim_s": percentiles(shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
@@ -203,6 +206,17 @@ def tick_to_final(spec: NetworkSpec, stores: Sequence[StoreFacts]) -> list[float
         delays.setdefault(view.header.view, []).append(float(view.final_ms - tick_ms))
     needed = quorum(len(stores))
     return [sorted(times)[needed - 1] for times in delays.values() if len(times) >= needed]
+
+
+def order_to_fill(venue: ChainFacts) -> list[float]:
+    """Return the seconds from each order's block to that of its fill."""
+
+    def times(first_topic: bytes) -> dict[tuple[bytes, int], int]:
+        logs = venue.events("Perps", first_topic)
+        return {(log.topics[1], unsigned(log.data, 0)): venue.times[log.block] for log in logs}
+
+    ordered_s = times(ORDERED_TOPIC)
+    return [float(at - ordered_s[order]) for order, at in times(FILLED_TOPIC).items()]
 
 
 def shock_to_award(stores: Sequence[StoreFacts], record: RunRecord) -> list[float]:

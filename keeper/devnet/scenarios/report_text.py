@@ -115,6 +115,7 @@ _LIQUIDATION: Lines = {
     "double_executions": ("Liquidations executed twice", _number),
     "keeper_restarts": ("Keepers killed and restarted", _number),
     "tick_to_final_ms": ("Time to finalize a view", _percentiles("ms", 0)),
+    "order_to_fill_s": ("Order to fill", _percentiles("s")),
     "shock_to_award_s": ("Price fall to auction award", _percentiles("s")),
     "shock_to_claim_s": ("Price fall to loss paid", _percentiles("s")),
     "gas": ("Mean gas used", _named(_number, execute="liquidation")),

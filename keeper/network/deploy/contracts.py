@@ -125,6 +125,7 @@ async def deploy_chain(
     hourly: int = HOURLY_LIMIT_UUSD,
     min_bond: int = MIN_BOND_WEI,
     order_delay_s: int = 0,
+    version: int | None = None,
 ) -> ChainSpec:
     """Deploy one chain's contracts and return its part of `network.json`.
 
@@ -147,6 +148,7 @@ async def deploy_chain(
         hourly: the vault's hourly limit per token, in µUSD.
         min_bond: the smallest bond that the hub accepts, in wei.
         order_delay_s: the venue's order delay.
+        version: 6 for the previous release's contracts, with which a devnet tries an upgrade.
     """
     calls: list[BatchCall] = []
     if existing is None:
@@ -167,6 +169,7 @@ async def deploy_chain(
         order_delay_s=order_delay_s,
     )
     chain = listed_chain(wallet.chain, existing, finality_depth, arguments.publish())
+    chain = replace(chain, version=version or chain.version)
     made = chain_creations(network, parameters, chain, hub=hub, receivers=receivers)
     chain = replace(chain, contracts=made.listed())
     sent = await wallet.send(*calls, *await _missing(wallet, chain, parameters, made))
