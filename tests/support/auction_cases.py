@@ -31,6 +31,7 @@ from tests.support.clearing_model import BTC, E8, ETH, USD, USDC, A, B, address,
 C, SOL = ChainId(31503), symbol("SOL-USD")
 CHAINS, MARKETS = (A, B, C), (BTC, ETH, SOL)
 NETWORK = replace(clearing_model.NETWORK, chains=tuple(map(chain_spec, CHAINS)))
+SIXTH_NETWORK = replace(NETWORK, chains=tuple(chain_spec(chain, 6) for chain in CHAINS))
 FIRST_NETWORK = replace(
     NETWORK, chains=tuple(chain_spec(chain, 0) for chain in CHAINS), generation=GENERATION_1
 )

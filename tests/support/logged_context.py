@@ -155,6 +155,10 @@ def bond(keeper: bytes, wei: int, status: bonds.BondStatus = bonds.BondStatus.AC
     return log(A, "Bonds", (bonds.BOND_TOPIC, keeper), wei, 0, status)
 
 
+BONDED = bond(MEMBERS[0], 10**9 * USD * WEI)
+"""A member's bond that limits no pool's credit."""
+
+
 def payment(chain: ChainId, payer: bytes, amount: int = USD, **changes: Any) -> escrow.FlowLeg:
     """Return a flow's leg that pays USDC."""
     token = address(chain, "USDC")

@@ -6,6 +6,7 @@ from tests.support.clearing_model import (
     ETH,
     FOURTH_NETWORK,
     NETWORK,
+    SIXTH_NETWORK,
     UNIT,
     USD,
     A,
@@ -32,9 +33,9 @@ def test_a_credit_names_the_sum_of_the_final_losses(network, results, named):
     assert credit.fields[4:] == named
 
 
-@pytest.mark.parametrize("network", [NETWORK, FOURTH_NETWORK], ids=["5", "4"])
+@pytest.mark.parametrize("network", [NETWORK, SIXTH_NETWORK, FOURTH_NETWORK], ids=["7", "6", "4"])
 @pytest.mark.parametrize("size", [4 * UNIT, -4 * UNIT])
-def test_an_award_names_the_signed_position(network, size):
+def test_an_award_names_the_signed_position_and_the_price(network, size):
     env = ClearingEnv(network=network)
     env.bond(KEEPER)
     env.deposit(ALICE, A, 250 * USD)
@@ -43,4 +44,5 @@ def test_an_award_names_the_signed_position(network, size):
     (task,) = env.competition.tasks
     env.auction({KEEPER: {task.target.subject: task.bonus // 2}})
     (award,) = (decision for decision in env.sealed if decision.kind == "Award")
-    assert award.fields[14:] == ((size,) if network is NETWORK else ())
+    named = {7: (size, env.prices[ETH]), 6: (size,), 4: ()}
+    assert award.fields[14:] == named[network.chain(B).version]

@@ -28,9 +28,14 @@ from tests.support.clearing_scene import (
 ONE_PERCENT = BorrowingIndex(NOW, NOW, collecting=10_000 * YEAR_S)
 
 
-def charge(scene, index, use=None, published_at=NOW):
+def observed(scene, published_at=NOW):
+    """Return the view's inputs with a reading of ether's feeds."""
     body = ObservationBody(0, (), (SeenPrice(ETH, scene.prices[ETH].price_e8, published_at),))
-    context = scene.context(observed=(AttachedObservation(0, b"", body),))
+    return scene.context(observed=(AttachedObservation(0, b"", body),))
+
+
+def charge(scene, index, use=None, published_at=NOW):
+    context = observed(scene, published_at)
     ledger = replace(scene.ledger, borrowing={scene.here: index})
     ledger = charge_borrowing(context, ledger, {scene.here: use} if use else {})
     return scene.booked(ledger), ledger.borrowing[scene.here]
@@ -66,7 +71,7 @@ def test_the_fees_of_two_venues_together_take_at_most_the_equity(scene, equity, 
     scene.position(ALICE, UNIT, chain=scene.other)
     scene.hold(ALICE, USD + equity)
     ledger = replace(scene.ledger, borrowing={A: ONE_PERCENT, B: ONE_PERCENT})
-    ledger = charge_borrowing(scene.context(), ledger, {})
+    ledger = charge_borrowing(observed(scene), ledger, {})
     assert sum(scene.booked(ledger, chain).get(ALICE, 0) for chain in (A, B)) == total
 
 

@@ -123,6 +123,7 @@ def test_a_lender_is_told_if_no_keeper_lists_the_tokens_of_a_pool_that_can_hold_
 def short_against_weth():
     """Alice is short $20,000 against a pool of $100,000 in WETH, whose haircut is 25 %."""
     env = ClearingEnv(parameters=large_haircut())
+    env.bond_members()
     env.deposit(HOUSE, A, 50 * COIN, WETH)
     env.deposit(ALICE, A, 3_000 * USD)
     env.request_credit(ALICE, 1_000 * USD)

@@ -9,10 +9,22 @@ from keeper.margin.book import Book
 from keeper.margin.breaker import GLOBAL_SCOPE, TripRule, chain_scope
 from keeper.margin.readings import FinalityBroken, ScopePaused, ScopeUnpaused
 from keeper.network.epoch.member import rules
+from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.readings import cascade_of, finality_breaks, pauses
 from keeper.snapshot.decisions import DecisionRule
-from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
+from tests.support import logged_context
+from tests.support.clearing_model import (
+    ETH,
+    NETWORK,
+    SIXTH_NETWORK,
+    UNIT,
+    USD,
+    A,
+    B,
+    ClearingEnv,
+    trader,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +59,12 @@ def test_the_incremental_cascade_reading_equals_a_fresh_one():
 
 
 def pauses_of(*changes):
-    """Return the readings after (chain, scope, is paused) were logged."""
-    env, signature = ClearingEnv(), "PauseChanged(bytes32,bool,uint64)"
-    for chain, scope, paused in changes:
-        env.chains[chain].log("Breaker", signature, [scope], ["bool", "uint64"], paused, 7)
-    chains = [(spec, env.chains[spec.id].table) for spec in env.network.chains]
-    return list(pauses(SimpleNamespace(network=env.network, chains_at_cut=lambda: chains)))
+    """Return the readings of version 6 after (chain, scope, is paused) were logged."""
+    logs = (
+        logged_context.log(chain, "Breaker", (PAUSE_CHANGED_TOPIC, scope), paused, 7)
+        for chain, scope, paused in changes
+    )
+    return list(pauses(logged_context.context(*logs, network=SIXTH_NETWORK), ()))
 
 
 def test_the_hub_pauses_any_scope_and_another_chain_only_itself():

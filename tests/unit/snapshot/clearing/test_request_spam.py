@@ -75,6 +75,7 @@ def test_traders_leave_slots_for_the_pools_credits(monkeypatch):
         for account in accounts:
             env.request_credit(account, 1)
         env.view()
+    env.bond_members()
     env.deposit(HOUSE, B, 1_000 * USD)
     assert answered(env, 6, [HOUSE]) == {HOUSE}
 

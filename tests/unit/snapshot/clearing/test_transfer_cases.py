@@ -258,6 +258,7 @@ def test_the_account_0_is_not_paid(scene):
 
 def test_a_pools_credit_takes_one_of_the_views_places_for_transfers():
     scene = Scene()
+    scene.bond_members()
     scene.hold(scene.pool, 1_000 * USD)
     for number in range(MAX_PER_VIEW):
         scene.realise(trader(number), USD)

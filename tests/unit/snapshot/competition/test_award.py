@@ -20,7 +20,7 @@ from tests.support.clearing_model import (
     BOND,
     ETH,
     FIRST_NETWORK,
-    NETWORK,
+    SIXTH_NETWORK,
     UNIT,
     USD,
     A,
@@ -546,7 +546,7 @@ def test_a_turn_lasts_three_blocks_however_slow_they_are() -> None:
 
 
 @pytest.mark.parametrize(
-    ("network", "selector"), [(FIRST_NETWORK, "70849b61"), (NETWORK, "0e27ad73")]
+    ("network", "selector"), [(FIRST_NETWORK, "70849b61"), (SIXTH_NETWORK, "0e27ad73")]
 )
 def test_each_contract_generation_gets_its_own_award_format(
     network: NetworkSpec, selector: str

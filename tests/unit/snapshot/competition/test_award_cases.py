@@ -22,6 +22,7 @@ from tests.support.auction_cases import (
     MEMBERS,
     NETWORK,
     NOW,
+    SIXTH_NETWORK,
     VIEW,
     WINNER,
     award_of,
@@ -134,9 +135,11 @@ def test_a_task_without_backers_waits_while_the_members_are_busy(bids, count):
         ({"A": 50, "B": 40}, 1, 1),
     ],
 )
-def test_deleveraging_needs_bids_of_two_members_that_saw_the_task(bids, later, count):
-    context = view_of(cash(20_000), perp(100_000), covers={B: PoolCover(0, usd(10_000))})
-    assert len(step(context, revealed(bids, view=TASK.view + later)).awards) == count
+def test_only_version_6_needs_bids_of_two_members_for_a_deleveraging(bids, later, count):
+    legs, covers = (cash(20_000), perp(100_000)), {B: PoolCover(0, usd(10_000))}
+    round_ = revealed(bids, view=TASK.view + later)
+    assert len(step(view_of(*legs, covers=covers, network=SIXTH_NETWORK), round_).awards) == count
+    assert len(step(view_of(*legs, covers=covers), round_).awards) == 1
 
 
 @pytest.mark.parametrize(
@@ -144,7 +147,9 @@ def test_deleveraging_needs_bids_of_two_members_that_saw_the_task(bids, later, c
     [
         ("A", {}, 12, 72),
         ("AB", {}, 16, 76),
-        ("ABCD", {"step_blocks": 7}, 33, 93),
+        ("ABCD", {"step_blocks": 7}, 33, 89),  # its price must not get older
+        ("ABCD", {"exclusive_blocks": 36, "step_blocks": 36}, 74, 89),  # blocks of 12 s
+        ("AB", {"exclusive_blocks": 60, "step_blocks": 60}, 92, 122),
         (
             "ABC",
             {"exclusive_blocks": 1, "step_blocks": 1, "lapse_blocks": 1},

@@ -1,6 +1,7 @@
 """Exact closes for a pool and for the hedges that they break, with auction_cases.py's numbers."""
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -21,8 +22,10 @@ from tests.support.auction_cases import (
     ACCOUNTS,
     CHAINS,
     MEMBERS,
+    NETWORK,
     NOW,
     OWNER,
+    SIXTH_NETWORK,
     SOL,
     VIEW,
     C,
@@ -126,17 +129,18 @@ def test_a_gain_at_a_disputed_price_causes_no_close(gain, closed):
 
 
 @pytest.mark.parametrize(
-    ("eth", "closed"),
+    ("eth", "network", "closed"),
     [
-        (price(), [100_000]),
-        (price(stale=True), [50_000]),
-        (price(gaps=(FeedGap(B, E8, 0, 0, 0),)), [50_000]),
-        (price(gaps=(FeedGap(A, E8, 0, 0, 0), FeedGap(C, E8, 0, 0, 0))), [100_000]),
+        (price(), NETWORK, [100_000]),
+        (price(stale=True), NETWORK, [50_000]),
+        (price(gaps=(FeedGap(B, E8, 0, 0, 0),)), NETWORK, [100_000]),
+        (price(gaps=(FeedGap(B, E8, 0, 0, 0),)), SIXTH_NETWORK, [50_000]),
+        (price(gaps=(FeedGap(A, E8, 0, 0, 0), FeedGap(C, E8, 0, 0, 0))), SIXTH_NETWORK, [100_000]),
     ],
 )
-def test_a_blocked_market_passes_no_excess_to_another(eth, closed):
+def test_a_blocked_market_passes_no_excess_to_another(eth, network, closed):
     positions = perp(100_000), perp(100_000, B, BTC, gain=900)
-    context = traders(*positions, covers=pool(15_000, 20_000), prices=[eth])
+    context = traders(*positions, covers=pool(15_000, 20_000), prices=[eth], network=network)
     assert values(context) == closed
 
 
@@ -309,11 +313,14 @@ def test_the_unexecuted_part_of_an_ended_award_is_taken_back(
         ({"pool": A, "awaits": (bytes(32),)}, 99, {}, True, False),
     ],
 )
-def test_members_check_a_close_unless_it_is_urgent(fields, equity, covers, needed, waits):
-    context = view_of(cash(equity), perp(1_000), covers=covers)
+def test_in_version_6_members_check_a_close_unless_it_is_urgent(
+    fields, equity, covers, needed, waits
+):
+    context = view_of(cash(equity), perp(1_000), covers=covers, network=SIXTH_NETWORK)
     task = award_of(task_of(1_000, **fields)).task
     assert (needs_members(context, task), awaits_feed(context, task, {(B, ETH)})) == (needed, waits)
     assert not awaits_feed(context, task, {(A, ETH)})
+    assert needs_members(replace(context, network=NETWORK), task) == bool(task.awaits)
 
 
 @pytest.mark.parametrize("side", [1, -1])
@@ -332,7 +339,7 @@ def test_a_feed_lags_if_more_than_f_members_read_a_distant_price(far, lags):
         for index, reading in enumerate(readings)
     )
     context, tasks = (
-        view_of(observed=observed),
+        view_of(observed=observed, network=SIXTH_NETWORK),
         [task_of(1, pool=B), task_of(1, A)],
     )
     assert lagging_markets(context, tasks) == ({(B, ETH)} if lags else set())

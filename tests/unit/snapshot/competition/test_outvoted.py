@@ -1,4 +1,4 @@
-"""Exact cases of an owner's advantage. It is liquidated for $1,000 at an agreed price of $100."""
+"""Exact cases of an owner's advantage in version 6, on $1,000 at an agreed price of $100."""
 
 from dataclasses import replace
 from unittest.mock import Mock
@@ -15,9 +15,9 @@ from keeper.snapshot.older_venues.outvoted import advantage, first_prices
 from keeper.snapshot.older_venues.outvoted_charges import chargeable_accounts
 from keeper.snapshot.outcomes import RecentOutcomes
 from tests.support.auction_cases import (
-    NETWORK,
     NOW,
     OWNER,
+    SIXTH_NETWORK,
     WINNER,
     award_of,
     cash,
@@ -36,6 +36,7 @@ TASK = task_of(1_000, seen_size=usd(2_000))
 def view(agreed=100, answer=None, side=1, chain=B, other=0, **fields):
     gaps = (FeedGap(chain, answer * E8, 0, 0, NOW),) if answer else ()
     prices = [price(agreed, gaps=gaps, other_e8=other * E8, in_doubt=bool(other))]
+    fields.setdefault("network", SIXTH_NETWORK)
     return view_of(cash(50), perp(side * 2_000), prices=prices, **fields)
 
 
@@ -124,7 +125,9 @@ def test_the_owner_keeps_a_rebound_until_the_award_is_overdue(agreed, after_s, e
     assert owed(view(answer=110), view(agreed, 110, now=NOW + after_s), bonus=11) == expected
 
 
-@pytest.mark.parametrize("network", [NETWORK, replace(NETWORK, generation=1)], ids=["capped", "v1"])
+@pytest.mark.parametrize(
+    "network", [SIXTH_NETWORK, replace(SIXTH_NETWORK, generation=1)], ids=["capped", "v1"]
+)
 def test_a_bonus_at_another_rate_is_not_taken_for_a_price(network):
     frozen = view(answer=90, side=-1, network=network)
     resumed = view(side=-1, network=network)

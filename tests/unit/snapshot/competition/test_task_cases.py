@@ -21,6 +21,7 @@ from tests.support.auction_cases import (
     NOW,
     OWNER,
     PARAMETERS,
+    SIXTH_NETWORK,
     SOL,
     VIEW,
     C,
@@ -202,9 +203,12 @@ def test_no_task_follows_an_award_that_is_enough_at_another_feed(other, closed):
     assert values(context, awarded=[task_of(50_000, B, BTC, bonus=0)]) == closed
 
 
-def test_a_venue_with_a_wrong_feed_gets_no_task():
+def test_a_wrong_feed_stops_a_venues_tasks_only_in_version_6_and_a_doubt_stops_all():
     wrong = price(gaps=(FeedGap(A, 90 * E8, 0, 0, 0),))
-    assert values(view_of(perp(900, A), perp(500), prices=[wrong])) == [500]
+    legs = perp(900, A), perp(500)
+    assert values(view_of(*legs, prices=[wrong], network=SIXTH_NETWORK)) == [500]
+    assert values(view_of(*legs, prices=[wrong])) == [900, 500]
+    assert values(view_of(*legs, prices=[price(in_doubt=True)])) == []
 
 
 @pytest.mark.parametrize("missing", ["Perps", "Awards"])
@@ -268,9 +272,9 @@ def test_the_accounts_nearest_to_liquidation_get_the_standing_tasks():
     ("legs", "options", "fields"),
     [
         ([cash(90), perp(900), perp(100, B, SOL)], {"awarded": [task_of(900)]}, {}),
-        ([perp(900), perp(0, B, SOL)], {}, {"prices": [price(gaps=(FeedGap(B, E8, 0, 0, 0),))]}),
+        ([perp(900), perp(0, B, SOL)], {}, {"prices": [price(in_doubt=True)]}),
     ],
-    ids=["enough awarded", "wrong feed"],
+    ids=["enough awarded", "price in doubt"],
 )
 def test_an_account_that_can_get_no_task_leaves_its_place(monkeypatch, legs, options, fields):
     monkeypatch.setattr(selection, "MAX_TASKS", 1)

@@ -26,6 +26,7 @@ from tests.support.clearing_model import (
     trader,
 )
 from tests.support.logged_context import (
+    BONDED,
     DAY,
     EPOCH,
     HOUR,
@@ -206,6 +207,7 @@ def test_an_opening_commits_once_the_pool_and_the_window_have_room(
     credit, view, expected, committed
 ):
     pool = (
+        BONDED,
         balance(HOUSE, 10_000 * USD, B),
         log(B, "Perps", (CREDIT_SET_TOPIC, HOUSE), credit, 1, NOW + DAY),
     )
@@ -223,7 +225,7 @@ def test_the_largest_flow_is_evaluated_first(monkeypatch):
 
 
 def test_a_flow_with_a_held_opening_is_read_outside_the_sample(monkeypatch):
-    logs = *prepared(flow_of([opening(USER, UNIT)]), "L"), balance(HOUSE, 10_000 * USD, B)
+    logs = *prepared(flow_of([opening(USER, UNIT)]), "L"), BONDED, balance(HOUSE, 10_000 * USD, B)
     state, _ = derive(*logs, log(B, "Perps", (CREDIT_SET_TOPIC, HOUSE), 10_000 * USD, 1, NOW))
     monkeypatch.setattr(flow_sample, "SAMPLE", 0)
     assert (outcomes(*logs), outcomes(*logs, state=state)) == (WAITS, COMMITS)

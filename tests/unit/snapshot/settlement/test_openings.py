@@ -19,6 +19,7 @@ from tests.support.clearing_model import (
     trader,
 )
 from tests.support.logged_context import (
+    BONDED,
     NOW,
     balance,
     context,
@@ -30,7 +31,7 @@ from tests.support.logged_context import (
 )
 from tests.support.order_model import CURRENT, USER
 
-POOL = balance(HOUSE, 10_000 * USD, B)
+POOL = BONDED, balance(HOUSE, 10_000 * USD, B)
 
 
 def held(dollars, chain=B, committed=False):
@@ -43,7 +44,7 @@ def promised(chain=B):
 
 @pytest.mark.parametrize(("size", "risk"), [(7, 71), (-7, 71), (100, 1_001), (200, 2_001)])
 def test_the_risk_is_half_of_the_value_rounded_up(size, risk):
-    book = Openings(context(POOL, prices=priced(2_001 * E8)), (), ())
+    book = Openings(context(*POOL, prices=priced(2_001 * E8)), (), ())
     expected = FlowOpening(B, CURRENT.account(USER), b"flow", ETH, size > 0, risk, False)
     assert book.hold(b"flow", [payment(A, USER), opening(USER, size)]) == [expected]
 
@@ -53,7 +54,7 @@ def test_the_risk_is_half_of_the_value_rounded_up(size, risk):
     [(held(3_000), 4 * UNIT), (held(3_000, A), 7 * UNIT), (held(3_000), -9 * UNIT)],
 )
 def test_each_side_may_risk_nine_tenths_of_the_pool(before, largest):
-    book = Openings(context(POOL, position(trader(1), 2 * UNIT)), [before], [before.flow])
+    book = Openings(context(*POOL, position(trader(1), 2 * UNIT)), [before], [before.flow])
     leg = opening(USER, largest)
     assert book.hold(b"flow", [replace(leg, amount=leg.amount + 1)]) is None
     assert book.rows() == (before,)
@@ -63,7 +64,7 @@ def test_each_side_may_risk_nine_tenths_of_the_pool(before, largest):
 @pytest.mark.parametrize(("places", "fits"), [(1, False), (2, True), (3, True)])
 def test_a_second_opening_needs_a_second_place(monkeypatch, places, fits):
     monkeypatch.setattr(openings, "MAX_OPENINGS", places)
-    book = Openings(context(POOL), [held(1)], [b"earlier"])
+    book = Openings(context(*POOL), [held(1)], [b"earlier"])
     assert bool(book.hold(b"flow", [opening(USER, 1)])) is fits
 
 
@@ -81,7 +82,7 @@ def test_the_pools_credit_must_leave_room_for_1000_and_the_committed_openings(
     before, dollars, excess
 ):
     credit = log(B, "Perps", (CREDIT_SET_TOPIC, HOUSE), dollars * USD + excess, 1, NOW)
-    book = Openings(context(POOL, credit, promised(before.chain)), [before], [before.flow])
+    book = Openings(context(*POOL, credit, promised(before.chain)), [before], [before.flow])
     assert book.have_room([held(1_000)]) == (not excess)
 
 
