@@ -17,7 +17,7 @@ from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.venue_head import VenueHead
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from tests.support.campaign_economy import FAST_S, HUB, LARGE, Economy, played_once
+from tests.support.campaign_economy import FAST_S, HUB, LARGE, SIXTH_TERMS, Economy, played_once
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD
 from tests.support.due_calls import StubChain, run_member
 
@@ -95,18 +95,21 @@ class Net(Economy):
 funded = played_once(Net)
 
 
-@pytest.mark.parametrize(("notional", "paused"), [(4_000_000, False), (10_000, True)])
-def test_an_opening_that_an_order_could_not_make_aborts_or_is_executed_at_once(notional, paused):
-    outcome = ABORT
+def test_an_opening_beyond_the_pools_limit_cannot_be_locked():
     net = funded()
-    net.prepare(owner=notional)
-    flow = net.opening("owner", notional)
-    if paused:
-        net.must(LARGE, "Breaker", "pause", bytes(32), sender="deployer")
+    net.prepare(owner=4_000_000)
+    with pytest.raises(AssertionError, match="insufficient pool credit"):
+        net.opening("owner", 4_000_000)
+
+
+def test_an_opening_that_meets_a_pause_aborts():
+    net = funded()
+    net.prepare(owner=10_000)
+    flow = net.opening("owner", 10_000)
+    net.must(LARGE, "Breaker", "pause", bytes(32), sender="deployer")
     net.wait(2)
     net.execute()
-    assert net.outcome(flow) == outcome
-    assert net.position(LARGE, "owner") == net.units(notional) * (outcome == COMMIT)
+    assert (net.outcome(flow), net.position(LARGE, "owner")) == (ABORT, 0)
     assert not perps.reserved_credit(net.chains[LARGE].spec, net.chains[LARGE].table)
 
 
@@ -236,8 +239,8 @@ async def test_a_new_member_finds_an_opening_that_was_committed_long_ago(autojum
     assert net.position(LARGE, "owner") == 50 * E8
 
 
-def test_an_order_behind_seven_others_is_filled_before_its_credit_expires():
-    net = funded()
+def test_in_version_6_an_order_behind_seven_others_is_filled_before_its_credit_expires():
+    net = funded(terms=SIXTH_TERMS)
     net.prepare(owner=POOL)
     net.let_pass(net.read(LARGE, "credit", net.id("owner"))[2] - net.now - 129)
     for _ in range(7):

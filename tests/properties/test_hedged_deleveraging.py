@@ -7,9 +7,18 @@ import pytest
 from keeper.margin.cover import CHARGE_LATEST_S, PoolCover
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.competition.bids import Bid
-from tests.support.campaign_chains import FEEDS, HOUR
+from tests.support.campaign_chains import FEEDS, HOUR, Terms
 from tests.support.campaign_committee import FOUNDERS
-from tests.support.campaign_economy import CHAINS, HUB, LARGE, SMALL, Economy, played_once
+from tests.support.campaign_economy import (
+    CHAINS,
+    DEPLOYED,
+    HUB,
+    LARGE,
+    SIXTH_TERMS,
+    SMALL,
+    Economy,
+    played_once,
+)
 from tests.support.contracts import ETH_USD, USD
 
 FEES = 1_000
@@ -18,9 +27,9 @@ SMALL_FEED = (SMALL, FEEDS[ETH_USD][0])
 
 
 @played_once
-def hedged(side: int = 1) -> Economy:
+def hedged(side: int = 1, terms: Terms = DEPLOYED) -> Economy:
     """Return a hedge of $175,000 whose small pool needs deleveraging after a move of 6 % more."""
-    net = Economy()
+    net = Economy(terms=terms)
     for at, dollars in ((SMALL, 100_000), (LARGE, 1_000_000), (HUB, 1_000_000)):
         net.lend(at, f"lender {at}", dollars)
     net.wait(5)
@@ -67,7 +76,7 @@ def test_a_hedger_who_has_just_moved_its_long_stays_neutral(share):
 
 @pytest.mark.parametrize("outage", ["chain", "feed"])
 def test_the_other_side_stays_open_while_the_first_cannot_be_closed(outage):
-    net = hedged()
+    net = hedged(terms=DEPLOYED if outage == "chain" else SIXTH_TERMS)
     if outage == "chain":
         net.chains[SMALL].halted_until = net.now + 2 * HOUR
     else:
@@ -82,7 +91,7 @@ def test_the_other_side_stays_open_while_the_first_cannot_be_closed(outage):
 
 @pytest.mark.parametrize("side", [SMALL, LARGE])
 def test_the_bids_of_f_members_confirm_nothing(side):
-    net = hedged()
+    net = hedged(terms=SIXTH_TERMS if side == SMALL else DEPLOYED)
     net.chains[SMALL].halted_until, net.price = net.now + HOUR, 2_750
     net.let_pass(5)
     if side == LARGE:
@@ -99,8 +108,19 @@ def test_the_bids_of_f_members_confirm_nothing(side):
 
 
 @pytest.mark.parametrize(("side", "price"), [(1, 2_750), (-1, 930)])
-def test_a_close_waits_for_a_lagging_feed(side, price):
+def test_a_lagging_feed_neither_delays_a_close_nor_sets_its_price(side, price):
     net = hedged(side)
+    net.stale.add(SMALL_FEED)
+    net.price = price
+    net.let_pass(300)
+    net.wait(3)
+    assert (len(net.awards), net_size(net)) == (2, 0)
+    assert -FEES < result(net) < 0
+
+
+@pytest.mark.parametrize(("side", "price"), [(1, 2_750), (-1, 930)])
+def test_in_version_6_a_close_waits_for_a_lagging_feed(side, price):
+    net = hedged(side, SIXTH_TERMS)
     net.stale.add(SMALL_FEED)
     net.price = price
     net.let_pass(300)
@@ -112,8 +132,8 @@ def test_a_close_waits_for_a_lagging_feed(side, price):
     assert -FEES < result(net) < 0
 
 
-def test_a_shortfall_that_passes_during_a_pause_costs_the_hedger_nothing():
-    net = hedged()
+def test_in_version_6_a_shortfall_that_passes_during_a_pause_costs_the_hedger_nothing():
+    net = hedged(terms=SIXTH_TERMS)
     for at in CHAINS:
         net.must(at, "Breaker", "pause", bytes(32), sender="deployer")
     net.price = 3_400

@@ -5,15 +5,26 @@ import pytest
 from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
 from keeper.snapshot.clearing.valuation import covers_in
-from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy, played_once
+from tests.support.campaign_chains import Terms
+from tests.support.campaign_economy import (
+    DEPLOYED,
+    FAST_S,
+    HUB,
+    LARGE,
+    SIXTH_TERMS,
+    SLOW_S,
+    SMALL,
+    Economy,
+    played_once,
+)
 from tests.support.contracts import ETH_USD, USD
 
 pytestmark = pytest.mark.slow
 
 
 @played_once
-def funded(small: int, final_s: int = FAST_S) -> Economy:
-    net = Economy(final_s)
+def funded(small: int, final_s: int = FAST_S, terms: Terms = DEPLOYED) -> Economy:
+    net = Economy(final_s, terms=terms)
     net.lend(LARGE, "first", 500_000)
     net.lend(LARGE, "last", 500_000)
     net.lend(SMALL, "own", small)
@@ -122,8 +133,8 @@ def test_the_largest_gain_is_closed_first_and_the_pool_refunds_the_bonus():
 
 
 @pytest.mark.parametrize(("feed_price", "ages"), [(2_955, False), (2_985, True)])
-def test_a_deleveraging_does_not_age_while_members_wait_for_the_feed(feed_price, ages):
-    net = funded(100_000)
+def test_in_version_6_a_task_does_not_age_while_members_wait_for_the_feed(feed_price, ages):
+    net = funded(100_000, terms=SIXTH_TERMS)
     net.enter((SMALL, "ann", 175_000))
     net.move_to(2_940, most=0.08)
     net.price, net.feed_prices[SMALL, ETH_USD] = 3_000, feed_price

@@ -54,6 +54,8 @@ HUB, SMALL, LARGE = CHAINS = range(3)
 SLOW_S, FAST_S = 960, 2
 """The finality of Ethereum's rollups, and that of a fast chain."""
 DEPLOYED = Terms(HOURLY_LIMIT_UUSD, (ETH_USD, BTC_USD), 2 * HOUR, 500, fill_fee=FILL_FEE)
+SIXTH_TERMS = replace(DEPLOYED, version=6)
+"""The same with venues that liquidate at their own feeds."""
 SAVINGS = 9_000_000
 """Other people's collateral in each vault, against which the breakers measure outflows."""
 

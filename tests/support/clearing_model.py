@@ -310,7 +310,7 @@ class ClearingEnv:
         self.sealed += [  # a repetition has the same leaf, which a contract uses once
             decision
             for decision in self.snapshot.decisions
-            if decision.kind not in KINDS_NEEDING_VOTES or decision not in self.sealed
+            if decision.kind not in (*KINDS_NEEDING_VOTES, "Award") or decision not in self.sealed
         ]
         self.reveals = {i: set() for i in range(self.members)}
         return self.snapshot

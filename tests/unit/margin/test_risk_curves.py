@@ -208,7 +208,7 @@ def test_keeper_breaker_lists_and_explains(file: Path, tmp_path: Path) -> None:
     calm.write_bytes(dump.dump(tick(10)))
     assert "no breaker is tripped" in runner.invoke(breaker_cli.app, ["list", str(calm)]).output
     explained = runner.invoke(breaker_cli.app, ["explain", "curse"])
-    assert "governance lifts it" in explained.output
+    assert "a quorum lifts it" in explained.output
     every = json.loads(runner.invoke(breaker_cli.app, ["explain", "--json"]).output)
     assert len(every) == 9
 
