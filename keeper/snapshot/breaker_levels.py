@@ -49,6 +49,17 @@ def stopped(context: Context, action: RestrictedAction, chain: ChainId, *scopes:
     return level(context, action, chain, *scopes) >= BreakerLevel.STOP
 
 
+def shares_wait(context: Context, chain: ChainId) -> bool:
+    """Return whether a breaker keeps a chain's pool from issuing and redeeming shares.
+
+    A pause that ends by itself does not, because no token leaves. The governor could otherwise
+    choose the moment of a share's price, and then delay the lender again on the vault's chain.
+    """
+    counts_pause = not context.network.contracts_on(chain).pauses_expire
+    withdrawals = level(context, RestrictedAction.WITHDRAW, chain, counts_pause=counts_pause)
+    return withdrawals >= BreakerLevel.STOP
+
+
 def finality_broken(context: Context, chain: ChainId) -> bool:
     """Return whether a chain is halted because it reverted a final block.
 
@@ -68,7 +79,11 @@ def slowed(context: Context, action: RestrictedAction, chain: ChainId, *scopes: 
 
 
 def level(
-    context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes
+    context: Context,
+    action: RestrictedAction,
+    chain: ChainId,
+    *scopes: bytes,
+    counts_pause: bool = True,
 ) -> BreakerLevel:
     """Return the strictest level of an action on a chain."""
     relevant = {GLOBAL_SCOPE, chain_scope(chain), *scopes}
@@ -79,7 +94,7 @@ def level(
         and (change := fields_of(decision, BreakerChangeFields)).scope in relevant
         and change.action == action
     ]
-    levels += _contract_levels(context, action, chain, relevant)
+    levels += _contract_levels(context, action, chain, relevant, counts_pause)
     if tripped := context.tripped.get(chain):
         levels += (tripped.get((scope, action), BreakerLevel.CLOSED) for scope in relevant)
     return max(levels, default=BreakerLevel.CLOSED)
@@ -142,7 +157,11 @@ def _has_unpayable_gain(context: Context, engine: Engine, leg: Leg) -> bool:
 
 
 def _contract_levels(
-    context: Context, action: RestrictedAction, chain: ChainId, scopes: set[bytes]
+    context: Context,
+    action: RestrictedAction,
+    chain: ChainId,
+    scopes: set[bytes],
+    counts_pause: bool,
 ) -> Iterator[BreakerLevel]:
     """Yield the levels that the chain's own breaker contract shows at the cut."""
     records, breaker = context.tables.get(chain), context.network.chain(chain).contract("Breaker")
@@ -158,7 +177,7 @@ def _contract_levels(
             until = unsigned(data, 2)
             if until == 0 or now <= until:
                 yield BreakerLevel(unsigned(data, 0))
-        if (data := records.get(breaker, PAUSE_CHANGED_TOPIC, scope)) is not None:
+        if counts_pause and (data := records.get(breaker, PAUSE_CHANGED_TOPIC, scope)):
             yield dict(_pause_levels(context, chain, data)).get(action, BreakerLevel.CLOSED)
 
 

@@ -13,14 +13,12 @@ from keeper.common.encrypted_file import TEST_KDF_COST
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
 from keeper.contracts import encode_call, topic
-from keeper.contracts.releases import CURRENT_VERSION
 from keeper.devnet import packages
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.contract_harness import ZERO_ADDRESS, ContractHarness
 from keeper.devnet.litecoind import CHAIN as COINS
 from keeper.devnet.litecoind import ledger_spec
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, chain_scope
-from keeper.network.deploy import contracts
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.settings import home
 from keeper.settings.network import NetworkSpec, account_id
@@ -98,7 +96,6 @@ version_6 = pytest.mark.parametrize("founder", [6], indirect=True)
 
 @pytest.fixture
 async def founder(anvil_binary, tmp_path, monkeypatch, request):
-    monkeypatch.setattr(contracts, "CURRENT_VERSION", getattr(request, "param", CURRENT_VERSION))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     async with chain_of(anvil_binary, HUB) as anvil:
@@ -109,6 +106,7 @@ async def founder(anvil_binary, tmp_path, monkeypatch, request):
             hub=True,
             venue=False,
             markets=[],
+            version=getattr(request, "param", None),
             assets=[("USDC", 10**8)],
             receivers=[account_id(NETWORK, number.to_bytes(20)) for number in range(4)],
         )

@@ -318,6 +318,10 @@ async def test_a_network_is_deployed_from_one_file(
         dollar_feed = feed
         _, feed = await others(venue, "ETH / USD", 4_000)
         text += f'ETH-USD = {{ feed = "{feed}", heartbeat_s = 3_600 }}\n'
+        for anvil in (hub, venue):  # a market that no built-in set has
+            _, link = await others(anvil, "LINK / USD", 20)
+            table = f"[chains.{anvil.chain}.markets]\n"
+            text = text.replace(table, f'{table}LINK-USD = "{link}"\n')
         _, coin_feed = await others(hub, "BTC / USD", 90_000)
         text += f'[chains.900]\nledger = "bitcoin-signet"\nfeed = "{coin_feed}"\n'
         ether, _ = await others(venue, token="WETH")
@@ -343,7 +347,9 @@ async def test_a_network_is_deployed_from_one_file(
         await deploy_with_an_interruption(hub, venue, file, key, monkeypatch)
         spec = network.load(tmp_path / "mine.json")
         assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [900, HUB, VENUE])
-        assert [feed.market for feed in spec.chain(HUB).feeds] == [symbol("BTC"), symbol("USDC")]
+        assert [feed.market for feed in spec.chain(HUB).feeds] == [
+            *map(symbol, ("BTC", "LINK-USD", "USDC"))
+        ]
         assert spec.chain(spec.hub).contract("Bonds")
         perps = spec.chain(VENUE).contract("Perps")
         call = {
@@ -353,9 +359,10 @@ async def test_a_network_is_deployed_from_one_file(
         market = bytes.fromhex((await venue.rpc.call("eth_call", [call, "latest"]))[2:])
         assert unsigned(market, 9) == 25_000 * 10**8  # the skew scale: $100 million of ether
         assert Parameters.decode(spec.parameters).competition.bond_per_unit == 250_000_000
-        assert [feed.heartbeat_s for feed in spec.chain(VENUE).feeds] == [3_600, 86_400]
+        assert [feed.heartbeat_s for feed in spec.chain(VENUE).feeds] == [3_600, 86_400, 86_400]
         assert [feed.market for feed in spec.chain(VENUE).feeds] == [
             symbol("ETH-USD"),
+            symbol("LINK-USD"),
             symbol("USDC"),
         ]
         verified = await invoke("verify", str(file))

@@ -186,12 +186,14 @@ async def test_a_vault_is_migrated_by_commands(anvil_binary: Path, tmp_path: Pat
         output = await first.run("new", *chain, *paid)
         assert "hand-over 0x" in output
         vault = output.partition(":")[0]
-        assert "announced: repeat" in await first.run("guard", vault, *chain, *paid)
+        assert "not a vault of" in await first.run("guard", "0x" + token.hex(), *chain, code=1)
+        for member in (first, second, third):
+            assert "voted; once a quorum" in await member.run("guard", vault, *chain)
         assert "neither limit" in await first.run("hand-over", vault, *chain, code=1)
-        assert "too early" in await first.run("guard", vault, *chain, *paid, code=1)
+        assert "too early" in await first.run("guard", vault, *chain, code=1)
         await anvil.rpc.call("evm_increaseTime", [3 * 86_400])
         await anvil.mine()
-        assert "limits now apply" in await first.run("guard", vault, *chain, *paid)
+        assert "limits now apply" in await first.run("guard", vault, *chain)
 
         assert "not a vault of this release" in await first.run(
             "hand-over", "0x" + token.hex(), *chain, code=1

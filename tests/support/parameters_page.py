@@ -23,11 +23,11 @@ _INTRODUCTION = """\
 # Governance parameters
 
 This page is generated from the record `Parameters`. `keeper network parameters show` prints a
-network's own values, and the governor can
+network's own values, and a quorum can
 [change them](../how-to/govern-a-network.md#change-parameters).
 
 Values are those of the set `devnet`. Where the set `main` differs at 16 minutes to finality, its
-value follows in brackets. A [plan](../how-to/deploy-a-network.md) also derives `window_value`,
+value follows in brackets. A [plan](../how-to/deploy-a-network.md) also derives
 `bond_per_unit`, `reward_ticks` and each chain's costs, and a devnet's scenario can change others.
 A market's `gap_ppm` (50 % by default) is [fixed in its venue](perps.md).
 

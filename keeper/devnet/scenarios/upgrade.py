@@ -213,7 +213,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     chain_option = ("--chain", str(hub.id))
     answer = await _keeper(voters[0], "vault", "new", *chain_option, "--key", str(key))
     new_vaults = {hub.id: bytes.fromhex(answer["vault"][2:])}
-    await _guard(cluster, hub, new_vaults[hub.id])
+    await _guard(cluster, hub, new_vaults[hub.id], voters)
     hub_balance = (await _vault_balances(cluster, {hub.id: hub.vault}))[hub.id]
     async with trio.open_nursery() as nursery:
         for voter in voters:
@@ -230,23 +230,27 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     return new_vaults
 
 
-async def _guard(cluster: Cluster, spec: ChainSpec, vault: bytes) -> None:
-    """Put a new vault under the chain's breaker, as its governor."""
-    governor, breaker = cluster.wallets[spec.id], spec.contract("Breaker")
+async def _guard(
+    cluster: Cluster, spec: ChainSpec, vault: bytes, voters: Sequence[KeeperProcess]
+) -> None:
+    """Put a new vault under the chain's breaker, by the members' votes."""
+    wallet, breaker = cluster.wallets[spec.id], spec.contract("Breaker")
 
     async def now_s() -> int:
-        block = await governor.rpc.call("eth_getBlockByNumber", ["latest", False])
+        block = await wallet.rpc.call("eth_getBlockByNumber", ["latest", False])
         return int(block["timestamp"], 16)
 
-    change = await view(governor.rpc, "Breaker", breaker, "guard_change", vault, True)
-    await governor.send(transaction("Breaker", breaker, "announce", change))
+    change = await view(wallet.rpc, "Breaker", breaker, "guard_change", vault, True)
+    vote = transaction("Breaker", breaker, "announce", change, gas=500_000)
+    for keys in filter(None, (voter.keys for voter in voters)):
+        await BatchSender(wallet.rpc, spec.id, keys.operator).send(vote)
     ready_s = await now_s() + cluster.parameters.breakers.step_delay_s
 
     async def is_ready() -> bool:
         return await now_s() >= ready_s
 
     await until("the end of the breaker's delay", is_ready, 30)
-    await governor.send(transaction("Breaker", breaker, "set_guard", vault, True))
+    await wallet.send(transaction("Breaker", breaker, "set_guard", vault, True))
 
 
 async def _migrate_other_chain(
@@ -256,7 +260,7 @@ async def _migrate_other_chain(
     rpc = cluster.chains[spec.id].rpc
     wallet = BatchSender(rpc, spec.id, cluster.chains[spec.id].key(DEPLOYER))
     new_vault = await deploy_successor(wallet, spec, spec.vault)
-    await _guard(cluster, spec, new_vault)
+    await _guard(cluster, spec, new_vault, voters)
     raws = []
     for voter in voters:
         assert voter.keys is not None

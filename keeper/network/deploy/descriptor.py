@@ -43,7 +43,7 @@ def finality_depth(timing: BlockTiming) -> int:
 
 def with_plan(plan: NetworkPlan, planned: ChainPlan, chain: ChainSpec) -> ChainSpec:
     """Return a deployed chain with the plan's settings that no contract has."""
-    feeds = sorted((*chain.feeds, *plan.ledger_feeds(chain.id)), key=lambda feed: feed.market)
+    feeds = sorted((*chain.feeds, *plan.extra_feeds(chain.id)), key=lambda feed: feed.market)
     max_penalty = planned.max_penalty or chain.max_penalty_uusd
     return replace(chain, feeds=tuple(feeds), max_penalty_uusd=max_penalty)
 

@@ -78,6 +78,8 @@ KNOWN_FEEDS = {
     ),
 }
 """By chain id."""
+ETHEREUM, ETHEREUM_FILL_FEE = 1, 1_200_000
+"""That fee, in µUSD, covers a fill at 1.5 gwei and $3,000."""
 
 
 def _feed_fields(feed: str, heartbeat_s: int) -> str:
@@ -86,7 +88,7 @@ def _feed_fields(feed: str, heartbeat_s: int) -> str:
 
 
 def known_rows(chain: int, *, is_hub: bool) -> dict[str, str]:
-    """Return a chain's lines of TOML for `tokens`, `markets` and `sequencer`, as far as known."""
+    """Return a chain's lines of TOML for the keys of a plan, as far as they are known."""
     if (feeds := KNOWN_FEEDS.get(chain)) is None:
         return {}
     eth = _feed_fields(feeds.eth, feeds.heartbeat_s)
@@ -101,6 +103,8 @@ def known_rows(chain: int, *, is_hub: bool) -> dict[str, str]:
     if not is_hub:
         threshold = f", threshold_ppm = {feeds.threshold_ppm:_}" if feeds.threshold_ppm else ""
         rows["markets"] = f"ETH-USD = {{ {eth}{threshold} }}"
+        if chain == ETHEREUM:
+            rows["fill_fee"] = f"fill_fee = {ETHEREUM_FILL_FEE:_}"
         if feeds.sequencer:
             rows["sequencer"] = f'sequencer = "{feeds.sequencer}"'
     return rows

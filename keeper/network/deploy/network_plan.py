@@ -105,7 +105,7 @@ rpc = ["{url}"]
 {sequencer}
 # The fee that a trader pays to the keeper that executes an order, in millionths of a dollar. It
 # should cover about 250,000 gas.
-# fill_fee = 100_000
+{fill_fee}
 # The cost of 110,000 gas on this chain, in millionths of a dollar. Members are refunded this amount
 # for each decision that they relay, and keepers defer transfers below 20 times this amount. The
 # default is 500_000 for blocks of 10 s or more, and 20_000 for faster chains.
@@ -125,7 +125,8 @@ rpc = ["{url}"]
 # of at most 3_600.
 [chains.{chain}.tokens]
 {tokens}
-# The markets that are traded on this chain, each with its price feed. The hub must have none.
+# The markets that are traded on this chain, each with its price feed. The hub trades none, but a
+# row there gives another chain's market a further feed.
 # A market other than ETH-USD, BTC-USD and SOL-USD gets twice the margins of SOL-USD.
 # threshold_ppm is the feed's deviation threshold. If the feed does not update soon after an order,
 # the order's price is worsened by this share, so prefer a feed with a small threshold.
@@ -137,6 +138,7 @@ rpc = ["{url}"]
 {markets}
 """
 _EXAMPLES = {
+    "fill_fee": "# fill_fee = 100_000",
     "sequencer": '# sequencer = "0x…"',
     "tokens": '# USDC = { address = "0x…", feed = "0x…", heartbeat_s = 86_400 }',
     "markets": '# ETH-USD = { feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 5_000 }',
@@ -235,10 +237,13 @@ class NetworkPlan:
     """The keepers' URLs for traders. No digest covers them."""
     liquidations_per_s: int = 0
     """The rate that all venues together must sustain; 0 leaves the set's limits as they are."""
+    hub_feeds: tuple[Feed, ...] = ()
+    """The hub's feeds of markets that other chains trade."""
 
-    def ledger_feeds(self, chain: ChainId) -> list[Feed]:
-        """Return the feeds on a chain that price the coins of the Bitcoin chains."""
-        return [ledger.feed for ledger in self.ledgers] if chain == self.hub else []
+    def extra_feeds(self, chain: ChainId) -> list[Feed]:
+        """Return the feeds on a chain that price no token or market of its own."""
+        coins = [ledger.feed for ledger in self.ledgers]
+        return [*coins, *self.hub_feeds] if chain == self.hub else []
 
     @property
     def delays(self) -> Delays:
@@ -371,6 +376,14 @@ def _liquidations_per_s(raw: Mapping[str, Any], chains: Sequence[ChainPlan]) -> 
     return rate
 
 
+def _hub_feeds(rows: Mapping[str, Any], chains: Sequence[ChainPlan]) -> tuple[Feed, ...]:
+    listed = [_market(name, row) for name, row in sorted(rows.items())]
+    traded = {market.symbol for chain in chains for market in chain.markets}
+    if not traded.issuperset(one.symbol for one in listed):
+        raise ValueError("the hub trades no markets, so it can list only those of other chains")
+    return tuple(Feed(one.symbol, one.feed, one.heartbeat_s, one.threshold_ppm) for one in listed)
+
+
 def _api(listed: object) -> tuple[str, ...]:
     """Return the keepers' URLs. The description is public, so they must hold no password."""
     if not isinstance(listed, list) or not all(isinstance(url, str) for url in listed):
@@ -402,12 +415,13 @@ def read(path: Path) -> NetworkPlan:
     try:
         raw = parse_toml(read_text(path))
         known = {field.name for field in dataclasses.fields(NetworkPlan)}
-        known -= {"folder", "native_e8", "ledgers"}
+        known -= {"folder", "native_e8", "ledgers", "hub_feeds"}
         if unexpected := (set(raw) ^ known) - _OPTIONAL:
             unknown_keys = min(unexpected)
             raise ValueError(
                 f"{unknown_keys!r} is {'unknown' if unknown_keys in raw else 'missing'}"
             )
+        on_hub = raw["chains"].get(str(raw["hub"]), {}).pop("markets", {})
         rows = sorted(raw["chains"].items())
         chains = tuple(_chain(chain, row) for chain, row in rows if "ledger" not in row)
         ledgers = tuple(
@@ -435,6 +449,7 @@ def read(path: Path) -> NetworkPlan:
             read_members(raw["members"], int(raw["committee_size"])) if "members" in raw else (),
             _api(raw.get("api", [])),
             _liquidations_per_s(raw, chains),
+            _hub_feeds(on_hub, chains),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError(

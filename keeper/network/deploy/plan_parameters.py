@@ -376,9 +376,9 @@ def faults(
             (symbol_text(listed.symbol), listed.feed, listed.heartbeat_s)
             for listed in chain.markets
         ]
-        for coin in plan.ledger_feeds(chain.id):
+        for coin in plan.extra_feeds(chain.id):
             feeds.append((symbol_text(coin.market), coin.address, coin.heartbeat_s))
-            if coin.market not in assets:
+            if coin.market not in assets and coin not in plan.hub_feeds:
                 yield f"the set has no collateral {symbol_text(coin.market)}: use a file as `set`"
         for name, feed, heartbeat in feeds:
             reported = timing.descriptions.get(feed, ""), timing.prices_e8.get(feed, 0)

@@ -295,7 +295,7 @@ async def plan_changes(hub: Rpc, plan: NetworkPlan, spec: NetworkSpec) -> list[s
         tokens = {(symbol(token.symbol), token.address) for token in chain.tokens}
         feeds = {(symbol(token.symbol), token.feed) for token in chain.tokens}
         feeds |= {(market.symbol, market.feed) for market in chain.markets}
-        feeds |= {(feed.market, feed.address) for feed in plan.ledger_feeds(chain.id)}
+        feeds |= {(feed.market, feed.address) for feed in plan.extra_feeds(chain.id)}
         if tokens != {(token.asset, token.address) for token in deployed.tokens}:
             changes.append(f"chain {chain.id} has other tokens")
         if feeds != {(feed.market, feed.address) for feed in deployed.feeds}:

@@ -1,6 +1,6 @@
 """Find a plan's choices that can lose funds. `deploy` refuses them, and `verify` fails for them.
 
-A test network is exempt from the demands on its feeds, because testnets have few.
+A test network needs fewer feeds and lower fees, because testnets have few feeds and free gas.
 """
 
 from collections.abc import Iterator, Mapping
@@ -26,6 +26,8 @@ MIN_FEEDS = 3
 """The fewest with which keepers can tell a frozen feed from a wrong one."""
 MAX_HEARTBEAT_S = 3_600
 """A frozen price counts as fresh for a whole heartbeat."""
+FILL_GAS, RELAY_GAS = 250_000, 110_000
+"""The gas of an order's fill, and of the call whose cost is a chain's `transaction_cost`."""
 LOCAL_CHAINS = frozenset({1_337, *range(31_337, 32_000)})
 """The ids of geth's and anvil's development chains, and of devnets."""
 
@@ -64,10 +66,11 @@ def stated_risks(
 ) -> Iterator[str]:
     """Yield the risks that need no further reading of a chain."""
     for chain in (chain for chain in plan.chains if chain.markets):
-        if not chain.fill_fee:
+        gas_cost = parameters.margin.chain_of[chain.id].transaction_cost * FILL_GAS // RELAY_GAS
+        if chain.fill_fee < (least := 1 if is_test_network(plan) else max(1, gas_cost)):
             yield (
-                f"with a fill_fee of 0 on chain {chain.id}, cancelled orders can use up the"
-                " members' gas: remove that line"
+                f"with a fill_fee of {chain.fill_fee:_} on chain {chain.id}, orders can use up the"
+                f" members' gas: set it to {least:_} or more"
             )
         known = KNOWN_FEEDS.get(chain.id)
         if known and known.sequencer and not any(chain.sequencer):
@@ -88,7 +91,7 @@ def _weak_feeds(plan: NetworkPlan, parameters: Parameters) -> Iterator[str]:
     listed = [
         (chain.id, feed)
         for chain in plan.chains
-        for feed in (*planned_feeds(chain), *plan.ledger_feeds(chain.id))
+        for feed in (*planned_feeds(chain), *plan.extra_feeds(chain.id))
     ]
     margin = parameters.margin
     underlying = {row.symbol: row.underlying for row in (*margin.assets, *margin.markets)}
@@ -98,7 +101,7 @@ def _weak_feeds(plan: NetworkPlan, parameters: Parameters) -> Iterator[str]:
         if margin.underlying_of[coin].group != RiskGroup.STABLE
     }
     for name, feeds in feeds_by_asset(listed, parameters).items():
-        if name in volatile and len(feeds) < MIN_FEEDS:
+        if len(feeds) < MIN_FEEDS:
             yield (
                 f"{symbol_text(name)} has {len(feeds)} of the {MIN_FEEDS} feeds with which keepers"
                 f" outvote a frozen one: list it on {MIN_FEEDS} chains, or remove it"

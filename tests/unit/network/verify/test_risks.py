@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.verify.risks import stated_risks
@@ -20,7 +21,9 @@ def template(*chains):
 def risks(folder, text):
     (folder / "mine.toml").write_text(text)
     plan = network_plan.read(folder / "mine.toml")
-    timings = {chain.id: BlockTiming(2_000, 960) for chain in plan.chains}
+    timings = {
+        chain.id: BlockTiming(12_000 if chain.id == 1 else 2_000, 960) for chain in plan.chains
+    }
     return list(stated_risks(plan, timings, plan_parameters.parameters(plan, timings)))
 
 
@@ -31,10 +34,11 @@ def test_the_plan_of_the_deployment_guide_needs_no_edit(tmp_path):
     assert (chains, risks(tmp_path, template(*chains))) == (MAIN, [])
 
 
-def test_a_main_network_needs_three_feeds_of_each_volatile_asset(tmp_path):
+def test_a_main_network_needs_three_feeds_of_each_asset(tmp_path):
     found = risks(tmp_path, template(*MAIN[:2]))
     assert sorted(risk.partition(" of the 3 feeds")[0] for risk in found) == [
         "ETH-USD has 2",
+        "USDC has 2",
         "WETH has 2",
     ]
 
@@ -59,6 +63,28 @@ def test_only_a_network_of_known_test_chains_is_exempt(tmp_path):
 def test_each_venue_needs_a_fill_fee_and_its_known_sequencer_feed(tmp_path, old, new, risk):
     found = risks(tmp_path, template(*MAIN).replace(old, new))
     assert [risk in text for text in found] == [True, True]
+
+
+def test_a_venue_on_ethereum_gets_a_fill_fee_that_covers_its_gas(tmp_path):
+    text = template(*reversed(MAIN))
+    assert risks(tmp_path, text) == []
+    (risk,) = risks(tmp_path, text.replace("\nfill_fee", "\n# fill_fee"))
+    assert risk.endswith("set it to 1_136_363 or more")
+
+
+def test_the_hub_gives_an_added_market_its_third_feed(tmp_path):
+    row = f'LINK-USD = {{ feed = "0x{"02" * 20}", heartbeat_s = 3_600 }}\n'
+    text = re.sub(r"(\[chains.\d+.markets\]\n)", rf"\1{row}", template(*MAIN))
+    assert risks(tmp_path, text) == []
+    assert [bool(chain.markets) for chain in network_plan.read(tmp_path / "mine.toml").chains] == [
+        False,
+        True,
+        True,
+    ]
+    (risk,) = risks(tmp_path, text.replace(row, "", 1))
+    assert risk.startswith("LINK-USD has 2 of the 3 feeds")
+    with pytest.raises(ConfigError, match="only those of other chains"):
+        risks(tmp_path, text.replace("LINK-USD", "DOGE-USD", 1))
 
 
 def test_a_plan_with_the_keys_of_earlier_releases_opens(tmp_path):
