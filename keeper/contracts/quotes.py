@@ -71,6 +71,19 @@ class OrderTerms(NamedTuple):
         return price_e8 <= self.limit_e8 if self.buys else price_e8 >= self.limit_e8
 
 
+class DueOrder(NamedTuple):
+    """An order that has become its account's oldest. `word` is its terms as they were logged."""
+
+    number: int
+    word: bytes
+    terms: OrderTerms
+
+    @classmethod
+    def logged(cls, data: bytes) -> Self:
+        """Return the order in the data of a `Due` log."""
+        return cls(int.from_bytes(data[:32]), data[32:64], OrderTerms.decode(data[32:64]))
+
+
 @dataclass(frozen=True, slots=True)
 class VotedQuote:
     """A quote with everything that a venue needs to take it. Anyone may send it.

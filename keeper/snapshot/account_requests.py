@@ -134,7 +134,7 @@ def pool_requests(
         if request.at >= shares.answered:
             yield delayed(row, delay_of(context, spec, shares, request))
         elif request.place in committed:
-            delay = pricing_delay(context, shares, account)
+            delay = pricing_delay(context, spec, shares, account)
             yield delayed(with_fields(row, state=RequestState.ACCEPTED), delay)
         elif outcome and outcome.reason:
             servable = None if request.part else outcome.servable
@@ -156,7 +156,7 @@ def pool_requests(
                     state = RequestState.UNKNOWN
             reason = _LEAVING_REASONS.get(state) if request.part else None
             if reason is Refusal.NO_LIQUIDITY:
-                reason = pricing_delay(context, shares) or reason
+                reason = pricing_delay(context, spec, shares) or reason
             yield delayed(with_fields(row, state=state), reason)
 
 

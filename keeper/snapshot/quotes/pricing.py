@@ -26,8 +26,6 @@ OBSERVED_AGE_S, UNCHANGED_AGE_S = 30, 70
 it takes the last round, worsened by the feed's threshold."""
 BAND_PPM = 20_000
 """The most by which the exchanges' price may differ from the feeds' agreed one."""
-UNSTATED_THRESHOLD_PPM = 5_000
-"""The threshold of a feed for which the network states none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +39,7 @@ class MarketPricing:
         bid_e8, ask_e8: the (f + 1)-th worst prices of the exchanges; 0 without that many.
         has_exchanges: 2f + 1 members report such prices.
         rounds: the last rounds of the venue's feed that f + 1 members report.
-        threshold_ppm: that feed's deviation threshold.
+        threshold_ppm: that feed's deviation threshold; half of `confidence_ppm` if none is stated.
         has_feed_failed: that feed is stale, or has stood still while the others moved.
         is_feed_contradicted: another feed disagrees with it.
     """
@@ -149,8 +147,9 @@ def _market_pricing(context: Context, chain: ChainId, market: bytes) -> MarketPr
     rounds = Counter(
         one for body in bodies for one in body.rounds if (one.chain, one.market) == (chain, market)
     )
+    limits = context.parameters.breakers
     _, published_at = median_round(context.network, context.observed, (chain, market))
-    fresh_until = published_at + feed.heartbeat_s + context.parameters.breakers.oracle_age_s
+    fresh_until = published_at + feed.heartbeat_s + limits.oracle_age_s
     gaps = [gap for gap in agreed.gaps if gap.chain == chain]
     return MarketPricing(
         decimals=listed.decimals,
@@ -160,7 +159,7 @@ def _market_pricing(context: Context, chain: ChainId, market: bytes) -> MarketPr
         ask_e8=asks[faults] if len(books) > faults else 0,
         has_exchanges=len(books) > 2 * faults,
         rounds=tuple(sorted(one for one, members in rounds.items() if members > faults)),
-        threshold_ppm=feed.threshold_ppm or UNSTATED_THRESHOLD_PPM,
+        threshold_ppm=feed.threshold_ppm or limits.confidence_ppm // 2,
         has_feed_failed=context.now_ms // 1000 > fresh_until
         or any(gap.is_confirmed for gap in gaps),
         is_feed_contradicted=agreed.in_doubt or bool(gaps),

@@ -145,11 +145,10 @@ def unexplained_reserves(
 
     From contract version 7 on, a pending opening reserves credit too, and explains it.
     """
-    reserved = {
-        account: uusd
-        for account, uusd in perps.reserved_credit(spec, table).items()
-        if not ((terms := perps.due_terms(spec, table, account)) and not terms.closes)
-    }
+    reserved = dict(perps.reserved_credit(spec, table))
+    for account, due in perps.due_orders(spec, table).items() if reserved else ():
+        if not due.terms.closes:
+            reserved.pop(account, None)
     for one in escrow.escrowed_legs(spec, table, escrow.outcomes(spec, table)) if reserved else ():
         if _reserves_credit(spec, one) and not one.paid_out:
             reserved.pop(network.account(one.leg.payer, one.leg.account), None)

@@ -27,7 +27,7 @@ from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.quotes import OrderTerms, VotedQuote
+from keeper.contracts.quotes import DueOrder, OrderTerms, VotedQuote
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.batches import MAX_CALLS
 from keeper.network.duties.due_calls.call import GasCap
@@ -37,7 +37,6 @@ from keeper.network.duties.due_calls.venue import OVER_BUDGET, over_cap
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_uusd
 from keeper.network.duties.quotes.submission import shared_profile, submit_quotes
-from keeper.network.duties.venue_head import DueOrder
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.quotes.pricing import ViewPricing

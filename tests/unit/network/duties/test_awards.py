@@ -41,7 +41,7 @@ def runner_of(submit, wait, watcher, mined=None):
     reported = AsyncMock()
     runner = awards.AwardRunner(
         SPEC,
-        Mock(view_for_leaf=lambda *_: Mock(votes=None), store_root_if_needed=AsyncMock()),
+        Mock(view_with_votes=lambda *_: Mock(votes=None)),
         SimpleNamespace(submit=submit, wait=wait),
         {CHAIN: watcher},
         ME,

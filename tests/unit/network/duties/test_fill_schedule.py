@@ -22,11 +22,13 @@ def test_one_member_simulates_a_fill_again_while_it_is_about_to_become_due(
 
 def test_orders_that_wait_in_a_stopped_market_do_not_delay_a_new_one():
     *waiting, new = (
-        DueCall(1, bytes(20), "fill", (number.to_bytes(32), bytes(32)), urgent=True)
-        for number in range(1_000)
+        DueCall(1, bytes(20), "fill", (number.to_bytes(32), bytes(32)), urgent=True, news=2)
+        for number in range(5_000)
     )
     schedule = CallSchedule(KINDS["fill"], 0, 1)
     schedule.update(waiting, 0)
+    for call in waiting:
+        schedule.simulated(call, "earlier", 70, succeeds=False, passes=True)
     schedule.update([*waiting, new], 600)
     assert {new, waiting[0]} <= set(schedule.to_simulate("head", 600))
 

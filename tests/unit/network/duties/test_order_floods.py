@@ -1,8 +1,11 @@
 """A crowd of small orders does not keep members from filling a larger one."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
+from keeper.common.round_robin import TURN_S
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S, ORDERED_TOPIC
 from keeper.network.duties.due_calls import schedule
 from keeper.network.duties.due_calls.call import KINDS, NO_PRICE_YET, DueCall, GasCap
@@ -23,22 +26,38 @@ CROWD = range(10_000, 11_000)
 PRICED_AFTER_S = 32
 
 
+async def pass_time(venue, seconds):
+    """Make a block for each poll."""
+    for _ in range(round(seconds / POLL_S)):
+        venue.time += round(POLL_S)
+        venue.emit((bytes(32),))
+        await trio.sleep(POLL_S)
+
+
+async def publish_and_mine(venue):
+    venue.time += 1
+    venue.prices = (replace(venue.prices[0], published_at=venue.time),)
+    await pass_time(venue, 3_600)
+
+
+def venue_with_delay():
+    return Venue(order_delay_s=PRICED_AFTER_S - 2)
+
+
 async def last_fill_s(owners, dollars, crowd_dollars):
     """Return the time from the price until one member has sent the fills of all `owners`."""
-    venue = Venue()
+    venue = venue_with_delay()
     for number in owners:
         venue.close(number, dollars)
 
     async def flood():
-        await trio.sleep(20)
+        await pass_time(venue, 20)
         for number in CROWD if crowd_dollars else ():
             venue.close(number, crowd_dollars)
-        await trio.sleep(PRICED_AFTER_S - 20)
+        await pass_time(venue, PRICED_AFTER_S - 20)
         venue.fees_of = {account_id(number): [FEE] for number in owners}
         venue.fees_of |= {account_id(number): [0] for number in CROWD}
-        while True:
-            venue.emit((bytes(32),))  # a new block
-            await trio.sleep(POLL_S)
+        await publish_and_mine(venue)
 
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
@@ -85,39 +104,59 @@ def test_many_plain_fills_share_transactions_in_the_order_of_their_value():
     assert by_transaction(caps) == groups
 
 
-@pytest.mark.parametrize("decoy", ["value_uusd", "stake_uusd", "opening_uusd"])
-def test_no_kind_of_larger_order_keeps_an_older_opening_from_being_simulated(decoy):
-    def fill(number, **terms):
-        return DueCall(1, b"", "fill", (account_id(number),), urgent=True, **terms)
+def fill(number, **terms):
+    return DueCall(1, b"", "fill", (account_id(number),), urgent=True, **terms)
 
+
+@pytest.mark.parametrize("decoy", ["value_uusd", "stake_uusd"])
+def test_no_larger_order_without_a_price_keeps_one_with_a_price_from_being_simulated(decoy):
     calls = schedule.CallSchedule(KINDS["fill"], me=0, size=4)
-    opening = fill(0, opening_uusd=10**9, stake_uusd=10**9, opened=1, first=1)
-    terms = {"stake_uusd": 10**10, "opened": 2, decoy: 10**10}
-    calls.update([*(fill(number, **terms) for number in CROWD), opening], now=0)
-    assert opening in calls.to_simulate("head", now=1)
+    opening = fill(0, stake_uusd=10**9, first=1, news=1)
+    calls.update([*(fill(number, **{decoy: 10**10}) for number in CROWD), opening], now=0)
+    assert calls.to_simulate("head", now=1)[0] == opening
+
+
+def test_orders_with_a_price_are_simulated_by_value_until_none_is_left():
+    calls, simulated = schedule.CallSchedule(KINDS["fill"], me=0, size=4), []
+    listed = [fill(number, stake_uusd=10**8 + number, news=1) for number in range(3_000)]
+    calls.update(listed, now=0)
+    for poll in range(3):
+        for call in calls.to_simulate("head", now=poll):
+            calls.simulated(call, "head", poll, succeeds=False, passes=True)
+            simulated.append(call)
+    assert list(dict.fromkeys(simulated[:1_024])) == listed[::-1][:1_024]
+    assert set(simulated) == set(listed)
+
+
+def test_smaller_orders_do_not_make_the_turn_of_a_member_that_is_down_longer():
+    calls = schedule.CallSchedule(KINDS["fill"], me=1, size=4)
+    listed = [fill(0, stake_uusd=10**10), *(fill(number, stake_uusd=10**7) for number in CROWD)]
+    calls.update(listed, now=0)
+    for call in listed:
+        calls.simulated(call, "head", 0, succeeds=True, passes=True)
+    assert calls.start(0) == []
+    assert calls.start(TURN_S) == listed[:1]
 
 
 async def test_an_opening_is_filled_beside_newer_larger_ones_triggers_and_closes(
     autojump_clock, monkeypatch
 ):
     monkeypatch.setattr(schedule, "BATCH_SIZE", 8)
-    venue = Venue()
+    venue = venue_with_delay()
 
     def open_position(number, dollars):
         size = dollars * venue.unit // 1_000
         venue.emit((ORDERED_TOPIC, account_id(number)), 1, ETH_USD, size, 0, 0)
 
     async def flood():
-        await trio.sleep(20)
+        await pass_time(venue, 20)
         for number in CROWD[:200]:
             open_position(number, 100_000)
             venue.close(number + 1_000, 100_000)
             venue.close(number + 2_000, 100_000, TRIGGER_LIMIT)
-        await trio.sleep(PRICED_AFTER_S - 20)
+        await pass_time(venue, PRICED_AFTER_S - 20)
         venue.fees_of = {account_id(1): [FEE]}
-        while True:
-            venue.emit((bytes(32),))  # a new block
-            await trio.sleep(POLL_S)
+        await publish_and_mine(venue)
 
     open_position(1, 50_000)
     async with trio.open_nursery() as nursery:

@@ -12,7 +12,7 @@ from keeper.chain.index.table import EMPTY_TABLE
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.contracts.leaves import AWARD_LEAF
+from keeper.contracts.leaves import AWARD_WITH_PRICE_LEAF
 from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.relayer import DecisionRelayer
@@ -32,6 +32,7 @@ from tests.support.snapshots import CHAIN, SPEC, VAULT, setting
 HALTED, ME, WINNER = CHAIN + 1, b"m" * 20, b"w" * 20
 VENUE = replace(SPEC.chains[0], contracts=(("Awards", VAULT), ("Vault", VAULT)))
 NETWORK = replace(SPEC, chains=(VENUE, replace(VENUE, id=HALTED)))
+VOTES = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
 
 
 class Keeper(Archive):
@@ -135,7 +136,7 @@ def award(number, chain, ranks):
     task_id = keccak(number.to_bytes(4) + chain.to_bytes(8))
     task = LiquidationTask(task_id, Target(chain, bytes(32), VAULT, bytes(32)), *[1] * 6)
     blank = {"bytes32": bytes(32), "address": bytes(20), "address[]": ranks}
-    fields = tuple(blank.get(kind, 0) for kind in AWARD_LEAF.types)
+    fields = tuple(blank.get(kind, 0) for kind in AWARD_WITH_PRICE_LEAF.types)
     decision = Decision("Award", chain, VAULT, task_id, task_id, fields, expiry=80)
     return OpenAward(task, task_id, ranks, 1, 1, 2, 10, 4, 16, 76), decision
 
@@ -145,6 +146,8 @@ async def test_a_runner_up_simulates_only_the_awards_that_no_log_shows_as_execut
     ranked = [award(number, CHAIN, (WINNER, ME)) for number in range(1_000)]
     awards, decisions = zip(*halted, *ranked, strict=True)
     keeper = Keeper(decisions)
+    voted = SealedView(NETWORK.id, keeper.get(1), VOTES)
+    keeper.proofs.view_with_votes = lambda *_: voted
     runner = AwardRunner(
         NETWORK, keeper.proofs, keeper, keeper.watchers, ME, Metrics(), AsyncMock(), AsyncMock()
     )
@@ -181,8 +184,7 @@ async def test_a_restarted_member_finds_a_decision_that_was_relayed_long_before(
 @pytest.mark.parametrize("is_inherited", [False, True])
 async def test_an_inherited_decision_without_a_seal_goes_with_votes(autojump_clock, is_inherited):
     keeper = Keeper([void(0)])
-    votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
-    keeper.proofs.view_with_votes = lambda *_: SealedView(NETWORK.id, keeper.get(1), votes)
+    keeper.proofs.view_with_votes = lambda *_: SealedView(NETWORK.id, keeper.get(1), VOTES)
     keeper.sealed_in = lambda *_: None
     if is_inherited:
         keeper.snapshot = replace(keeper.snapshot, decisions=())
@@ -207,8 +209,7 @@ async def test_a_stolen_keys_decisions_go_with_votes_before_its_revocation_is_fi
 async def test_a_winner_executes_its_award_with_votes(autojump_clock):
     won, decision = award(0, CHAIN, (ME, WINNER))
     keeper = Keeper([decision])
-    votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
-    keeper.proofs.view_for_leaf = lambda *_: SealedView(NETWORK.id, keeper.get(1), votes)
+    keeper.proofs.view_with_votes = lambda *_: SealedView(NETWORK.id, keeper.get(1), VOTES)
     runner = AwardRunner(
         NETWORK, keeper.proofs, keeper, keeper.watchers, ME, Metrics(), AsyncMock(), AsyncMock()
     )

@@ -52,13 +52,16 @@ class Venue(StubChain):
     """An account → the fees of its orders that have a price."""
     simulations: int = 0
     gas_used: int = 0
+    version: int = 6
+    order_delay_s: int = 0
 
     def __post_init__(self):
         self.prices = (SeenPrice(ETH_USD, PRICE_E8, self.time),)
         base = ClearingEnv().setting
         arguments = Arguments(bytes(20), Delays(), True, (NewMarket(ETH_USD, PRICE_E8),), {})
+        arguments = replace(arguments, order_delay_s=self.order_delay_s).publish()
         chain = base.network.hub
-        spec = ChainSpec(chain, (("Perps", VENUE),), version=6, arguments=arguments.publish())
+        spec = ChainSpec(chain, (("Perps", VENUE),), version=self.version, arguments=arguments)
         first = genesis(base)
         self.setting = replace(base, network=replace(base.network, chains=(spec,)))
         self.snapshot = first
