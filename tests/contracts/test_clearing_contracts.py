@@ -54,6 +54,7 @@ from tests.support.contracts import (
     Receipt,
     Reverted,
     account_id,
+    address_of,
     build_env,
     close,
     keep_root,
@@ -62,9 +63,11 @@ from tests.support.contracts import (
     trade,
     voted,
 )
+from tests.support.released_contracts import creation_data, released_abi
 
 USDC = symbol("USDC")
-MEMBERS = tuple(bytes([i]) * 20 for i in range(1, 5))
+MEMBER_NAMES = tuple(f"member {i}" for i in range(4))
+MEMBERS = tuple(address_of(ContractEnv.key(name)) for name in MEMBER_NAMES)
 START = 1_700_000_000
 RATES = (50_000, 30_000, 500, 25_000, 10_000)
 """Initial margin, maintenance margin, fee, maximum bonus and funding, as on a devnet."""
@@ -82,13 +85,16 @@ class Net:
     commitments: tuple[SeenCommitment, ...] = ()
     reveals: tuple[bytes, ...] = ()
     eth: int = 2_000
+    version: int = CURRENT_VERSION
+    """That of the venue and its awards."""
 
     def __post_init__(self) -> None:
         env = self.env
         deployer = env.actor("deployer")
-        env.deploy("Awards", env.at["Snapshots"])
+        self._deploy("Awards", env.at["Snapshots"])
+        self._deploy("Rounds")
         nonce = env.nonce(deployer)
-        env.deploy(
+        self._deploy(
             "Perps",
             *perps_args(
                 env,
@@ -108,7 +114,7 @@ class Net:
             (Token(USDC, env.at["DevToken"], 6),),
             tuple(Feed(market, bytes(20)) for market in sorted((ETH_USD, USDC))),
             finality_depth=0,
-            version=CURRENT_VERSION,
+            version=self.version,
         )
         self.network = NetworkSpec(
             NETWORK,
@@ -135,6 +141,15 @@ class Net:
             rules,
         )
         self.snapshot: Snapshot = genesis(self.setting)
+        admin = env.actor("admin")  # a pool gets no credit without a member's bond
+        self.call("Bonds", "join", admin, b"peer", sender=MEMBER_NAMES[0], value=100 * ETHER)
+
+    def _deploy(self, name: str, *args: object) -> None:
+        if self.version == CURRENT_VERSION:
+            self.env.deploy(name, *args)
+        else:
+            data = creation_data(name, self.version, *args)
+            self.env._deploy(name, data, released_abi(name, self.version))
 
     def call(self, *args: object, sender: str = "anyone", value: int = 0) -> Receipt:
         """Call a contract and index its logs."""
@@ -315,7 +330,7 @@ def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
         net.env.mine(net.setting.parameters.competition.start_blocks + 1)
-        sealed = net.env.seal(award.leaf)
+        sealed = keep_root(net.env, net.env.seal(award.leaf))
         receiver, size = account_id(keepers[0]), net.competition.awards[0].task.size
         call = execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver)
         with pytest.raises(Reverted):
@@ -342,11 +357,11 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
         computed = bonus_ppm(margin.equity, margin.requirement, rules)
         assert award.fields[13] == computed < rules.bonus_max_ppm
         if venues_own:
-            fields = (*award.fields[:13], 10**6)
-            leaf = leaves.AWARD_LEAF.leaf(*net.env.place("Awards"), *fields)
+            fields = (*award.fields[:13], 10**6, *award.fields[14:])
+            leaf = leaves.AWARD_WITH_PRICE_LEAF.leaf(*net.env.place("Awards"), *fields)
             award = replace(award, fields=fields, leaf=leaf)
         before = net.env.call("Perps", "realised", account_id(keepers[0])).value
-        sealed = net.env.seal(award.leaf)
+        sealed = keep_root(net.env, net.env.seal(award.leaf))
         receiver = account_id(keepers[0])
         proof = sealed.proof(award.leaf)
         net.send(execute(award, sealed.seal, proof, task.size, receiver), "keeper 0")
@@ -363,7 +378,7 @@ def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> N
         award = auction(net, keepers)
         rules = net.setting.parameters.competition
         net.env.mine(rules.start_blocks + rules.exclusive_blocks + 1)
-        sealed = net.env.seal(award.leaf)
+        sealed = keep_root(net.env, net.env.seal(award.leaf))
         receiver, size = account_id(keepers[1]), net.competition.awards[0].task.size
         net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver), "keeper 1")
         net.view()
@@ -382,7 +397,7 @@ def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -
         net.view()
         net.bring(net.only("Attestation"))
         net.env.mine(net.setting.parameters.competition.start_blocks)
-        sealed = net.env.seal(award.leaf)
+        sealed = keep_root(net.env, net.env.seal(award.leaf))
         call = execute(award, sealed.seal, sealed.proof(award.leaf), 4 * E8, b"\1" * 32)
         with pytest.raises(Reverted, match="task is done"):
             net.send(call, "keeper 0")

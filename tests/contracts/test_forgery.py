@@ -8,16 +8,17 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.snapshot import forgery
 from tests.contracts.test_clearing_contracts import Net, fund
 from tests.support.contracts import (
     E8,
     EPOCH,
     USD,
+    ContractEnv,
     account_id,
     award_fields,
     award_tuple,
-    seal_award,
     trade,
 )
 
@@ -39,9 +40,9 @@ def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -
 
 
 @pytest.fixture
-def net() -> Net:
-    """Return a chain with some funded accounts."""
-    funded = Net()
+def net(request) -> Net:
+    """Return a chain with some funded accounts. Its parameter is the venue's version."""
+    funded = Net(version=getattr(request, "param", CURRENT_VERSION))
     for who in ("rich", "friend"):
         fund(funded, account_id(funded.env.actor(who)), 1_000 * USD)
     fund(funded, pool_account(funded.network, funded.chain), 5_000 * USD)
@@ -140,6 +141,15 @@ def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     assert net.thefts == ()
 
 
+def seal_award_of_version_6(env: ContractEnv, **changes: Any) -> tuple[Any, ...]:
+    """Return an award's leaf, and the first arguments of `execute`: seal, proof and award."""
+    fields = award_fields(env, **changes)
+    del fields["position"], fields["mark"]
+    leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards"), **fields)
+    sealed = env.seal(leaf)
+    return leaf, sealed.seal, sealed.proof(leaf), award_tuple(fields)
+
+
 def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
     """Close a healthy position under a sealed award, settle, and return the bonus."""
     env, alice = net.env, account_id(net.env.actor("alice"))
@@ -151,19 +161,19 @@ def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
     trade(env, "alice", 4 * E8, call=net.call)
     net.settle()
     assert net.thefts == ()
-    fields = award_fields(env, account=alice, ranks=(env.actor("thief"),), price=0)
-    sealed, leaf = seal_award(env, fields)
+    terms = {"account": alice, "ranks": (env.actor("thief"),), "price": 0, "max_size": 4 * E8}
+    leaf, *award = seal_award_of_version_6(env, **terms)
     if not forged:  # the agreed state knows this leaf
         agreed = net.snapshot.state
         rules = {**agreed.rules, forgery.UNSPENT_KEY: forgery.with_unspent(b"", [leaf])}
         net.snapshot = replace(net.snapshot, state=replace(agreed, rules=rules))
-    award = (award_tuple(fields), fields["max_size"], receiver)
-    net.call("Awards", "execute", sealed.seal, sealed.proof(leaf), *award, sender="thief")
+    net.call("Awards", "execute", *award, 4 * E8, receiver, sender="thief")
     net.settle()
     return int(env.call("Perps", "realised", receiver).value)
 
 
 @pytest.mark.parametrize("forged", [True, False])
+@pytest.mark.parametrize("net", [6], indirect=True)
 def test_only_a_forged_bonus_is_reversed(net: Net, forged: bool) -> None:
     alice, keeper = (account_id(net.env.actor(who)) for who in ("alice", "thief"))
     bonus = liquidate_alice(net, keeper, forged=forged)

@@ -6,17 +6,15 @@ import pytest
 
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.records.vault import queued_leaves
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.snapshot import forgery
 from tests.contracts.test_clearing_contracts import Net, fund
-from tests.contracts.test_forgery import forge
+from tests.contracts.test_forgery import forge, seal_award_of_version_6
 from tests.support.contracts import (
     E8,
     USD,
     account_id,
-    award_fields,
-    award_tuple,
     close,
-    seal_award,
     set_price,
     trade,
 )
@@ -26,8 +24,8 @@ RICH, THIEF = b"\1" * 32, b"\2" * 32
 
 
 @pytest.fixture(scope="module")
-def deployed():
-    net = Net()
+def deployed(request):
+    net = Net(version=getattr(request, "param", CURRENT_VERSION))
     fund(net, RICH, LARGE)
     fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
     fund(net, account_id(net.env.actor("alice")), 220_000 * USD)
@@ -102,17 +100,16 @@ def test_an_honest_transfer_that_a_revocation_cancels_is_decided_again(net):
 
 
 @pytest.mark.parametrize("splits_first", [False, True])
+@pytest.mark.parametrize("deployed", [6], indirect=True)
 def test_the_price_of_a_forged_award_is_reversed(net, splits_first):
     env, alice = net.env, account_id(net.env.actor("alice"))
     accounts = [alice, pool_account(net.network, net.chain)]
     accounts += [system_account(net.network, which) for which in SystemAccount]
     trade(env, "alice", 100 * E8, call=net.call)
-    fields = award_fields(env, account=alice, max_size=100 * E8, price=10**18)
     run(net)
     before = [net.balance(account) for account in accounts]
-    sealed, leaf = seal_award(env, fields)
-    award = (sealed.seal, sealed.proof(leaf), award_tuple(fields), 100 * E8, THIEF)
-    net.call("Awards", "execute", *award, sender="keeper 0")
+    _, *award = seal_award_of_version_6(env, account=alice, max_size=100 * E8, price=10**18)
+    net.call("Awards", "execute", *award, 100 * E8, THIEF, sender="keeper 0")
     if not splits_first:
         run(net)
     assert net.call("Perps", "distribute").value == 5_000 * USD

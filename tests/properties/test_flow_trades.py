@@ -98,8 +98,8 @@ funded = played_once(Net)
 def test_an_opening_beyond_the_pools_limit_cannot_be_locked():
     net = funded()
     net.prepare(owner=4_000_000)
-    with pytest.raises(AssertionError, match="insufficient pool credit"):
-        net.opening("owner", 4_000_000)
+    _, refused = net.try_lock(("owner", net.trade_leg(LARGE, "owner", net.units(4_000_000))))
+    assert refused == "perps: insufficient pool credit"
 
 
 def test_an_opening_that_meets_a_pause_aborts():

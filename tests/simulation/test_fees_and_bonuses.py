@@ -41,9 +41,9 @@ def test_traders_who_keep_the_lenders_from_leaving_pay_them_the_highest_rate():
         net.close(LARGE, trader)
     net.settle()
     net.settle()
-    trading_costs = 2 * size * 0.001
-    assert net.cash_out("long", "short") == pytest.approx(-fees - trading_costs, rel=0.003)
-    assert net.cash_out(*LENDERS) == pytest.approx(fees + 0.8 * trading_costs, rel=0.003)
+    trading_costs = spread = 2 * size * 0.001  # the feed's threshold is as large as the fee
+    assert net.cash_out("long", "short") == pytest.approx(-fees - trading_costs - spread, rel=0.003)
+    assert net.cash_out(*LENDERS) == pytest.approx(fees + 0.8 * trading_costs + spread, rel=0.003)
     assert net.pool(LARGE) < 1
 
 

@@ -1,4 +1,7 @@
-"""An owner is liquidated at a frozen feed, with real contracts and 16 minutes to finality."""
+"""An owner is liquidated at a frozen feed, with real contracts and 16 minutes to finality.
+
+Before contract version 7, the venue closes at that feed, and the owner is charged its advantage.
+"""
 
 import pytest
 
@@ -11,14 +14,15 @@ NOTIONAL = 450_000
 
 
 def liquidated(*, is_frozen):
-    net = hedged(NOTIONAL)
+    net = hedged(NOTIONAL, 6)
     net.jump(-0.1, is_frozen=is_frozen)
     net.execute_award(net.award())
     return net
 
 
 @pytest.mark.parametrize(
-    ("version", "move"), [(4, 0.1), (5, -0.1), (CURRENT_VERSION, -0.15), (CURRENT_VERSION, 0.1)]
+    ("version", "move"),
+    [(4, 0.1), (5, -0.1), (6, -0.15), (6, 0.1), (CURRENT_VERSION, -0.15), (CURRENT_VERSION, 0.1)],
 )
 def test_the_owner_ends_as_it_would_at_a_working_feed(version, move):
     frozen = hedged(NOTIONAL, version)
@@ -32,7 +36,7 @@ def test_the_owner_ends_as_it_would_at_a_working_feed(version, move):
 @pytest.mark.parametrize(("move", "resumes"), [(0.03, True), (-0.03, True), (0.03, False)])
 def test_a_move_before_the_execution_counts_as_at_a_working_feed(move, resumes):
     def gain(is_frozen):
-        net = hedged(NOTIONAL)
+        net = hedged(NOTIONAL, 6)
         net.jump(-0.1, is_frozen=is_frozen)
         award = net.award()
         net.jump(move, is_frozen=is_frozen and not resumes)
@@ -70,7 +74,7 @@ def test_the_owner_has_no_credit_until_the_advantage_is_booked():
 
 
 def test_a_feed_that_lags_slightly_costs_no_credit():
-    net = hedged(NOTIONAL)
+    net = hedged(NOTIONAL, 6)
     net.jump(-0.08, is_frozen=False)
     net.jump(-0.015, is_frozen=True)
     net.execute_award(net.award())
@@ -81,7 +85,7 @@ def test_a_feed_that_lags_slightly_costs_no_credit():
 
 def test_a_loan_that_is_priced_with_the_execution_gets_no_part_of_the_charge():
     def gain(is_frozen):
-        net = hedged(NOTIONAL)
+        net = hedged(NOTIONAL, 6)
         net.lend(LARGE, "newcomer", 1_000_000)
         net.wait()
         net.jump(-0.1, is_frozen=is_frozen)

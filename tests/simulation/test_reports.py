@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.contracts.calls import execute
 from keeper.network.status.report_checks import advance_conditions
 from keeper.snapshot import derive
 from keeper.snapshot.competition.bids import Bid
@@ -68,7 +67,7 @@ def awarded(net):
 def run_award(net, award, rank):
     decision = next(d for d in net.snapshot.state.outstanding if d.leaf == award.leaf)
     keeper = net.council.bonded[award.ranks[rank]]
-    call = execute(decision, *net.sealed[award.leaf], award.task.size, net.id(keeper))
+    call = net.award_call(decision, net.id(keeper))
     return net.submit(LARGE, call, keeper)
 
 

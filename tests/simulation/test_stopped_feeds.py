@@ -16,6 +16,7 @@ from tests.support.campaign_equal_lenders import (
     TOLERANCE,
     VENUE_FEED,
     WETH,
+    WINDS_DOWN,
     Fault,
     Story,
     gains_in,
@@ -53,7 +54,7 @@ def with_stale_token():
 
 
 def with_stopped_venue(notional):
-    net = lent(notional)
+    net = lent(notional, WINDS_DOWN)
     net.stop(VENUE_FEED)
     net.move_to(2_160, most=0.04)
     return net

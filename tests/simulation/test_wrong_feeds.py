@@ -4,6 +4,7 @@ import pytest
 
 from keeper.common.condition import State
 from keeper.common.units import PPM
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.feeds import MAX_DELAY_S, exclusion_scope
 from keeper.network.status.breaker_text import trip_condition
 from keeper.node.monitoring.conditions import readiness
@@ -15,8 +16,8 @@ from tests.support.campaign_feeds import VENUES, FeedRun, trading
 from tests.support.contracts import E8, ETH_USD, USD
 
 
-def with_wrong_feed(feeds, answer, price=2_000, market=ETH_USD):
-    net = trading(feeds)
+def with_wrong_feed(feeds, answer, price=2_000, market=ETH_USD, version=CURRENT_VERSION):
+    net = trading(feeds, version)
     net.feed_prices[SMALL, market], net.price = answer, price
     for seconds in (1, MAX_DELAY_S):
         net.let_pass(seconds)
@@ -70,7 +71,9 @@ def test_entry_stops_where_the_price_is_in_doubt_until_the_feeds_agree(feeds, st
     ],
 )
 def test_a_fall_liquidates_only_where_the_close_has_a_tolerable_price(feeds, answer, venues):
-    assert venues_with_tasks(with_wrong_feed(feeds, answer, price=1_550)) == venues
+    assert venues_with_tasks(with_wrong_feed(feeds, answer, price=1_550, version=6)) == venues
+    at_agreed_price = venues_with_tasks(with_wrong_feed(feeds, answer, price=1_550))
+    assert at_agreed_price == ([SMALL, LARGE] if feeds == 3 else [])
 
 
 def test_an_exclusion_ends_the_doubt_and_the_alert_and_keeps_its_own_venue_stopped():

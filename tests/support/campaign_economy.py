@@ -329,13 +329,20 @@ class Economy(ModelledNetwork):
 
     def lock(self, *legs: tuple[str, FlowLeg]) -> bytes:
         """Lock each (payer, leg) of one flow, and return the flow's id."""
+        flow, refused = self.try_lock(*legs)
+        assert not refused, refused
+        return flow
+
+    def try_lock(self, *legs: tuple[str, FlowLeg]) -> tuple[bytes, str]:
+        """Return the same, and why the first leg that was not locked was refused."""
         self.counts["flows"] += 1
         terms = FlowTerms(self.network.hub, self.counts["flows"], 0, self.now + 300)
         hashes = [leg.hash for _, leg in legs]
+        refused = ""
         for who, leg in legs:
             args = (terms.struct, merkle_root(hashes), merkle_proof(hashes, leg.index), leg.struct)
-            self.must(leg.chain - 1, "Escrow", "prepare", *args, sender=who)
-        return terms.flow_id(NETWORK, hashes)
+            refused = refused or self.send(leg.chain - 1, "Escrow", "prepare", *args, sender=who)
+        return terms.flow_id(NETWORK, hashes), refused
 
     def pay(self, flow: bytes, who: str, leg: FlowLeg) -> str:
         """Execute or refund a leg; return why that failed, or an empty string."""

@@ -17,10 +17,11 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import FEED_RETIRED_S
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
 from tests.support.campaign_chains import HOUR, Terms
-from tests.support.campaign_economy import HUB, LARGE, played_once
+from tests.support.campaign_economy import DEPLOYED, HUB, LARGE, played_once
 from tests.support.campaign_feeds import FeedEconomy
 from tests.support.contracts import E8, ETH_USD, ETHER, USD
 from tests.support.revm_chain import Swift
@@ -32,6 +33,8 @@ LENT = 3_000_000
 """The dollars of each of the leaver, the stayer and the newcomer."""
 TOLERANCE = 0.001
 OWNER = ("long", "short")
+WINDS_DOWN = 6
+"""The last contract version whose keepers leave the positions at a stopped feed to `wind_down`."""
 
 
 class Fault(StrEnum):
@@ -48,13 +51,13 @@ class LendingEconomy(FeedEconomy):
     Positions pay no borrowing fee, which a lender who stays would rightly earn alone.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, version: int) -> None:
         self.token_price = 2_000.0
         self.stopped_at: dict[tuple[int, bytes], int] = {}
         """(chain, market) → the time of the last round of a feed that has stopped."""
         self.is_switched_off = False
         """The venue's feed gives no answer at all."""
-        super().__init__(3)
+        super().__init__(3, replace(DEPLOYED, version=version))
         self.does_upkeep = True
 
     def _parameters(self) -> Parameters:
@@ -148,9 +151,9 @@ class LendingEconomy(FeedEconomy):
 
 
 @played_once
-def lent(notional: int) -> LendingEconomy:
+def lent(notional: int, version: int = CURRENT_VERSION) -> LendingEconomy:
     """Return a network with two equal lenders, a long, and an owner of a long and a short."""
-    net = LendingEconomy()
+    net = LendingEconomy(version)
     for who in ("leaver", "stayer"):
         net.lend(LARGE, who, LENT)
     net.settle()
@@ -204,7 +207,9 @@ class Gains:
 
 def gains_in(story: Story) -> Gains:
     """Play a story, after which everybody leaves."""
-    net = lent(story.notional)
+    net = lent(
+        story.notional, WINDS_DOWN if story.fault is Fault.STOPPED_VENUE else CURRENT_VERSION
+    )
     if story.token_share:
         net.give_token(2 * LENT * story.token_share)
         net.wait()
@@ -242,7 +247,7 @@ def gains_in(story: Story) -> Gains:
 
 def hedge_gain(notional: int, move: float) -> float:
     """Return the owner's gain if the feed resumes directly after it has wound down its loser."""
-    net = lent(notional)
+    net = lent(notional, WINDS_DOWN)
     _begin(net, Story(Fault.STOPPED_VENUE, move))
     net.let_retire()
     net.wind_down_first("short" if move > 0 else "long")

@@ -9,6 +9,7 @@ from random import Random
 
 from keeper.chain.index.observation import SeenPrice
 from keeper.common.hashing import keccak
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.margin.engine import Engine
 from keeper.settings.network import ChainSpec, Feed
 from tests.support.campaign_chains import HOUR, USDC, Terms
@@ -47,12 +48,12 @@ class FeedEconomy(Economy):
 
 
 @played_once
-def trading(feeds: int) -> FeedEconomy:
+def trading(feeds: int, version: int = CURRENT_VERSION) -> FeedEconomy:
     """Return a network with positions of $30,000, named like "long 1 0": side, chain and rank.
 
     Rank 0 has the least collateral that opens it, and each further rank has $600 more.
     """
-    net, positions = FeedEconomy(feeds), []
+    net, positions = FeedEconomy(feeds, replace(DEPLOYED, version=version)), []
     for at in VENUES:
         net.lend(at, "lender", 1_000_000)
         for side, notional, ranks in (("long", 30_000, 3), ("short", -30_000, 2)):

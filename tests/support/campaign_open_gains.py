@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from random import Random
 
+from keeper.contracts.quotes import QUOTE_S
 from keeper.snapshot.competition.bids import Bid
 from tests.support.campaign_chains import FEEDS
 from tests.support.campaign_economy import DEPLOYED, FAST_S, HUB, LARGE, SLOW_S, SMALL, Economy
@@ -35,8 +36,10 @@ class OpenGainRun:
     """One seed's owner. `play` returns the violated property with a detail."""
 
     def __init__(self, seed: int) -> None:
-        version = (DEPLOYED.version, 4)[seed // 2 % 2]  # the rules alone must suffice
+        version = (DEPLOYED.version, 4, 6)[seed // 2 % 3]  # the rules alone must suffice
         self.draw, terms = Random(seed), replace(DEPLOYED, threshold_ppm=5_000, version=version)
+        if version == DEPLOYED.version:
+            terms = replace(terms, order_delay_s=QUOTE_S)
         self.net = _Outbid((SLOW_S, FAST_S)[seed % 2], INSURANCE, terms)
         self.round_trips = 0
 
@@ -144,7 +147,9 @@ class OpenGainRun:
         return int(self.net.read(SMALL, "position", self.net.id("hedge"), BTC_USD)[0])
 
     def _order(self, market: bytes, size: int, *, closes: bool = False) -> bool:
-        self.net.ordered.add((SMALL, "hedge"))
-        return not self.net.send(
-            SMALL, "Perps", "order", 0, market, size, closes, 0, sender="hedge"
-        )
+        net = self.net
+        net.ordered.add((SMALL, "hedge"))
+        refused = net.send(SMALL, "Perps", "order", 0, market, size, closes, 0, sender="hedge")
+        if not refused and net.quotes.venues:  # such a venue takes one order at a time
+            net.let_pass(FILL_S)
+        return not refused

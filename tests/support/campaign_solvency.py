@@ -106,7 +106,10 @@ class SolvencyRun:
         net.credit(SMALL, HEDGE, abs(notional) + net.size(SMALL, HEDGE) * net.price / E8)
         net.wait(2)
         leg = net.trade_leg(SMALL, HEDGE, net.units(notional))
-        flow = net.lock((HEDGE, leg))
+        flow, refused = net.try_lock((HEDGE, leg))
+        if refused == "perps: insufficient pool credit":
+            return
+        assert not refused, refused
         net.wait(3)
         net.pay(flow, HEDGE, leg)
         net.settle()

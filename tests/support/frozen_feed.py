@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.calls import execute
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.deploy.margin_terms import with_margin_terms
 from keeper.settings.parameters import Parameters
@@ -51,7 +50,7 @@ class FrozenFeed(FeedEconomy):
         (award,) = (award for award in self.auctions.awards if award.leaf == decision.leaf)
         winner = self.council.bonded[award.ranks[0]]
         self.let_pass(4)
-        call = execute(decision, *self.sealed[award.leaf], award.task.size, self.id(winner))
+        call = self.award_call(decision, self.id(winner))
         refused = self.submit(LARGE, call, winner)
         assert not refused, refused
 

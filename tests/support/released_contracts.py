@@ -56,6 +56,11 @@ def creation_data(name: str, version: int, *args: object) -> bytes:
     return released_creation(name, version) + encode(types, args[: len(types)])
 
 
+def released_abi(name: str, version: int) -> tuple[Any, ...]:
+    """Return the ABI of a released contract."""
+    return tuple(_released_artifact(name, version)["abi"])
+
+
 def released_code(name: str, version: int) -> bytes:
     """Return the code that a released contract has on chain, with all immutables zero."""
     return sample_code(released_creation(name, version))
