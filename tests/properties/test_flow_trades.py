@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 from keeper.contracts.records import perps
 from keeper.contracts.records.escrow import ZERO_ADDRESS, ZERO_WORD, Flow, FlowTerms
 from keeper.network.duties.due_calls.markets import market_calls
-from keeper.network.duties.due_calls.orders import fills
+from keeper.network.duties.due_calls.orders import PriceTimes, fills
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import SEARCH_S
 from keeper.network.duties.venue_head import VenueHead
@@ -42,8 +42,10 @@ class Net(Economy):
         """Send one block's due calls, and return the functions of those that succeeded."""
         chain, sent = self.chains[LARGE], []
         venue = VenueHead(chain.spec, chain.table, {})
+        times = PriceTimes(order_delay_s=0)
+        times.update(venue, {ETH_USD: self.now}, 0, self.now)
         for call in (
-            *fills(chain.spec, venue, self.id("member"), lambda *_: 0, {}),
+            *fills(chain.spec, venue, self.id("member"), lambda *_: 0, times),
             *self.noted.calls(chain.spec.id),
             *market_calls(self.setting, self.snapshot, chain.spec, chain.table),
         ):
