@@ -336,9 +336,7 @@ class NetworkQuotes(ApiObject):
     network: str  # the network's ID
     time: int  # the view's time, in Unix seconds
     markets: list[Json[QuotedMarket]]  # none at venues before contract version 7
-    quote: (
-        Json[AccountQuote] | None
-    )  # the account's newest; null if this keeper has no votes for it
+    quote: Json[AccountQuote] | None  # the account's newest, if it has votes
 
 
 class SealedPools(ApiObject):

@@ -57,7 +57,7 @@ def test_reserving_all_room_costs_the_lender_and_leaves_the_borrowing_rate():
             one.place("blocker", size, limit=3_004.51)
         one.without_fills(40)  # a cut has the reserved room
         index = decode(one.snapshot.state.rules[LEDGER_STATE]).borrowing[LARGE + 1]
-        rates.append(index.target_ppm)
+        rates.append(max(index.rate_ppm, index.target_ppm))
     assert net.result("blocker") == pytest.approx(-3 * (size / 100_000 + 0.1), rel=0.003)
     assert rates[1] == pytest.approx(rates[0], rel=0.001)
     assert rates[0] > 0

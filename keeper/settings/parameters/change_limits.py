@@ -65,7 +65,7 @@ def refused_change(old: Parameters, new: Parameters) -> str | None:
     """Return the reason for the first change that exceeds its limit, or None."""
     added = new.clearing.depths[len(old.clearing.depths) :]
     if any(row.depth > DEFAULT_DEPTH_UUSD for row in added):
-        return f"clearing.depths: a new row has a depth above {DEFAULT_DEPTH_UUSD}"
+        return f"depths: a new row has a depth above {DEFAULT_DEPTH_UUSD}"
     return next(_refusals("", old, new, old.breakers), None)
 
 

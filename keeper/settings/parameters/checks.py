@@ -190,8 +190,8 @@ def _clearing(section: ClearingParameters, margin: MarginParameters) -> Iterator
     yield _distinct([(row.chain, row.market) for row in section.depths], "depths")
     for row in section.depths:
         is_known = row.chain in margin.chain_of and row.market in margin.market_of
-        yield is_known, "a depth names no chain or no market"
-        yield row.depth > 0, "a depth is not positive"
+        yield is_known, "depths: a row names no chain or no market"
+        yield row.depth > 0, "depths: a depth is not positive"
 
 
 def _competition(section: CompetitionParameters) -> Iterator[Check]:

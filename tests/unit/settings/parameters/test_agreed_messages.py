@@ -17,7 +17,14 @@ RELEASED_DIGESTS = [
 """Digests of each module's string literals in release 57c5806, without quoted annotations."""
 NO_WORDING = {"_per_hour"}
 """Later literals that are part of no refusal."""
-LATER_PARAMETERS = ("admitted", "borrowing_", "venue_initial_ppm", "confirmations", "allowance")
+LATER_PARAMETERS = (
+    "admitted",
+    "borrowing_",
+    "venue_initial_ppm",
+    "confirmations",
+    "allowance",
+    "depths",
+)
 """The release of the digests has no refusals for these."""
 
 
