@@ -31,6 +31,7 @@ from keeper.contracts.records import perps
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.book_server import EXCHANGES_FILE
 from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.multicall import install_multicall
@@ -44,6 +45,8 @@ from tests.support.anvil import pinned_anvil
 from tests.support.faults.inline_policy import instant_policies
 from tests.support.faults.stories.trader import run_client
 from tests.support.finality_steps import ETHEREUM_STEPS, FinalitySteps
+from tests.support.memory_books import SECTION, memory_books
+from tests.support.trader_lives.commands import keeper_requests_in_loop
 from tests.support.virtual_devnet.anvils import virtual_anvils
 from tests.support.virtual_devnet.keepers import keepers_as_tasks
 from tests.support.virtual_devnet.socket_clock import SocketClock
@@ -81,6 +84,8 @@ class Journey:
     final_s = FINAL_S
     like: Mapping[ChainId, ChainTraits] = MappingProxyType({})
     """The chains that have a real one's fees."""
+    has_exchanges = False
+    """Whether members read stand-in exchanges that follow `publish`, and clients ask members."""
 
     def __init__(self, anvils: dict[ChainId, Anvil]) -> None:
         self.anvils = anvils
@@ -89,6 +94,7 @@ class Journey:
         }
         self.endpoints = " ".join(f"--rpc {chain}={node.url}" for chain, node in anvils.items())
         self.token = self.ether_feed = b""
+        self.books = {"ETH": PRICE_USD * 10**8}
         for index in (FOUNDER, LEAVER, NEWCOMER, *LONGS):
             Path(f"{index}.key").touch(0o600)
             Path(f"{index}.key").write_text(anvils[HUB].key(index).hex())
@@ -100,13 +106,19 @@ class Journey:
     async def trade(self, index: int, line: str) -> float:
         """Run `keeper trade account` as a trader, and return how long it took."""
         began = clock.now()
-        await keeper(f"trade account {line} --network net.json {self.endpoints} --key {index}.key")
+        urls = (f"http://127.0.0.1:{member.http_port}" for member in self.cluster.keepers)
+        api = " ".join(f"--api {url}" for url in urls if self.has_exchanges)
+        await keeper(
+            f"trade account {line} --network net.json {self.endpoints} {api} --key {index}.key"
+        )
         return clock.now() - began
 
-    async def publish(self, price_usd: int) -> None:
-        """Publish a round that was observed one block earlier."""
+    async def publish(self, price_usd: int) -> int:
+        """Publish a round that was observed one block earlier, and return its block."""
+        self.books["ETH"] = price_usd * 10**8
         answer = price_usd * 10**8, int(clock.now()) - BLOCK_S
-        await self.wallets[VENUE].send(transaction("DevFeed", self.ether_feed, "report", *answer))
+        report = transaction("DevFeed", self.ether_feed, "report", *answer)
+        return (await self.wallets[VENUE].send(report))[0].block
 
     async def event_time(self, topic: bytes, index: int | None = None) -> int:
         """Return the time of the venue's first such event, of one trader or of any; 0 for none."""
@@ -259,6 +271,10 @@ async def main(members: int, kind: type[Journey] = Journey) -> None:
             spec = AnvilSpec(chain, block_time_s=BLOCK_S, like=kind.like.get(chain))
             anvils[chain] = await stack.enter_async_context(run_anvil(pinned_anvil(), spec))
         journey = kind(anvils)
+        if journey.has_exchanges:
+            Path(EXCHANGES_FILE).write_text(SECTION)
+            stack.enter_context(memory_books(journey.books))
+            stack.enter_context(keeper_requests_in_loop())
         await journey.deploy(members)
         stack.push_async_callback(launch.stop_keepers, journey.cluster)
         await journey.fund()

@@ -8,12 +8,13 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from statistics import mean
+from statistics import mean, median
 from typing import Any
 
 from keeper.common.units import PPM
-from keeper.network.deploy.creation import ORDER_DELAY_S
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD
+from keeper.snapshot.quotes.pricing import UNCHANGED_AGE_S
 from scripts.benches import rpc
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import progress
@@ -22,24 +23,44 @@ from tests.support.finality_steps import ETHEREUM_STEPS
 from tests.support.shared_data import ROOT
 
 STOPS = ("crowd", "frozen", "kept")
-PARTS = ("waits", *STOPS, "crashes", "overdue", "rpc")
+PARTS = ("fills", "waits", *STOPS, "crashes", "overdue", "rpc")
 DAYS = "*_ETH_USD_????-??-??.jsonl.xz"
-UNCHANGED_S = 40
-"""The time after its delay from which an order can get an unchanged price."""
+VOTES_GAS = 90_000
+"""What a transaction pays for the votes of four members."""
 AFTER_FINAL_S = 60
 """For the members' decision and the polls. A second period takes 768 s or more."""
 
 
+def fills() -> None:
+    """Print how soon orders and stops are filled while whole members read exchanges."""
+    seen = _played("_trader_fills", "exchanges")
+    at_most("an order's block to its fill's, the median", median(seen["fill_s"]), "s", 4)
+    figure("an order's block to its fill's, the slowest", max(seen["fill_s"]), "s")
+    at_most("the same with one member down, the slowest", max(seen["one_down_s"]), "s", 10)
+    at_most("the whole command with a credit, the slowest", max(seen["command_s"]), "s", 10)
+    at_most("the same with a first credit, the slowest", max(seen["first_command_s"]), "s", 20)
+    at_most("a feed's round to its stop's fill, the slowest", max(seen["stop_s"]), "s", 8)
+    figure("a fill with its votes", median(seen["gas"]), "gas")
+
+
+def fills_without_exchanges() -> None:
+    """Print the same orders' times and costs without exchanges, against contract version 6."""
+    old, new = (_played("_trader_fills", version) for version in (6, CURRENT_VERSION))
+    for name, key, unit, allowed in (
+        ("an order's block to its fill's on a quiet feed", "quiet_s", "s", 0),
+        ("the same with a round every 20 s", "busy_s", "s", 0),
+        ("the cost of opening and closing $12,000", "cost_usd", "USD", 0),
+        ("a fill", "gas", "gas", VOTES_GAS),
+    ):
+        at_most(f"no exchanges: {name}", mean(new[key]), unit, mean(old[key]) + allowed)
+
+
 def waits(members: int) -> None:
-    """Print the slowest waits of the public client against whole members."""
+    """Print the slowest waits of the public client against members without exchanges."""
     seen = _played("_trader_waits", members)
     at_most("credit on final collateral", seen["credit_s"], "s", 15)
-    at_most(
-        "order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 65 + ORDER_DELAY_S
-    )
-    at_most(
-        "first deposit to fill, with an allowance", seen["first_fill_s"], "s", 110 + ORDER_DELAY_S
-    )
+    at_most("order to fill on a quiet feed, with the credit", seen["fill_s"], "s", 95)
+    at_most("first deposit to fill, with an allowance", seen["first_fill_s"], "s", 140)
     figure("close to cash", seen["cash_s"], "s")
     at_most(
         "close to cash, beyond one finality period", seen["cash_after_final_s"], "s", AFTER_FINAL_S
@@ -55,7 +76,7 @@ def frozen() -> None:
     for fall, rounds in (("sudden", 1), ("slow", 10)):
         seen = _played("_trader_frozen", rounds)
         name = f"{fall} fall to the market's stop"
-        at_most(name, seen["stop_s"], "s", ORDER_DELAY_S + UNCHANGED_S)
+        at_most(name, seen["stop_s"], "s", UNCHANGED_AGE_S)
         figure(f"{fall} fall: the frozen feed's error on the long", seen["error_usd"], "USD")
         at_most(f"{fall} fall: a hedged owner's gain", seen["gain_usd"], "USD", 0)
 
@@ -105,7 +126,7 @@ def kept(day: str) -> None:
         figure(f"{name}, keep at least", min(row.last_equity for row in group), "USD")
 
 
-def _played(module: str, argument: int) -> Any:
+def _played(module: str, argument: int | str) -> Any:
     command = [sys.executable, "-m", f"scripts.benches.{module}", str(argument)]
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
@@ -170,7 +191,10 @@ def main() -> None:
     arguments = parser.parse_args()
     chosen = (STOPS if name == "stops" else [name] for name in arguments.part or PARTS)
     for part in dict.fromkeys(part for parts in chosen for part in parts):
-        if part == "waits":
+        if part == "fills":
+            fills()
+            fills_without_exchanges()
+        elif part == "waits":
             waits(arguments.members)
         elif part == "frozen":
             frozen()

@@ -22,6 +22,7 @@ from multiprocessing import get_context
 import trio
 
 from keeper.common.units import PPM, ChainId
+from keeper.contracts.releases import CURRENT_VERSION
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from scripts.benches._figure import at_least, at_most, figure
@@ -42,8 +43,10 @@ from tests.support.trader_lives.world import (
     run_in_world,
 )
 
-START = Start(0, 6, ("USDC",), 10_000)
-UNTIDY = Setting(6, 2_000_000, feeds=differing_feeds(0), has_second_market=True)
+START = Start(0, CURRENT_VERSION, ("USDC",), 10_000)
+UNTIDY = Setting(
+    CURRENT_VERSION, 2_000_000, feeds=differing_feeds(0), has_second_market=True, has_exchanges=True
+)
 
 
 async def _trader(world: World, size_usd: int = START.size_usd) -> Life:
@@ -170,9 +173,9 @@ def _run[T](setting: Setting, story: Callable[[World], Awaitable[T]]) -> T:
 
 
 PARTS: dict[str, Callable[[], bool]] = {
-    "profit": lambda: _run(Setting(6, 50_000), profit),
-    "cover": lambda: _run(Setting(6, 5_000), cover),
-    "cancel": lambda: _run(Setting(6, 50_000, venue_block_s=2), cancel),
+    "profit": lambda: _run(Setting(CURRENT_VERSION, 50_000), profit),
+    "cover": lambda: _run(Setting(CURRENT_VERSION, 5_000), cover),
+    "cancel": lambda: _run(Setting(CURRENT_VERSION, 50_000, venue_block_s=2), cancel),
     "rush": lambda: _run(UNTIDY, rush),
     "frozen": lambda: _run(UNTIDY, frozen),
 }

@@ -26,7 +26,8 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
-from keeper.network.deploy.creation import ORDER_DELAY_S
+from keeper.network.deploy.creation import ORDER_DELAY_6_S, ORDER_DELAY_S
+from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
@@ -39,6 +40,21 @@ from tests.support.contracts import NETWORK, make_seal, members, voted
 HUB, VENUE, OTHER_VENUE, USD = ChainId(31501), ChainId(31502), ChainId(31503), 10**6
 CONFIG = b"\x01" * 32
 KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
+
+
+@contextmanager
+def deploying_version(version: int) -> Iterator[None]:
+    """Let a deployment create a network of a contract version from 4 on.
+
+    Versions 4 and 5 get the code of version 6, which has all their functions.
+    """
+    delay_s = ORDER_DELAY_S if CONTRACT_VERSIONS[version].quotes_orders else ORDER_DELAY_6_S
+    with (
+        patch("keeper.network.deploy.contracts.CURRENT_VERSION", max(version, 6)),
+        patch("keeper.network.deploy.deployment.CURRENT_VERSION", version),
+        patch("keeper.network.deploy.deployment.ORDER_DELAY_S", delay_s),
+    ):
+        yield
 
 
 async def deploy_network(
@@ -101,7 +117,7 @@ def running_chains(
         async with AsyncExitStack() as stack:
             try:
                 anvils = [await stack.enter_async_context(chain_of(binary, one)) for one in chains]
-                with patch("keeper.network.deploy.contracts.CURRENT_VERSION", version):
+                with deploying_version(version):
                     urls.update(await deploy_network(anvils, folder, markets, delay_s))
             finally:
                 ready.set()

@@ -1,7 +1,7 @@
 """Count the cancelled and replaced withdrawals that keepers can still deduct from the health.
 
-Keepers grant a request when it is final, even if it has been cancelled since. They deduct it
-until the cancellation is final.
+Keepers grant a request when it is final, even if it has been cancelled since. They deduct it until
+its end is final. A cancellation counts sooner, but only if enough members can report it.
 """
 
 from collections.abc import Iterator

@@ -82,7 +82,7 @@ class ProtectionPlanner(PlanBuilder):
         if exits:
             text = f"{text}; {exits}"
             goals.append(str(exits))
-            self.notes.append("a close is filled at the next price, which can be beyond its limit")
+            self.notes.append("a close is priced after it is sent, so it can be beyond its limit")
             bare = [held.chain for held in exits.positions(state) if not held.triggers]
             if any(has_triggers(self.connection, self.connection.chain(at)) for at in bare):
                 self.notes.append(

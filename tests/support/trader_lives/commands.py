@@ -37,13 +37,22 @@ def _sleep(seconds: float) -> None:
 
 
 @contextmanager
+def keeper_requests_in_loop() -> Iterator[None]:
+    """Let a command's requests to keepers run in this loop, and not in a thread."""
+    with (
+        patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
+        patch("trio.run", in_loop),
+    ):
+        yield
+
+
+@contextmanager
 def commands_in_loop() -> Iterator[None]:
     """Let `run` work inside the context."""
     with (
         patch("keeper.trader.connection.session.BlockingSession", _session),
-        patch("keeper.web.client.ThreadPoolExecutor", lambda _: InlineExecutor()),
         patch("time.sleep", _sleep),
-        patch("trio.run", in_loop),
+        keeper_requests_in_loop(),
     ):
         yield
 

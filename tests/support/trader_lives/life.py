@@ -9,6 +9,7 @@ import trio
 
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
+from keeper.settings import contract_versions
 from keeper.snapshot.outcomes import Refusal
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
@@ -35,8 +36,10 @@ from tests.support.trader_lives.world import (
     World,
 )
 
-CONTRACT_VERSIONS = (6, 4, 5, 6, 6, 6, 6)
-TIDY_CONTRACT_VERSIONS = (6, 4, 5)
+CONTRACT_VERSIONS = (7, 4, 5, 7, 7, 6, 7)
+TIDY_CONTRACT_VERSIONS = (7, 4, 6)
+WITHOUT_EXCHANGES = 0.3
+"""The share of the lives on quoting venues whose member reads no exchanges."""
 COLLATERALS = (("USDC",), ("WETH",), ("BTC",), ("USDC", "WETH"))
 SIZES_USD = (10_000, 2_000_000, 100, 300_000, 1_500)
 """The three lengths have no common divisor, so seeds in a row have every combination."""
@@ -85,7 +88,14 @@ class Start:
             has_bitcoin="BTC" in self.collateral,
             feeds=() if self.is_tidy else differing_feeds(self.seed),
             has_second_market=not self.is_tidy,
+            has_exchanges=self.has_exchanges,
         )
+
+    @property
+    def has_exchanges(self) -> bool:
+        """Whether the member quotes the true price, and not that of a feed."""
+        is_quoted = contract_versions.CONTRACT_VERSIONS[self.contract_version].quotes_orders
+        return is_quoted and random.Random(f"books {self.seed}").random() >= WITHOUT_EXCHANGES
 
 
 class Life:
@@ -144,7 +154,7 @@ class Life:
 
     async def fund(self) -> None:
         """Deposit the first collateral, and wait until it counts."""
-        self.checker.note(str(self.start))
+        self.checker.note(f"{self.start}, {'with' if self.start.has_exchanges else 'no'} exchanges")
         dollars = self.start.size_usd * 1.02 / len(self.start.collateral)
         for token in self.start.collateral:
             if token == "BTC":
@@ -517,8 +527,8 @@ class Life:
     async def _skipping_waits(self) -> AsyncIterator[None]:
         """Skip the time in which a trade waits for finality, or for a quiet feed's next round.
 
-        A credit waits for the first on contracts of version 4, and an order in a stopped market
-        for the second.
+        A credit waits for the first on contracts of version 4, and an order without a quote or in
+        a stopped market for the second.
         """
         has_returned = trio.Event()
 

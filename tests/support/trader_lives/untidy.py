@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 Order = tuple[ChainId, str, str, str]
 """The venue, the market, the side and the size of the page's form."""
 HASTE_S = 24
-"""The longest time between two orders in a row. A fill takes about a minute."""
+"""The longest time between two orders in a row. Without exchanges, a fill takes a minute."""
 WAIT_S = 180
 """Keepers act within this time."""
 RETIRED_S = 3 * DAY_S + HOUR_S

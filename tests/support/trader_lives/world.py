@@ -27,6 +27,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
+from keeper.devnet.book_server import EXCHANGES_FILE
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.multicall import install_multicall
@@ -40,6 +41,8 @@ from tests.support.faults import clock
 from tests.support.faults.inline_policy import inline_policies
 from tests.support.faults.transport import Connection
 from tests.support.finality_steps import ETHEREUM_STEPS
+from tests.support.memory_books import SECTION, memory_books
+from tests.support.trader_chains import deploying_version
 from tests.support.trader_lives.bitcoin import LazyDaemon
 from tests.support.trader_lives.chains import FINAL_S, LazyChain, hex_of
 from tests.support.trader_lives.commands import commands_in_loop, keeper
@@ -71,6 +74,7 @@ class Setting:
     """A network.
 
     `feeds` are those of ether on the hub and at the venues. Without them, all publish at once.
+    With `has_exchanges`, the member reads stand-in exchanges that have the true prices.
     """
 
     contract_version: int
@@ -79,6 +83,7 @@ class Setting:
     venue_block_s: int = HUB_BLOCK_S
     feeds: tuple[Feed, ...] = ()
     has_second_market: bool = False
+    has_exchanges: bool = False
 
 
 class World:
@@ -95,6 +100,7 @@ class World:
         """The addresses are the same on all chains, as are those of the feeds."""
         self._feeds: dict[str, bytes] = {}
         self._prices = [(0.0, 3_000.0)]
+        self.books = {"ETH": round(self.price * 10**8), "BTC": BITCOIN_USD * 10**8}
         self._published_at = 0.0
         self.round_s = QUIET_ROUND_S
         self.late_feeds: Collection[ChainId] = ()
@@ -123,9 +129,13 @@ class World:
 
     def move_price(self, factor: float) -> None:
         """Change the price of ether. Feeds that differ publish it in their own time."""
-        self._prices.append((clock.now(), round(self.price * factor, 2)))
+        self._move(clock.now(), factor)
         if not self.setting.feeds:
             self.publish()
+
+    def _move(self, moment: float, factor: float) -> None:
+        self._prices.append((moment, round(self.price * factor, 2)))
+        self.books["ETH"] = round(self.price * 10**8)
 
     def median_answer(self) -> float:
         """Return the median of the feeds' prices of ether."""
@@ -213,7 +223,7 @@ class World:
         for chain in self.chains.values():
             chain.catch_up()
         moved_at = max(clock.now(), end - FINAL_S - MAX_DELAY_S)
-        self._prices.append((moved_at, round(self.price * price_factor, 2)))
+        self._move(moved_at, price_factor)
         for moment in (end - FINAL_S, end):
             clock.skip_to(moment)
             for chain in self.chains.values():
@@ -246,6 +256,8 @@ class World:
         self.give(system_account(self.spec, SystemAccount.INSURANCE), pool // 10)
         for venue in VENUES:
             self.give(pool_account(self.spec, venue), pool)
+        if self.setting.has_exchanges:
+            write_private(EXCHANGES_FILE, SECTION)
         launch.make_home(self.cluster, self.member, ())
         await launch.fund(self.cluster, [self.member])
         await launch.join(self.cluster, [self.member])
@@ -299,8 +311,7 @@ class World:
         chains = " ".join(f"--chain {chain}={anvil.url}" for chain, anvil in anvils.items())
         await keeper(f"network new net.toml --empty {chains}")
         write_private("net.toml", self._completed(await trio.Path("net.toml").read_text()))
-        version = self.setting.contract_version
-        with patch("keeper.network.deploy.deployment.CURRENT_VERSION", version):
+        with deploying_version(self.setting.contract_version):
             consent = "--quorum-can-take-bitcoin" * self.setting.has_bitcoin
             await keeper(f"network deploy net.toml --key founder.key {consent}")
         self.member = KeeperProcess(0, Path.cwd() / "member", free_port(), free_port())
@@ -348,6 +359,7 @@ async def _built(setting: Setting) -> AsyncIterator[World]:
 
         stack.enter_context(patch("trio.open_tcp_stream", connect))
         stack.enter_context(commands_in_loop())
+        stack.enter_context(memory_books(world.books))
         await world.build()
         stack.push_async_callback(launch.stop_keepers, world.cluster)
         nursery = await stack.enter_async_context(trio.open_nursery())

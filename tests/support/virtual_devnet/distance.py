@@ -1,6 +1,7 @@
-"""Delay the peer-to-peer traffic of one node that runs as a task."""
+"""Delay the peer-to-peer traffic of nodes that run as tasks."""
 
 import math
+from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Any
@@ -32,11 +33,20 @@ async def _forward(source: trio.abc.Stream, sink: trio.abc.Stream, delay_s: floa
 
 def distant_node(home: Path, delay_s: float) -> AbstractContextManager[Any]:
     """Return a context in which each byte to or from the node of a home takes `delay_s`."""
+    return _delayed(delay_s, lambda: running_home() == home)
+
+
+def distant_nodes(delay_s: float) -> AbstractContextManager[Any]:
+    """Return a context in which each byte between two nodes takes `delay_s`."""
+    return _delayed(delay_s / 2, lambda: True)  # both ends delay it
+
+
+def _delayed(delay_s: float, is_distant: Callable[[], bool]) -> AbstractContextManager[Any]:
     initialize = TrioTCPStream.__init__
 
     def connect(connection: TrioTCPStream, stream: trio.SocketStream) -> None:
         initialize(connection, stream)
-        if running_home() == home:
+        if is_distant():
             connection.get_remote_address()  # the connection keeps it
             connection.stream, far = map(trio.SocketStream, trio.socket.socketpair())
             trio.lowlevel.spawn_system_task(_forward, far, stream, delay_s)

@@ -1,0 +1,153 @@
+"""Time orders against four whole members, on virtual time, and print the results as JSON.
+
+Each byte between two members takes 80 ms. The argument is "exchanges", or the contract version of a
+network whose members read none. Run this module as its own process.
+"""
+
+from scripts.benches._trader_waits import (  # isort: skip  (it replaces the clocks)
+    LEAVER,
+    LONGS,
+    PRICE_USD,
+    USD,
+    VENUE,
+    Journey,
+    play,
+)
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from keeper.chain.evm.codec import to_hex
+from keeper.contracts.records import perps
+from keeper.contracts.records.events import signed, unsigned
+from keeper.contracts.releases import CURRENT_VERSION
+from keeper.network.deploy.contract_calls import view
+from tests.support.faults import clock
+from tests.support.trader_chains import deploying_version
+from tests.support.virtual_devnet.distance import distant_nodes
+
+MEMBERS = 4
+TRADERS = (*LONGS, LEAVER)
+ONE_WAY_S = 0.08
+ROUND_S = 20
+STOP_STEP_USD = 6
+"""The distance between two stops. It is within the band in which one round fires."""
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """One order: the time of its command, that from its block to its fill's, and its fill's gas."""
+
+    command_s: float
+    fill_s: int
+    gas: int
+
+
+class Fills(Journey):
+    """Seven traders open, add, close and are stopped, one at a time."""
+
+    async def measure(self) -> dict[str, Any]:
+        """Return the timings of each case."""
+        return await (self._with_exchanges() if self.has_exchanges else self._without_exchanges())
+
+    async def _with_exchanges(self) -> dict[str, Any]:
+        first = await self._series("order ETH-USD 4")
+        ordinary = await self._series("order ETH-USD 0.2 --close")
+        ordinary += await self._series("order ETH-USD 0.1")
+        stops = [await self._stop(index, step) for step, index in enumerate(TRADERS, 1)]
+        for index in TRADERS:
+            await self.trade(index, "order ETH-USD 1")
+        await self.cluster.keepers[-1].stop()
+        one_down = await self._series("order ETH-USD 0.1 --close", TRADERS * 2)
+        return {
+            "first_command_s": [one.command_s for one in first],
+            "command_s": [one.command_s for one in ordinary],
+            "fill_s": [one.fill_s for one in ordinary],
+            "gas": [one.gas for one in ordinary],
+            "stop_s": stops,
+            "one_down_s": [one.fill_s for one in one_down],
+        }
+
+    async def _without_exchanges(self) -> dict[str, Any]:
+        """Open on a quiet feed, and close on one that publishes the same price every `ROUND_S`."""
+        traders = TRADERS[:4]
+        quiet = await self._series("order ETH-USD 4", traders)
+        busy = []
+        for phase, index in enumerate(traders):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._publish_rounds, phase * ROUND_S / len(traders))
+                busy += await self._series("order ETH-USD 4 --close", [index])
+                nursery.cancel_scope.cancel()
+        venue = self.anvils[VENUE].rpc, "Perps", self.cluster.spec.chain(VENUE).contract("Perps")
+        results = [await view(*venue, "realised", self._account(index)) for index in traders]
+        return {
+            "quiet_s": [one.fill_s for one in quiet],
+            "busy_s": [one.fill_s for one in busy],
+            "gas": [one.gas for one in busy],
+            "cost_usd": [-result / USD for result in results],
+        }
+
+    async def _publish_rounds(self, first_s: float) -> None:
+        await trio.sleep(first_s)
+        while True:
+            next_at = trio.current_time() + ROUND_S
+            with trio.CancelScope(shield=True):  # the wallet must learn of its transaction
+                await self.publish(PRICE_USD)
+            await trio.sleep_until(next_at)
+
+    async def _series(self, line: str, traders: Sequence[int] = TRADERS) -> list[Timing]:
+        timings: list[Timing] = []
+        for index in traders:
+            await trio.sleep(0.3 + 1.13 * (index + len(timings)) % 8)  # another phase of the polls
+            command_s = await self.trade(index, line)
+            (placed_s, _), (filled_s, gas) = await self._last_order(index)
+            timings.append(Timing(command_s, filled_s - placed_s, gas))
+        return timings
+
+    async def _stop(self, index: int, step: int) -> int:
+        """Return the time from the block of the round that reaches a stop to that of its fill."""
+        price_usd = PRICE_USD - step * STOP_STEP_USD
+        await self.trade(index, f"triggers ETH-USD --stop {price_usd}")
+        await trio.sleep(10 + 0.7 * step)
+        reached_s = await self._time_of(await self.publish(price_usd))
+        await trio.sleep(30)
+        (placed_s, _), (filled_s, _) = await self._last_order(index)
+        assert placed_s >= reached_s, "the stop has not fired"
+        return filled_s - reached_s
+
+    def _account(self, index: int) -> bytes:
+        return self.cluster.spec.account(self.owner(index))
+
+    async def _time_of(self, block: int) -> int:
+        header = await self.anvils[VENUE].rpc.call("eth_getBlockByNumber", [hex(block), False])
+        return int(header["timestamp"], 16)
+
+    async def _last_order(self, index: int) -> list[tuple[int, int]]:
+        """Return the time and the gas of a trader's last order, and those of its fill."""
+        rpc, found, words = self.anvils[VENUE].rpc, [], set()
+        for topic in (perps.ORDERED_TOPIC, perps.FILLED_TOPIC):
+            query = {"fromBlock": "0x0", "topics": [to_hex(topic), to_hex(self._account(index))]}
+            log = (await rpc.call("eth_getLogs", [query]))[-1]
+            receipt = await rpc.call("eth_getTransactionReceipt", [log["transactionHash"]])
+            mined_s = await self._time_of(int(log["blockNumber"], 16))
+            found.append((mined_s, int(receipt["gasUsed"], 16)))
+            data = bytes.fromhex(log["data"][2:])
+            words.add((unsigned(data, 0), signed(data, 2)))  # the order's number and size
+        assert len(words) == 1, f"the order of trader {index} is not filled at {clock.now():.0f}"
+        return found
+
+
+def main(case: str) -> None:
+    """Play the journey with exchanges, or without them on the contracts of a version."""
+    Fills.has_exchanges = case == "exchanges"
+    version = CURRENT_VERSION if Fills.has_exchanges else int(case)
+    with deploying_version(version), distant_nodes(ONE_WAY_S):
+        play(Fills, MEMBERS)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
