@@ -38,6 +38,7 @@ from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.chain_facts import FACTS, GWEI
 from keeper.common.units import symbol
 from keeper.contracts import encode_call, triggers
+from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.positions import pool_account
@@ -48,6 +49,7 @@ from keeper.devnet.crowd import BLOCK_GAS, CROWD_OWNER, send_for_crowd
 from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.network.deploy.contract_calls import transaction
 from keeper.network.duties.due_calls.orders import FILL_GAS
+from keeper.network.duties.quotes.sender import VOTE_GAS, VOTES_GAS
 from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.key_derivation import role_address
@@ -67,9 +69,9 @@ STEP_USD = 15
 REACHED_SHARE = 50
 """A case reaches one of this many triggers: 200 of 10,000."""
 SMALLEST_USD = 300
-LARGEST_USD = 12_000
+LARGEST_USD = 9_000
+"""The longs together then stay below the open interest that four minimum bonds allow."""
 LONE_STOPS = 8
-REOPENED = 4
 POOL_USD = 20_000_000
 ROUND_S = 10
 RPC_WINDOW_S = 180
@@ -79,6 +81,8 @@ SPIKE_WEI = 40 * GWEI
 FLOOD_WEI = 2 * GWEI
 """The cap allows every close of the flood, so that only the budget limits the members."""
 FLOOD_S = 200
+FLOOD_SIZE = E8 // 10_000
+"""A close of $0.30, which pays less than the fill fee."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +104,7 @@ class Stops(Journey):
     """See the module."""
 
     like = MappingProxyType({VENUE: FACTS[10]})  # a rollup with blocks of 2 s
+    has_exchanges = True
     triggers = 10_000
 
     def _make_crowd(self) -> None:
@@ -121,7 +126,6 @@ class Stops(Journey):
         cents = [PRICE_USD * E8 - 10**6 * (at + 1) for at in range(LONE_STOPS)]
         self.lone = group([1_000] * LONE_STOPS, cents)
         self.closing = group([1_000] * LONE_STOPS, [E8] * LONE_STOPS)
-        self.reopened = group([1_000] * REOPENED, [levels[0]] * REOPENED)
         (self.in_flood,) = group([1_000], [levels[3] - E8])
         rest = self.triggers // 2 - len(holders)
         self.idle = group([SMALLEST_USD * (-1) ** at for at in range(rest)], [E8] * rest)
@@ -218,7 +222,7 @@ class Stops(Journey):
         for start in range(0, len(self.holders), 2_000):
             holders = self.holders[start : start + 2_000]
             await self._as_crowd(map(self._opening, holders))
-            await trio.sleep(34)  # beyond the order delay
+            await trio.sleep(QUOTE_S + 2 * BLOCK_S)  # no member runs, so the feed gives the price
             await self.publish(PRICE_USD)
             await self._as_crowd(
                 bulk_call_data("Perps", "fill", it.account, pool) for it in holders
@@ -226,11 +230,10 @@ class Stops(Journey):
         progress(f"{len(self.holders):,} positions are open")
 
     async def _write_credits(self, holders: Sequence[Holder]) -> None:
-        """Write credits that expire before the members return, except those of the reopened."""
+        """Write credits that expire before the members return."""
         requests = []
         for holder in holders:
-            life_s = 7_200 if holder in self.reopened else 600
-            word = (abs(holder.dollars) * USD // 2) << 120 | (int(clock.now()) + life_s) << 16
+            word = (abs(holder.dollars) * USD // 2) << 120 | (int(clock.now()) + 600) << 16
             slot = hex(vyper_slot(PERPS_CREDITS, holder.account))
             requests.append(("anvil_setStorageAt", [to_hex(self.venue), slot, f"0x{word:064x}"]))
         await self.rpc.batch(requests)
@@ -242,8 +245,8 @@ class Stops(Journey):
         both = Trigger(0, Side.BELOW, holder.stop_e8), Trigger(0, Side.ABOVE, 2 * PRICE_USD * E8)
         return [triggers.set_call(holder.index, trigger) for trigger in both]
 
-    def _closing(self, holder: Holder, limit_e8: int = 0) -> bytes:
-        return triggers.order_call(holder.index, MARKET, abs(holder.size), True, limit_e8)
+    def _closing(self, holder: Holder, size: int = 0) -> bytes:
+        return triggers.order_call(holder.index, MARKET, size or abs(holder.size), True, 0)
 
     async def _as_crowd(self, calls: Iterable[bytes]) -> None:
         await send_for_crowd(self.wallet, [BatchCall(self.venue, data) for data in calls])
@@ -255,9 +258,11 @@ class Stops(Journey):
             await self._set_price(self.price_e8)
             await trio.sleep(self.round_s)
 
-    async def _set_price(self, price_e8: int) -> None:
+    async def _set_price(self, price_e8: int, *, is_true: bool = True) -> None:
         """Send a round with the market's tip, and do not wait for it."""
         self.price_e8 = price_e8
+        if is_true:
+            self.books["ETH"] = price_e8
         data = encode_call("DevFeed", "set_answer", price_e8)
         fees = {name: hex(wei) for name, wei in self.anvils[VENUE].market_fees().items()}
         sender = to_hex(address_of(self.anvils[VENUE].key(0)))
@@ -339,18 +344,8 @@ class Stops(Journey):
         return {"close_s": BLOCK_S * close, "lone_s": [BLOCK_S * (it - close) for it in stops]}
 
     async def _offline(self) -> dict[str, Any]:
-        """Some traders have closed and reopened just before, so their stops queue behind that."""
         self.first_block = await self._head()
-        reopening = (
-            (self._closing(it), triggers.order_call(it.index, MARKET, it.size // 2, False, 0))
-            for it in self.reopened
-        )
-        await self._as_crowd(data for calls in reopening for data in calls)
-        seen = await self._reach("offline")
-        await self._until(lambda: all((it.account, 4) in self.filled for it in self.reopened))
-        behind = [it for it in self.reopened if self._firings(it) and self.filled[it.account, 3][1]]
-        touched = sum(len(self._stop_fills(it)) for it in self.reopened)
-        return seen | {"behind_reopening": len(behind), "later_position": touched}
+        return await self._reach("offline")
 
     async def _restart(self) -> dict[str, Any]:
         async def restart() -> None:
@@ -378,47 +373,39 @@ class Stops(Journey):
         self.first_block = await self._head()
         await self._set_price(group[0].stop_e8)
         # A fill's gas limit is a quarter above its gas, which varies with the accounts.
-        limit_usd = 1.5 * FILL_GAS * SPIKE_WEI * PRICE_USD / 10**18
+        limit_usd = (
+            1.5 * (FILL_GAS + VOTES_GAS + MEMBERS * VOTE_GAS) * SPIKE_WEI * PRICE_USD / 10**18
+        )
         allowed = [it for it in group if triggers.gas_cap_uusd(it.dollars * USD) >= limit_usd * USD]
         await self._until(lambda: all(map(self._stop_fills, allowed)))
         during, held = self._once(allowed), (await self._duty(0))["held"]
-        by_account = {it.account: it for it in group}
         above = sum(
-            uusd > triggers.gas_cap_uusd(by_account[account].dollars * USD)
-            for _, account, uusd in await self._members_calls()
+            uusd > sum(triggers.gas_cap_uusd(it.dollars * USD) for it in served)
+            for _, served, uusd in await self._members_calls(group)
         )
         anvil.base_fee = calm_wei
         seen = await self._reach("spike")
         return seen | {"in_spike": [during, len(allowed)], "held": held, "above_cap": above}
 
     async def _flood(self) -> dict[str, Any]:
-        """Place closes with a limit that no price meets, in queues of one, eight and seven.
-
-        A small close that can fill follows each queue of seven.
-        """
-        anvil, closes = self.anvils[VENUE], self.triggers
-        lengths = [8, 7, 1, 1, 1, 1, 1] * (closes // 20)
-        calls = []
-        for length, holder in zip(lengths, self.idle, strict=False):
-            calls += length * [self._closing(holder, 2 * PRICE_USD * E8 if holder.size > 0 else E8)]
-            if length == 7:
-                calls.append(triggers.order_call(holder.index, MARKET, E8 // 200, True, 0))
-        await self._as_crowd(calls)
+        """Let every idle holder place a close that pays too little for its gas."""
+        anvil = self.anvils[VENUE]
         calm_wei, anvil.base_fee = anvil.base_fee, FLOOD_WEI
         await trio.sleep(BLOCK_S)
         self.first_block = await self._head()
+        await self._as_crowd(self._closing(holder, FLOOD_SIZE) for holder in self.idle)
         began = clock.now()
         await self._set_price(self.in_flood.stop_e8)
         stop_s = await self._until(lambda: bool(self._stop_fills(self.in_flood)))
         await trio.sleep(max(0, began + FLOOD_S - clock.now()))
         await self._read_orders()
         spent = Counter[str]()
-        for sender, _, uusd in await self._members_calls(without_trades=True):
-            spent[sender] += uusd
+        for sender, served, uusd in await self._members_calls([self.in_flood, *self.idle]):
+            spent[sender] += uusd * (len(served) - (self.in_flood in served)) // len(served)
         left = [(await self._duty(at))["unpaid_budget_uusd"] for at in range(len(self.members))]
         anvil.base_fee = calm_wei
         return {
-            "flood": sum(lengths[: len(self.idle)]),
+            "flood": len(self.idle),
             "flood_ended": len(self.filled) - 1,
             "flood_usd": max(spent.values()) / USD,
             "budget_left_usd": max(left) / USD,
@@ -431,7 +418,7 @@ class Stops(Journey):
         self.round_s = 3_600
         await trio.sleep(ROUND_S)
         self.first_block = await self._head()
-        await self._set_price(true_e8 * 95 // 100)
+        await self._set_price(true_e8 * 95 // 100, is_true=False)
         await trio.sleep(40)
         reached = (await self._duty(0))["reached"]
         await self._set_price(true_e8)
@@ -439,40 +426,28 @@ class Stops(Journey):
         await self._read_orders()
         return {"at_wrong_round": [sum(map(bool, map(self._firings, group))), reached]}
 
-    async def _members_calls(self, *, without_trades: bool = False) -> list[tuple[str, bytes, int]]:
-        """Return the sender, account and µUSD of each firing and fill that members sent in a case.
+    async def _members_calls(
+        self, holders: Sequence[Holder]
+    ) -> list[tuple[str, list[Holder], int]]:
+        """Return the sender, holders and µUSD of each transaction that members sent in a case.
 
-        Reverted transactions count too. `without_trades` leaves out those that have only fired a
-        trigger or traded.
+        Only those count that name one of some holders, even if they have reverted.
         """
         senders = {
             to_hex(role_address(keys.operator, SenderRole.SETTLEMENT))
             for member in self.members
             if (keys := member.keys)
         }
-        selectors = [
-            encode_call("Perps", function, bytes(32), argument)[:4].hex()
-            for function, argument in (("fill", bytes(32)), ("trigger", 0))
-        ]
         calls = []
         for number in range(self.first_block, await self._head() + 1):
             block = await self.rpc.call("eth_getBlockByNumber", [hex(number), True])
             for sent in block["transactions"]:
-                found = [at + 8 for one in selectors if (at := sent["input"].find(one)) >= 0]
-                if sent["from"] in senders and found:
+                served = [it for it in holders if it.account.hex() in sent["input"]]
+                if sent["from"] in senders and served:
                     receipt = await self.rpc.call("eth_getTransactionReceipt", [sent["hash"]])
-                    if without_trades and _is_useful(receipt["logs"]):
-                        continue
                     wei = int(receipt["gasUsed"], 16) * int(receipt["effectiveGasPrice"], 16)
-                    account = bytes.fromhex(sent["input"][found[0] : found[0] + 64])
-                    calls.append((sent["from"], account, wei * self.price_e8 // 10**20))
+                    calls.append((sent["from"], served, wei * self.price_e8 // 10**20))
         return calls
-
-
-def _is_useful(logs: Sequence[Any]) -> bool:
-    """Return whether a transaction has succeeded without cancelling an order."""
-    ends = (log for log in logs if log["topics"][0] == to_hex(perps.FILLED_TOPIC))
-    return bool(logs) and all(signed(bytes.fromhex(log["data"][2:]), 2) for log in ends)
 
 
 if __name__ == "__main__":

@@ -93,7 +93,7 @@ def crowd(triggers: int) -> None:
     at_least("spike: stops whose cap allows its fee, filled during it", filled, "stops", allowed)
     figure("spike: stops that waited for a lower fee", seen["held"], "stops")
     at_most("spike: transactions above their cap", seen["above_cap"], "transactions", 0)
-    at_least("flood: closes that cannot fill", seen["flood"], "orders", triggers)
+    at_least("flood: closes that pay too little", seen["flood"], "orders", triggers // 4)
     figure("flood: closes that members ended", seen["flood_ended"], "orders")
     at_most("flood: a member's gas", seen["flood_usd"], "USD", DAILY_UUSD / PPM)
     figure("flood: the largest rest of a budget", seen["budget_left_usd"], "USD")
@@ -104,8 +104,6 @@ def crowd(triggers: int) -> None:
     fired, reached = seen["at_wrong_round"]
     at_least("stops that one wrong round reaches", reached, "stops", seen["offline"][1])
     at_most("stops that fire at it", fired, "stops", 0)
-    at_least("stops that are fired behind a reopening", seen["behind_reopening"], "stops", 1)
-    at_most("stops that touch the later position", seen["later_position"], "stops", 0)
     ratio = seen["calls_with"] / seen["calls_without"]
     at_most("a member's RPC calls with idle triggers, against none", ratio, "x", 1.05)
 

@@ -22,6 +22,8 @@ from keeper.trader.account.unsent import announced
 from keeper.trader.connection.session import ContractCall
 from keeper.trader.history.unhedged import unhedged_warnings
 from keeper.trader.protection import watch as protection
+from keeper.trader.protection.closes import close_all
+from keeper.trader.venue.perps import read_market
 from keeper.trader.venue.trigger_limits import limit_of
 from keeper.trader.venue.trigger_outlook import TriggerOutlook
 from tests.integration.test_trader_positions import finalize, sizes
@@ -123,10 +125,7 @@ def test_any_machine_shows_that_one_side_has_closed_until_the_owner_acts(net, fo
     assert f"2 of the short on chain {OTHER_VENUE}" in warning
 
     def stop_in_another_market():
-        client.order("BTC-USD", "0.1", chain=OTHER_VENUE, wait=False)
-        keeper.skip_orders(OTHER_VENUE)
-        pass_a_minute(client)
-        client.fill(chain=OTHER_VENUE)
+        client.order("BTC-USD", "0.1", chain=OTHER_VENUE)
         assert client.execute(client.plan_triggers("BTC-USD", stop=2_000)).state == "completed"
 
     link = client.connection
@@ -304,7 +303,7 @@ def test_a_protection_says_whenever_it_cannot_reduce_an_account_with_an_exit_key
 
 
 def test_a_protection_names_each_cause_that_keeps_it_from_acting(net, folder, monkeypatch):
-    client, keeper = net
+    client, _ = net
     client.order("ETH-USD", 1, chain=VENUE)
     link = client.connection
 
@@ -330,8 +329,16 @@ def test_a_protection_names_each_cause_that_keeps_it_from_acting(net, folder, mo
     paused = "0x60003560e01c63a9059cbb14601c576305f5e10060005260206000f35b60006000fd"
     client.web3(HUB).provider.make_request("anvil_setCode", [token, paused])
     check(client, "USDC on chain 31501 refuses", "unprotected", health="1.5", budget=100)
-    keeper.stop_market(VENUE)
-    check(client, "keepers have stopped ETH-USD", "unconfirmed", stop=2_800)
+
+
+def test_a_reduction_closes_two_markets_of_one_venue_in_turn(net):
+    client, _ = net
+    for market in ("ETH-USD", "BTC-USD"):
+        client.order(market, 1, chain=VENUE)
+    link = client.connection
+    markets = [read_market(link, link.chain(VENUE), name) for name in ("ETH-USD", "BTC-USD")]
+    assert close_all(link, [(market, 10**8) for market in markets]) == []
+    assert client.show().positions == ()
 
 
 def test_a_protection_says_when_its_budget_is_spent(net, monkeypatch):

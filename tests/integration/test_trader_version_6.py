@@ -62,7 +62,7 @@ def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(net, 
 
 def test_an_order_does_not_wait_if_the_credit_covers_the_pending_ones_too(net):
     client, _ = net
-    client.credit(2_000, chain=VENUE)
+    client.credit(1_000, chain=VENUE)
     for size in (2, 1):
         order(client, size, wait=False)
     assert [trade.size for trade in client.show().pending] == [2 * E8, E8]
@@ -83,6 +83,7 @@ def test_a_stopped_market_is_named_before_a_close_and_beside_a_stop(net):
     keeper.stop_market(VENUE)
     assert "change any stop loss" in str(plan(client, "close", "100%")[0].cautions)
     assert client.show().positions[0].triggers[0].problem.startswith("may close late")
+    assert "keepers have stopped ETH-USD" in str(client.plan_protection(stop=2_800).cautions)
 
 
 def test_a_close_in_a_stopped_market_is_explained_until_it_is_cancelled(net, folder, monkeypatch):

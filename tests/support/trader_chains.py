@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -44,14 +45,11 @@ KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
 
 @contextmanager
 def deploying_version(version: int) -> Iterator[None]:
-    """Let a deployment create a network of a contract version from 4 on.
-
-    Versions 4 and 5 get the code of version 6, which has all their functions.
-    """
+    """Let `keeper network deploy` create the contracts of version 6 or a later one."""
     delay_s = ORDER_DELAY_S if CONTRACT_VERSIONS[version].quotes_orders else ORDER_DELAY_6_S
+    deploy = partial(deploy_chain, version=version)
     with (
-        patch("keeper.network.deploy.contracts.CURRENT_VERSION", max(version, 6)),
-        patch("keeper.network.deploy.deployment.CURRENT_VERSION", version),
+        patch("keeper.network.deploy.deployment.deploy_chain", deploy),
         patch("keeper.network.deploy.deployment.ORDER_DELAY_S", delay_s),
     ):
         yield
@@ -61,9 +59,12 @@ async def deploy_network(
     anvils: Sequence[Anvil],
     folder: Path,
     markets: Sequence[str] = ("ETH-USD",),
-    order_delay_s: int = ORDER_DELAY_S,
+    version: int = CURRENT_VERSION,
 ) -> dict[str, str]:
-    """Deploy the contracts, fund `KEY`, write network.json, and return the chains' URLs."""
+    """Deploy the contracts, fund `KEY`, write network.json, and return the chains' URLs.
+
+    A venue of version 6 has no order delay, so the feed's next round fills an order.
+    """
     parameters = Parameters.devnet([anvil.chain for anvil in anvils])
     specs, urls, wallets = [], {}, {}
     for anvil in anvils:
@@ -75,7 +76,8 @@ async def deploy_network(
                 hub=chain == HUB, venue=chain != HUB, assets=[("USDC", 10**8)],
                 markets=[NewMarket(symbol(name), 3_000 * 10**8) for name in markets],
                 receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
-                order_delay_s=order_delay_s,
+                order_delay_s=ORDER_DELAY_S if version == CURRENT_VERSION else 0,
+                version=version,
             )
         )  # fmt: skip
     group_key = int.from_bytes(GROUP.public_key.format()[1:], "big")
@@ -106,19 +108,14 @@ def running_chains(
     markets: Sequence[str] = ("ETH-USD",),
     version: int = CURRENT_VERSION,
 ) -> Iterator[dict[str, str]]:
-    """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs.
-
-    A venue of version 6 has no order delay, so the feed's next round fills an order.
-    """
-    delay_s = ORDER_DELAY_S if version == CURRENT_VERSION else 0
+    """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs."""
     ready, done, urls = threading.Event(), threading.Event(), dict[str, str]()
 
     async def serve() -> None:
         async with AsyncExitStack() as stack:
             try:
                 anvils = [await stack.enter_async_context(chain_of(binary, one)) for one in chains]
-                with deploying_version(version):
-                    urls.update(await deploy_network(anvils, folder, markets, delay_s))
+                urls.update(await deploy_network(anvils, folder, markets, version))
             finally:
                 ready.set()
             await trio.to_thread.run_sync(done.wait)

@@ -57,7 +57,7 @@ def expected_fill(connection: Connection, market: Market, change: int) -> Expect
 
 def quoted_fill(connection: Connection, market: Market, change: int) -> ExpectedFill | None:
     """Return that fill if a keeper reports the exchanges' price of the market."""
-    prices = exchange_prices(connection, market.chain)
+    prices = exchange_prices(connection, market.chain) if market.is_quoted else {}
     if isinstance(prices, str) or market.name not in prices:
         return None
     base_e8, price_e8 = prices[market.name].quote(change, market.decimals)

@@ -311,7 +311,8 @@ class World:
         chains = " ".join(f"--chain {chain}={anvil.url}" for chain, anvil in anvils.items())
         await keeper(f"network new net.toml --empty {chains}")
         write_private("net.toml", self._completed(await trio.Path("net.toml").read_text()))
-        with deploying_version(self.setting.contract_version):
+        version = self.setting.contract_version
+        with deploying_version(max(version, 6)):  # its code has all functions of versions 4 and 5
             consent = "--quorum-can-take-bitcoin" * self.setting.has_bitcoin
             await keeper(f"network deploy net.toml --key founder.key {consent}")
         self.member = KeeperProcess(0, Path.cwd() / "member", free_port(), free_port())
@@ -321,6 +322,8 @@ class World:
             "rpc": {str(chain): [anvil.url] for chain, anvil in anvils.items()},
             "api": [url.url for url in self.urls],
         }
+        for chain in description["chains"]:
+            chain |= {"version": version} if chain.get("version") else {}
         for name in ("net.json", "network.json"):
             write_private(name, json.dumps(description))
         spec = network.load(Path("net.json"))

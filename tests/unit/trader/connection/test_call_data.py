@@ -16,7 +16,9 @@ from keeper.contracts import abi_type, artifact, decode_result
 from keeper.trader.connection.call_data import call_data
 
 CONTRACTS = sorted(
-    path.name.removesuffix(".json") for path in (files("keeper.contracts") / "artifacts").iterdir()
+    path.name.removesuffix(".json")
+    for path in (files("keeper.contracts") / "artifacts").iterdir()
+    if path.is_file()
 )
 ADDRESS, WORD = b"\xab" * 20, b"\xcd" * 32
 HEX = ADDRESS.hex()

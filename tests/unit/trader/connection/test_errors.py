@@ -29,7 +29,7 @@ def test_both_wordings_get_the_same_cause_and_remedy(released: str, current: str
 
 @pytest.mark.parametrize(("released", "current"), REWORDED)
 def test_each_wording_is_in_the_code_of_its_contract(released: str, current: str) -> None:
-    assert current.encode() in artifact("Perps").bytecode
+    assert current.encode() in artifact("Perps").bytecode + released_creation("Perps", 6)
     assert released.encode() in released_creation("Perps", 2)
 
 

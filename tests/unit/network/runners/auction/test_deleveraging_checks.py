@@ -12,6 +12,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.network.runners.auction.deleveraging_checks import DeleveragingChecks
+from keeper.settings.contract_versions import CONTRACTS_6, CONTRACTS_7
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice
@@ -50,10 +51,14 @@ async def test_an_execution_confirms_the_other_side(answer, is_confirmed, nurser
 @pytest.mark.parametrize(("feed", "is_confirmed"), [(990, True), (989, False), (1_011, False)])
 def test_a_pools_close_needs_a_feed_near_the_agreed_price(feed, is_confirmed):
     prices = SeenPrice(b"other", 1_000, 0), SeenPrice(TARGET.market, feed, 0)
-    checks = DeleveragingChecks(Mock(), {2: Mock(prices=prices)})
+    network = Mock(**{"contracts_on.return_value": CONTRACTS_6})
+    checks = DeleveragingChecks(network, {2: Mock(prices=prices)})
     snapshot = Mock(**{"book.is_unhealthy.return_value": False})
     snapshot.state.prices = {TARGET.market: AgreedPrice(TARGET.market, 1_000, stale=False)}
     assert checks.confirms(FIRST, snapshot) == is_confirmed
     assert checks.confirms(replace(FIRST, pool=0), snapshot)
     snapshot.book.is_unhealthy.return_value = True
+    assert checks.confirms(FIRST, snapshot)
+    snapshot.book.is_unhealthy.return_value = False
+    network.contracts_on.return_value = CONTRACTS_7  # its award names the price
     assert checks.confirms(FIRST, snapshot)

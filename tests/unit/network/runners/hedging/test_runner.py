@@ -3,6 +3,7 @@
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -420,6 +421,26 @@ async def test_a_venue_of_version_5_offers_less_credit_for_less_time(autojump_cl
         await runner.run()
     older, newer = policy.views[0].venues
     assert (newer.room, newer.until_ms) == (older.room // 2, older.until_ms - 120_000)
+
+
+@pytest.mark.parametrize(("version", "sent", "left_s"), [(6, 2, 3_480), (7, 1, 3_600)])
+async def test_a_quoting_venue_gets_one_order_at_a_time_until_the_credit_ends(
+    autojump_clock, version, sent, left_s
+) -> None:
+    blobs = (("account", ACCOUNT), ("market", ETH))
+    steps = tuple(
+        PlanStep(name, FIRST, "reduce", bytes([FIRST]) * 20, (("size", Wide(UNIT)),), blobs)
+        for name in "xy"
+    )
+    act, policy = Act(task_of(ETH), 0, Wide(1), 5_000, "", 0, steps), InlinePolicy()
+    policy._policy = Mock(**{"decide.return_value": ((act,), b"")})
+    chains = tuple(replace(chain, version=version) for chain in NETWORK.chains)
+    runner, _, executor, _ = hedger(network=replace(NETWORK, chains=chains), policy=policy)
+    with trio.move_on_after(0.5):
+        runner.on_final(snapshot())
+        await runner.run()
+    assert orders(executor) == [FIRST] * sent
+    assert policy.views[0].venues[0].until_ms == (NOW + left_s) * 1000
 
 
 async def test_a_policy_without_any_venue_is_pending(autojump_clock, nursery, monkeypatch):
