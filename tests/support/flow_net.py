@@ -184,7 +184,12 @@ class Net:
         return receipt
 
     def count_units_as_dollars(self) -> None:
-        """Price the token's smallest unit at a dollar, so that an order of 100 is no dust."""
+        """Price the token's smallest unit at a dollar, so that an order of 100 is no dust.
+
+        The first settlement asset always counts as 1, so another token takes that place.
+        """
+        clearing = replace(self.parameters.clearing, settlement_assets=(symbol("USDT"),))
+        self.parameters = replace(self.parameters, clearing=clearing)
         self.prices[symbol("USDC")] = 10**6 * E8
 
     def fund_pools(self, amount: int = 10**13) -> None:
