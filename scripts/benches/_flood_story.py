@@ -23,12 +23,16 @@ import trio
 
 from tests.support.floods import checker, full_size, main_job
 from tests.support.floods.bounds import FLOODED
-from tests.support.floods.world import run_in_world
+from tests.support.floods.world import Terms, run_in_world
 
 if __name__ == "__main__":
     gc.set_threshold(20_000)  # as `keeper run` does
     if NAME == "main":
         result = trio.run(main_job.flooded_report)
+    elif NAME == "quotes":
+        from tests.support.floods.quoted_life import quoted_life  # no earlier release has quotes
+
+        result = run_in_world(Terms(finality_s=60), quoted_life)
     elif NAME in full_size.STORIES:
         result = run_in_world(*full_size.STORIES[NAME])
     else:

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import logging
 import os
 import subprocess
 import sys
@@ -10,10 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import structlog
+
+from keeper.contracts.quotes import QUOTE_S
 from scripts.benches._baseline import ROOT, checkout
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.floods.bounds import FLOODED
 from tests.support.floods.checker import harms, violations
+from tests.support.floods.hidden_openings import gain_on_version_6, gain_on_version_7
 from tests.support.floods.users import Results
 
 RELEASE = "9f973d89"
@@ -36,15 +41,32 @@ def story(name: str, *, baseline: bool) -> Any:
 
 
 def orders(options: _Options) -> None:
-    """Time an opening of $2,000,000 beside 10,000 dust orders."""
+    """Time an opening of $2,000,000 beside 10,000 dust orders, with a member down."""
     seen = story("orders", baseline=options.baseline)
     figure("an opening's fill without a flood", seen["alone_s"], "s")
     at_most(
         "an opening beside 10,000 dust orders", seen["beside_s"] - seen["alone_s"], "s later", 10
     )
+    at_most("that opening's whole wait, within its quote", seen["beside_s"], "s", QUOTE_S)
     at_most("its value split over 1,000 accounts", seen["split_s"] - seen["alone_s"], "s later", 30)
     later_s = seen["behind_paid_s"] - seen["alone_s"]
-    at_most("an opening behind 2,000 small stops and 1,000 small orders", later_s, "s later", 10)
+    at_most("an opening behind that dust, 2,000 stops and 1,000 orders", later_s, "s later", 10)
+
+
+def hidden(_: _Options) -> None:
+    """Let an owner hide a long and a short of $2,000,000 from members while ether rises by 1 %."""
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
+    at_most("the gain from hiding openings on version 7", gain_on_version_7(), "USD", 0)
+    at_most("the gain from hiding openings on version 6", gain_on_version_6(), "USD", 0)
+
+
+def quotes(_: _Options) -> None:
+    """Count the orders with two quotes, in a life with restarts, reorgs and a new epoch."""
+    seen = story("quotes", baseline=False)
+    at_least("quoted orders", seen["quoted"], "orders", 100)
+    at_least("epochs that have quoted", seen["epochs"], "epochs", 2)
+    at_least("attempts to fetch the state from peers", seen["fetches"], "attempts", 1)
+    at_most("orders with two quotes", seen["twice"], "orders", 0)
 
 
 def logs(options: _Options) -> None:
@@ -111,7 +133,8 @@ def main(options: _Options) -> None:
 
 
 PARTS: dict[str, Callable[[_Options], None]] = {
-    part.__name__: part for part in (orders, logs, gossip, followers, lowered, idle, main)
+    part.__name__: part
+    for part in (orders, hidden, quotes, logs, gossip, followers, lowered, idle, main)
 }
 
 if __name__ == "__main__":

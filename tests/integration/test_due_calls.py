@@ -1,4 +1,4 @@
-"""A member fills an account's whole queue at once, on a real chain."""
+"""A member fills an account's whole queue at once, at a real venue of contract version 6."""
 
 from dataclasses import replace
 
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.anvil
 
 @pytest.mark.parametrize(("has_multicall", "fills"), [(True, [7]), (False, [1] * 7)])
 async def test_the_orders_that_have_a_price_are_filled_together(anvil_binary, has_multicall, fills):
-    async with stage(anvil_binary, has_multicall=has_multicall) as it:
+    async with stage(anvil_binary, has_multicall=has_multicall, version=6) as it:
         spec, account = it.network.chain(CHAIN), it.network.account(it.wallet.address)
         venue, holders = spec.contract("Perps"), (account, pool_account(it.network, CHAIN))
         limits = [it.decision(CREDIT_LEAF, "Perps", one, 10**6 * USD, 1) for one in holders]

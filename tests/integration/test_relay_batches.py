@@ -135,13 +135,13 @@ async def until(condition):
 
 
 @asynccontextmanager
-async def stage(binary, *, has_multicall=True, is_older=False, hourly=10**13):
+async def stage(binary, *, has_multicall=True, is_older=False, hourly=10**13, version=None):
     async with chain_of(binary, CHAIN) as anvil, AsyncExitStack() as stack:
         if has_multicall:
             await install_multicall(anvil.rpc)
         wallet, parameters = BatchSender(anvil.rpc, CHAIN, anvil.key(0)), Parameters.devnet([CHAIN])
         spec = await deploy_chain(
-            wallet, NETWORK, parameters, hub=True, venue=True, hourly=hourly,
+            wallet, NETWORK, parameters, hub=True, venue=True, hourly=hourly, version=version,
             markets=[NewMarket(symbol("ETH-USD"), 3_000 * 10**8)], assets=[("USDC", 10**8)],
         )  # fmt: skip
         if is_older:

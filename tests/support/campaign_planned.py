@@ -70,7 +70,7 @@ class PlannedEconomy(Economy):
             threshold_ppm=1_500,
             skew_scale=10**16 // FIRST_PRICE,
             fill_fee=DEPLOYED.fill_fee,
-            order_delay_s=ORDER_DELAY_S,
+            order_delay_s=30 if version == 6 else ORDER_DELAY_S,
             version=version,
             initial_ppm=(initial_ppm,),
             lists_weth=True,

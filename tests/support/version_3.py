@@ -56,7 +56,7 @@ async def redeploy(
     wallet: BatchSender, network: bytes, parameters: Parameters, chain: ChainSpec, *, hub: bool
 ) -> ChainSpec:
     """Deploy version 3 with a chain's tokens, feeds and arguments, and return the chain with it."""
-    made = _PlainCreations(wallet.address, network, nonce=await wallet.nonce())
+    made = _PlainCreations(wallet.address, network, version=6, nonce=await wallet.nonce())
     chain_creations(network, parameters, chain, hub=hub, made=made)
     contracts = tuple(sorted(made.addresses.items()))
     older = replace(chain, contracts=contracts, version=0, arguments="")

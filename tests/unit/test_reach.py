@@ -31,10 +31,10 @@ def test_every_case_names_a_checker_and_an_existing_story():
         assert checker != "faults" or options[options.index("--story") + 1] in STORIES
 
 
-def test_a_cancellation_is_found_in_each_contract_that_the_venue_calls():
-    reasons = ("perps: above the credit", "perps: stale price", "breaker: stopped")
-    assert {f"cancellation {reason}" for reason in reasons} <= all_states()
-    assert "cancellation perps: not due" not in all_states()
+def test_the_venues_cancellations_are_found_and_none_of_its_refusals():
+    reasons = ("feed unavailable", "beyond the price limit", "the position changed")
+    found = {state for state in all_states() if state.startswith("cancellation")}
+    assert found == {f"cancellation perps: {reason}" for reason in reasons}
 
 
 def test_a_record_of_an_unknown_commit_counts_only_without_since(tmp_path, capsys):

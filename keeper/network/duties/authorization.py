@@ -86,13 +86,17 @@ class Authorizations:
         self._watchers, self._executor = watchers, executor
         self._sealed = SealedViews(network.id, archive)
         self._stolen: tuple[int, ...] = ()
-        self._tick = 0
+        self._recent: dict[int, int] = {}
+        """The views whose seal is not overdue yet → their ticks."""
+        self._voted: SealedView | None = None
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Note the stolen keys. Chains refuse their seals long before the revocation is final."""
         rotation = rotation_of(snapshot.state)
         self._stolen = rotation.stolen if rotation else ()
-        self._tick = snapshot.header.tick
+        tick = self._recent[snapshot.header.view] = snapshot.header.tick
+        overdue = tick - 1000 * SEAL_WAIT_S // self._network.tick_ms
+        self._recent = {view: at for view, at in self._recent.items() if at > overdue}
 
     def view(self, number: int) -> SealedView | None:
         """Return a view, or None while this node has no seal for it."""
@@ -111,10 +115,11 @@ class Authorizations:
 
     def _overdue_view(self, leaf: bytes, from_view: int) -> SealedView | None:
         """Return a view that decided a leaf, with its votes, if its seal is overdue."""
-        network = self._network
-        view = self.view_with_votes(leaf, from_view) if network.contracts.checks_votes else None
-        waited_ms = (self._tick - view.archived.header.tick) * network.tick_ms if view else 0
-        return view if waited_ms >= 1000 * SEAL_WAIT_S else None
+        if not self._network.contracts.checks_votes:
+            return None
+        if self._recent.keys() >= set(self._archive.decided_in(leaf, from_view)):
+            return None  # thousands of decisions can wait for a seal, so no view is read for them
+        return self.view_with_votes(leaf, from_view)
 
     def view_for_decision(self, decision: Decision) -> SealedView | None:
         """Return the view that authorizes a decision, or None while it is not available."""
@@ -143,7 +148,13 @@ class Authorizations:
 
     def view_with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with its finality votes; None if there is none."""
-        return voted_view(self._network.id, self._archive, self._votes, leaf, from_view)
+        # A view's awards are sent one after the other, and it is read and hashed only once.
+        last, numbers = self._voted, self._archive.decided_in(leaf, from_view)
+        if last is not None and numbers[:1] == [last.archived.header.view]:
+            return last
+        view = voted_view(self._network.id, self._archive, self._votes, leaf, from_view)
+        self._voted = view or last
+        return view
 
     def _revoked_epochs(self, chain: ChainId) -> frozenset[int]:
         newest = self._watchers[chain].index.newest if chain in self._watchers else None

@@ -49,7 +49,9 @@ class Lowered(NamedTuple):
 
 
 FLOODED = (
-    Lowered(f"{_DUTIES}.due_calls.schedule:BATCH_SIZE", 5, "dust orders"),
+    Lowered("keeper.chain.index.observation:MAX_ORDERS", 3, "dust orders"),
+    Lowered("keeper.chain.index.observation:MAX_ORDERS", 3, "all floods on the chains"),
+    Lowered("keeper.snapshot.quotes.rule:MAX_PER_VIEW", 2, "mixed orders"),
     Lowered(f"{_DUTIES}.due_calls.schedule:BATCH_SIZE", 5, "mixed orders"),
     Lowered(f"{_DUTIES}.due_calls.venue:MAX_UNPAID", 2, "unpaid orders"),
     Lowered("keeper.transactions.lifecycle:MAX_IN_FLIGHT", 2, "small stops"),
@@ -157,6 +159,7 @@ NOT_FILLABLE = {
         "keeper.bridges.sections MAX_DECIMALS",
         "keeper.bridges.shipments MAX_PAYLOAD",
         "keeper.chain.index.observation MAX_HEADS MAX_PRICES MAX_FEEDS MAX_ABSENT",
+        "keeper.chain.index.observation MAX_BOOKS MAX_ROUNDS MAX_APPROVALS",
         "keeper.network.epoch.state_transfer MAX_PARTS",
         "keeper.network.sync.owners MAX_PAGES",
         f"{_AUCTION}.bids MAX_PRICE MAX_REVEAL_BYTES MAX_COMMIT_BYTES",
@@ -246,6 +249,7 @@ NOT_FILLABLE = {
         f"{_AUCTION}.state MAX_MERGED_CHARGES",
         f"{_AUCTION}.task_size MAX_RATES",
         "keeper.snapshot.derive MAX_DECISIONS",
+        "keeper.snapshot.outstanding MAX_REPEATED_AWARDS",
         "keeper.snapshot.rotation MAX_EXCLUDED",
     ),
     "It counts this keeper's own attempts or acts.": _names(

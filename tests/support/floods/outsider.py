@@ -21,7 +21,7 @@ FIRST_FUNDED, FIRST_EMPTY = 1_000, 100_000
 """The indices of the outsider's accounts."""
 EVERY_S, TURNS = 6, 6
 """The time between two waves, and the waves in which each account orders once."""
-REACHED_WAVE = 7
+REACHED_WAVE = 2
 """The first opening gets its price soon after this wave."""
 
 Calls = Callable[[Accounts, Sequence[Trader], int], Iterator[BatchCall]]
@@ -102,9 +102,10 @@ def dust_closes(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Itera
         yield accounts.at_venue("order", it.index, MARKET, 1, True, 0)
 
 
-def _refused_closes(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
+def _unpaid_closes(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
+    """Order closes of about a dollar, which pay less than the fill fee."""
     for it in _in_turn(crowd, wave):
-        yield accounts.at_venue("order", it.index, MARKET, it.size, True, 2 * PRICE_E8)
+        yield accounts.at_venue("order", it.index, MARKET, it.size // 300, True, 0)
 
 
 def _stops(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
@@ -121,12 +122,12 @@ def _reached_stops(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> It
 
 
 def _mixed_orders(accounts: Accounts, crowd: Sequence[Trader], wave: int) -> Iterator[BatchCall]:
-    """Fire triggers that close dust, beside closes that the venue refuses."""
+    """Fire triggers that close dust, beside unpaid closes."""
     dust = Trigger(0, Side.BELOW, 2 * PRICE_E8, share_ppm=5_000)
     for it in _in_turn(crowd[::2], wave):
         yield BatchCall(accounts.perps, triggers.set_call(it.index, dust), gas=GAS)
         yield accounts.at_venue("trigger", it.account, dust.slot)
-    yield from _refused_closes(accounts, crowd[1::2], wave)
+    yield from _unpaid_closes(accounts, crowd[1::2], wave)
 
 
 def _settlements(accounts: Accounts, crowd: Sequence[Trader], _: int) -> Iterator[BatchCall]:
@@ -145,10 +146,13 @@ CHAIN_FLOODS = {
     "requests for credit": ChainFlood([_requests], SAFE_PPM, every_s=0),
     "withdrawals": ChainFlood([_withdrawals], SAFE_PPM),
     "dust orders": ChainFlood([dust_closes], SAFE_PPM),
-    "unpaid orders": ChainFlood([_refused_closes], SAFE_PPM),
+    "unpaid orders": ChainFlood([_unpaid_closes], SAFE_PPM),
     "mixed orders": ChainFlood([_mixed_orders], SAFE_PPM),
     "settlements": ChainFlood([_settlements], RISKY_PPM, every_s=0),
     "small stops": ChainFlood([_stops], SAFE_PPM),
     "reached stops": ChainFlood([_reached_stops], SAFE_PPM),
     "small margin calls": ChainFlood([_answers], RISKY_PPM, every_s=0),
 }
+CHAIN_FLOODS["all floods on the chains"] = ChainFlood(
+    [calls for flood in CHAIN_FLOODS.values() for calls in flood.calls], SAFE_PPM
+)

@@ -36,7 +36,6 @@ class Terms:
     members: int = 4
     tick_ms: int = 1_000
     finality_s: int = 960
-    order_delay_s: int = 30
 
 
 def _with_allowance(parameters: Parameters) -> Parameters:
@@ -78,7 +77,8 @@ def run_in_world[Result](
         keepers_as_tasks(),
         instant_policies(),
         patch("keeper.devnet.cluster.POLL_S", BLOCK_S),
-        patch.object(launch, "ORDER_DELAY_S", terms.order_delay_s),
+        # The devnet of an earlier release has a delay of a second, and its real networks of 30 s.
+        patch.object(launch, "ORDER_DELAY_S", max(30, launch.ORDER_DELAY_S)),
         patch.object(DevnetSize, "block_s", BLOCK_S),
     ):
         return trio.run(main, Path(folder), clock=clock.go_virtual(clock.now(), SocketClock()))

@@ -21,21 +21,11 @@ def _items(kind: str, names: str) -> tuple[str, ...]:
     return tuple(f"{kind} {name}" for name in names.split())
 
 
-def _cancellations(*reasons: str) -> tuple[str, ...]:
-    return tuple(f"cancellation perps: {reason}" for reason in reasons)
-
-
 HARMLESS: dict[str, tuple[str, ...]] = {
     "It is a note, which asks for no action and leaves the keeper ready.": tuple(
         f"alert {name}"
         for name, kind in ALERT_KINDS.items()
         if kind.urgency is Urgency.INFO and kind.readiness is Readiness.NOTE
-    ),
-    "It refuses an outside call of `carry_out`, and `fill` always calls as the venue.": (
-        _cancellations("only self-call")
-    ),
-    "It cannot occur: `carry_out` sets `fill_at`, so `_mark_price` does not call `_price`.": (
-        _cancellations("no price", "price from the future", "stale price", "unfinished round")
     ),
     "Only a guard of the breaker may call it, and no contract of the network does.": (
         _items("function", "Breaker.consume Breaker.inflow Breaker.outflow")

@@ -3,14 +3,13 @@
 | Item | Example |
 |---|---|
 | A contract's function that changes state | `function Vault.release` |
-| A reason for which a venue cancels an order | `cancellation perps: above the credit` |
+| A reason for which a venue cancels an order | `cancellation perps: feed unavailable` |
 | A reason for which the rules do not serve a request | `refusal credit not_free` |
 | A kind of alert | `alert floor` |
 """
 
 import inspect
 import re
-from collections.abc import Iterator
 from typing import Any
 
 from keeper.contracts import artifact
@@ -39,31 +38,9 @@ def functions() -> set[str]:
 
 
 def cancellations() -> set[str]:
-    """Return the revert strings of `Perps.carry_out` and of all that it calls."""
-    return {f"cancellation {text}" for text in _revert_strings("Perps", "carry_out", set())}
-
-
-def _revert_strings(module: str, function: str, visited: set[tuple[str, str]]) -> Iterator[str]:
-    path = ARTIFACTS.parent / f"{module}.vy"
-    if (module, function) in visited or not path.exists():
-        return
-    visited.add((module, function))
-    source = path.read_text()
-    definition = re.search(rf"^def {function}\(.*?(?=^@|\Z)", source, re.MULTILINE | re.DOTALL)
-    body = definition[0] if definition else ""
-    yield from re.findall(r'"([a-z]+: [^"\n]+)"', body)
-    for name, text in re.findall(
-        r'^(\w+): constant\(String\[\d+\]\) = "(.+)"', source, re.MULTILINE
-    ):
-        if re.search(rf"\b{name}\b", body):
-            yield text
-    if module == "gated":  # it reaches the breaker through `raw_call`
-        for called in re.findall(r'method_id\("(\w+)', body):
-            yield from _revert_strings("Breaker", called, visited)
-    for owner, called in re.findall(r"\b(\w+)\.(\w+)\(", body):
-        # An immutable, such as ROUNDS, is named after its contract.
-        other = owner.title() if owner.isupper() else owner
-        yield from _revert_strings(module if owner == "self" else other, called, visited)
+    """Return the reasons with which `Perps` ends an order without a trade."""
+    source = (ARTIFACTS.parent / "Perps.vy").read_text()
+    return {f"cancellation {why}" for why in re.findall(r'why = convert\(b"([^"]+)"', source)}
 
 
 def refusals() -> set[str]:

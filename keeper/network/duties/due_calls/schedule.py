@@ -20,13 +20,13 @@ from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFun
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 BATCH_SIZE = 64
-"""Calls in one simulation request. A poll also checks this many calls without news, in rotation."""
-BATCHES_PER_POLL = 16
-"""The further batches of one poll, for the calls that have news, such as an order's price.
+"""Calls in one simulation request.
 
-Flood: each account with $100 can list a call. The most valuable are simulated first, and the next
-poll goes on with the others. An order has news at most four times, so none keeps its place.
+Flood: each account with $100 can list a call. A poll simulates those with news, such as an order's
+price, by value and in up to `BATCHES_PER_POLL` requests. An order has news at most four times, so
+none keeps its place. One more request rotates over the other calls.
 """
+BATCHES_PER_POLL = 16
 SMALLER_DIVISOR = 4
 """A call is sent beside any number that are worth less than this fraction of it."""
 MAX_PAUSE_S = 900

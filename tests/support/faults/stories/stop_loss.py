@@ -1,6 +1,7 @@
 """The member of the story `member` fires and fills a stop loss whose owner is offline.
 
-Both traders have a stop. Ether falls to the first, and neither position becomes liquidatable.
+Both traders have a stop. Ether falls to the first, and neither position becomes liquidatable. The
+member has no exchanges, so it quotes a round of the feed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -8,7 +9,7 @@ from collections.abc import Mapping, Sequence
 import trio
 
 from keeper.contracts.triggers import Side, Trigger, set_call
-from keeper.network.deploy.creation import Arguments
+from keeper.snapshot.quotes.pricing import OBSERVED_AGE_S
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.member import MARKET, Member, _hex
@@ -30,7 +31,7 @@ class StopLoss(Member):
         """Open the positions, and set their stops."""
         await super().warm_up(world)
         venue = self._cluster.contracts[1]
-        self.outside_s = Arguments.of(venue).order_delay_s + 2 * ROUND_S
+        self.outside_s = OBSERVED_AGE_S + 2 * ROUND_S
         for trader, stop_ppm in zip(self._traders, STOPS_PPM, strict=True):
             stop = Trigger(0, Side.BELOW, self._prices[MARKET] * stop_ppm // 10**6)
             call = _hex(set_call(0, stop))
