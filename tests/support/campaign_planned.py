@@ -60,6 +60,8 @@ class PlannedEconomy(Economy):
     def __init__(self, pool: int = 3_000_000, version: int = CURRENT_VERSION) -> None:
         self.stalled: dict[int, int] = {}
         """Chain → the time after which it makes blocks, but finalizes none."""
+        self.unreadable: set[int] = set()
+        """The chains whose feed of ether gives members no answer."""
         self._stopped: dict[tuple[int, bytes], int] = {}
         """(chain, market) → the time of a stopped feed's last round."""
         initial_ppm = planned_parameters().margin.market_of[ETH_USD].credit_ppm
@@ -93,6 +95,7 @@ class PlannedEconomy(Economy):
 
     def _readings(self, at: int) -> list[SeenPrice]:
         listed = {feed.market for feed in self.chains[at].spec.feeds}
+        listed -= {ETH_USD, WETH} if at in self.unreadable else set()
         return [
             replace(seen, published_at=self._stopped.get((at, seen.market), self.now))
             for seen in super()._readings(at)
