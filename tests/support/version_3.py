@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from keeper.contracts import artifact, deploy_data, encode_call
+from keeper.contracts.releases import artifact_name
 from keeper.devnet.batch_sender import BatchSender
 from keeper.network.deploy.contracts import breaker_limits
 from keeper.network.deploy.creation import (
@@ -38,7 +39,8 @@ class _PlainCreations(Creations):
             args = (*args[:3], account_id(self.salt, address), *args[4:])
         if name == "Bonds":  # slashed bonds go to the founder
             args = (args[0], self.founder, *args[2:])
-        encoded = deploy_data(name, *args)[len(artifact(name).bytecode) :]
+        sixth = artifact_name(name, self.version)
+        encoded = deploy_data(sixth, *args)[len(artifact(sixth).bytecode) :]
         if name == "Intents":  # it takes no listed tokens
             encoded = encoded[:64]
         if name == "Perps":  # Awards is not bound to it

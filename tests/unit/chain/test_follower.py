@@ -173,3 +173,17 @@ async def test_an_endpoint_that_always_lags_causes_few_more_reads(autojump_clock
         follower.require_final(chain.final_number() + 100)
         await trio.sleep(1)
     assert chain.final_reads <= 1_200 / 60 + 8
+
+
+async def test_a_hurried_chain_is_sampled_every_two_seconds_for_a_while(autojump_clock, nursery):
+    follower = await following(SlowFinality(1), nursery)
+
+    async def heads_in(seconds):
+        heads = set()
+        for _ in range(seconds):
+            await trio.sleep(1)
+            heads.add(follower.tracker.head.ref.number)
+        return len(heads)
+
+    follower.hurry(trio.current_time() + 80)
+    assert [await heads_in(80), await heads_in(80)] == pytest.approx([40, 10], abs=2)

@@ -44,6 +44,7 @@ class Chain(SimulatedChain):
         self.answer, self.decimals = (3_000 * 10**8, 1_700_000_000), 8
         self.held: trio.Event | None = None
         self.loud = False
+        self.delivery_s = 0
         self.forged: dict[bytes, Header] = {}
         super().__init__(chain_id, DepthFinality(2), contracts={FEED.address: self.feed})
         self.mine(4)
@@ -59,7 +60,8 @@ class Chain(SimulatedChain):
         if frame.call.data == DECIMALS_SELECTOR and self.decimals >= 0:
             return self.decimals.to_bytes(32, "big")
         if frame.call.data == LATEST_ROUND:
-            return b"".join(n.to_bytes(32, "big") for n in (1, price, updated, updated, 1))
+            words = 1, price, updated - self.delivery_s, updated, 1
+            return b"".join(word.to_bytes(32, "big") for word in words)
         raise Reverted
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
@@ -83,6 +85,17 @@ async def watched(chain: Chain) -> Any:
 
 def price(dollars: int, at: int) -> SeenPrice:
     return SeenPrice(FEED.market, dollars * 10**8, at)
+
+
+@pytest.mark.parametrize(("delivery_s", "age_s"), [(20, 20), (-20, 0)])
+async def test_a_round_has_the_time_of_its_observation_but_none_after_its_arrival(
+    autojump_clock: object, delivery_s: int, age_s: int
+) -> None:
+    chain = Chain()
+    chain.delivery_s = delivery_s
+    async with watched(chain) as watcher:
+        await watcher.refresh()
+        assert [chain.answer[1] - one.observed_at for one in watcher.rounds] == [age_s]
 
 
 async def start_briefly(watcher: Watcher) -> None:
