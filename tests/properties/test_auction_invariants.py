@@ -64,7 +64,10 @@ class Run:
 
     def step(self) -> None:
         env, random = self.env, self.random
-        if random.random() < 0.25:
+        if any(award.void_until for award in env.competition.awards) and random.random() < 0.5:
+            env.prices[ETH] = random.choice([1_600, 2_400]) * E8  # a recovery does not last
+            env.chains[B].elapse(30)
+        elif random.random() < 0.25:
             env.prices[ETH] = random.randint(1_700, 2_300) * E8
         elif env.competition.awards and random.random() < 0.3:
             env.prices[ETH] = 2_000 * E8  # all accounts recover while awards are open

@@ -189,7 +189,7 @@ def test_a_trader_pays_no_borrowing_fee_while_its_close_waits_for_a_feed():
 
 def test_a_depeg_changes_no_margin_of_an_account_that_holds_only_the_unit():
     net = long_and_short()
-    net.move_to(2_790, 0.04)
+    net.move_to(2_880, 0.04)
     health_ppm = net.margin("long").health_ppm
     assert PPM < health_ppm < 1.2 * PPM
     assert not net.awards
