@@ -724,6 +724,18 @@
      }
     },
     {
+     "alert": "KeeperBooks",
+     "expr": "keeper_trouble{kind=\"books\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Exchanges cannot be read.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Run `keeper doctor`, which shows each book's age, and check this machine's clock. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperHeadLogs",
      "expr": "keeper_trouble{kind=\"head_logs\"} > 0",
      "for": "0s",
