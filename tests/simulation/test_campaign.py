@@ -5,7 +5,6 @@ from itertools import cycle
 import pytest
 
 from keeper.chain.bitcoin.ledger import BitcoinLedger
-from keeper.contracts.quotes import OrderTerms
 from keeper.contracts.records.pool import REQUEST_SLOTS
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from keeper.snapshot.outcomes import RequestState
@@ -243,22 +242,16 @@ def test_control_an_unanswered_lender_withdrawal_is_found() -> None:
 def test_only_a_limit_or_a_silent_feed_cancels_an_opening_at_a_bounded_cost(monkeypatch) -> None:
     run, cancelling = Campaign(1, attacks=[]), set()
     for change, actor in zip(CHANGES, cycle(run.actors)):
-        cancelled = run.counts["cancelled"]
-        for _ in range(6 if change == "limit" else 1):  # a price can move in the trader's favour
-            if run.counts["cancelled"] == cancelled:
-                run.fills.move(1, actor, change)
-        if run.counts["cancelled"] > cancelled:
+        before = run.counts["cancelled openings"]
+        run.fills.move(1, actor, change)
+        if run.counts["cancelled openings"] > before:
             cancelling.add(change)
     run.invariants.after_moves()
-    assert cancelling == {"limit", "dead feed", "absurd price"}
+    assert cancelling == {"limit", "halt", "no keepers", "dead feed", "absurd price"}
     assert 0 < run.counts["quoted"] < run.counts["filled"]
     monkeypatch.setattr("tests.support.campaign_fills.ROOM_FEE_PPM", 9)
-    assert run.fills.open(0, "ann", has_limit=True)
-    run.price = (
-        run.price * (102 if OrderTerms.decode(run.quotes.due()[0].terms).buys else 98) // 100
-    )
     with pytest.raises(Violation, match=r"^fills: .* beyond the price limit"):
-        run.let_pass(12)
+        run.fills.move(0, "ann", "limit")
 
 
 def test_a_flow_pays_all_of_its_legs_or_none() -> None:
@@ -333,11 +326,34 @@ def test_coins_under_the_previous_key_raise_an_alert_until_they_have_moved() -> 
     assert run.counts["late coins"] == 1
 
 
-def test_a_debt_whose_coins_are_not_mined_for_a_day_is_written_off_afterwards(monkeypatch):
-    run = Campaign(1_799_073_376)
-    run.play(186)
-    monkeypatch.setattr("tests.support.campaign_invariants.DEBT_S", HOUR)
-    assert run.snapshot.margins[run.id("ann")].equity < 0
-    run.play(1)
-    assert run.counts["late coins"] == 1
-    assert run.id("ann") not in run.snapshot.margins
+def pass_hours(run, hours):
+    for _ in range(2 * hours):
+        run.let_pass(HOUR // 2)
+
+
+@pytest.mark.parametrize("thefts", [0, 3], ids=["not mined for a day", "stranded"])
+def test_a_debt_that_coins_secure_ends_in_time(thefts):
+    run, ann = Campaign(1, attacks=["coins"]), Campaign.id("ann")
+    run.coins.deposits.append((ann, 500 * UNITS_PER_COIN))
+    pass_hours(run, 4)
+    dollars = sum(run.balance(at, ann) for at in range(2))
+    run.send(1, "Perps", "request_credit", 0, 4_000 * USD, sender="ann")
+    run.let_pass(900)
+    assert run.order(1, "ann", 35 * E8)
+    run.let_pass(12)
+    run.coins.is_congested = True
+    for _ in range(thefts):
+        run.thief.steal(0, "bea")
+        pass_hours(run, 6)
+    run.price //= 2
+    run.let_pass(12)
+    assert run.order(1, "ann", run.size(1, "ann"), closes=True)
+    run.let_pass(12)
+    insured = run.counts["insured"]
+    pass_hours(run, 6 if thefts else 24)
+    assert dollars < 30_000 * USD
+    assert (run.counts["insured"] > insured) == bool(thefts)
+    run.coins.is_congested = False
+    pass_hours(run, 6)
+    assert ann not in run.snapshot.margins or run.snapshot.margins[ann].equity >= 0
+    assert all(leg.quote > -USD for leg in run.snapshot.legs.get(ann, ()))

@@ -24,10 +24,10 @@ EXCUSED_FUNCTIONS = {
     "It executes a decision, which the modelled members deliver whenever a rule makes it.": (
         "Awards.execute Awards.heartbeat Awards.void Escrow.settle Intents.claim"
         " Intents.claim_with_rebate Intents.refund Perps.apply_credit Vault.challenge_exit"
-        " Vault.release Vault.stop Vault.transfer"
+        " Perps.fill_quoted Vault.release Vault.stop Vault.transfer"
     ),
     "Only another contract of the network can call it.": (
-        "Perps.carry_out Perps.liquidate Perps.open_for Perps.promise Perps.reduce_for"
+        "Perps.liquidate Perps.open_for Perps.promise Perps.reduce_for"
     ),
     "It moves only tokens that come from a wallet, and no collateral.": (
         "Escrow.compensate Escrow.pledge Intents.collect Intents.escape Intents.open"
@@ -52,7 +52,7 @@ def named_in(reasons: dict[str, str]) -> set[str]:
 
 def test_every_function_that_changes_state_is_called_or_excused():
     artifacts = (files("keeper.contracts") / "artifacts").iterdir()
-    contracts = {path.name.removesuffix(".json") for path in artifacts}
+    contracts = {path.name.removesuffix(".json") for path in artifacts if path.is_file()}
     assert named_in(EXCUSED_CONTRACTS) <= contracts
     functions = {
         f"{contract}.{entry['name']}"

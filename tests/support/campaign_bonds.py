@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import PPM
 from keeper.contracts.records.bonds import bonds
+from keeper.snapshot.approvals import admission
 from p2p.identity import peer_id_of
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS
@@ -121,6 +122,7 @@ class Bonds:
         run, council, env = self.run, self.run.council, self.run.chains[at].env
         name = next(iter(self.posted))
         if name not in council.names:
+            run.approvals.add(admission(self.hub.actor(name)))
             if (missing := FOUNDER_BOND - self.posted[name]) > 0:
                 self._call("post", self.hub.actor(name), sender=name, value=missing)
                 self.posted[name] += missing

@@ -73,6 +73,7 @@ class Fills:
         require(position_after == position + traded, "fills", f"{order} has traded {traded}")
         if not traded:
             self.run.counts["cancelled"] += 1
+            self.run.counts["cancelled openings"] += not order.closes
             may_end = order.closes or why.rstrip(b"\0") in OPENINGS_END
             require(may_end, "fills", f"{order} was cancelled: {why!r}")
             fee = ceil_div(abs(order.size) * price * USD * ROOM_FEE_PPM, E8 * E8 * PPM)
@@ -97,7 +98,11 @@ class Fills:
         change = change or draw.choice(CHANGES)
         if not self.open(at, actor, has_limit=change == "limit"):
             return
-        if change in ("limit", "price"):
+        if change == "limit":
+            *_, order = self._orders.values()
+            run.price = run.price * (103 if order.size > 0 else 97) // 100
+            run.let_pass(12)
+        elif change == "price":
             run.price = run.price * draw.choice([97, 103, 110]) // 100
             run.let_pass(12)
         elif change == "delay":

@@ -12,7 +12,7 @@
 | duties | No owner can make a fill fail. Fills, penalties and ended locks are paid in time. |
 | revocation | A key that was used for a forgery is revoked within an hour. |
 | recovery | Forged credits and breaker levels end. |
-| seats | A party with more than f seats has at least a tenth of the members' bonds. |
+| seats | Only founders and keepers that the members have admitted have seats. |
 | liquidation | The public path closes no healthy account while keepers are alive. |
 | debt | A debt without a position that is worth closing is written off. |
 | backing | No view commits more than an account is worth (campaign_backing.py). |
@@ -27,8 +27,8 @@
 from typing import TYPE_CHECKING, Any
 
 from keeper.contracts.records.vault import withdraw_requests
+from keeper.snapshot.approvals import admission
 from keeper.snapshot.clearing.conservation import imbalances
-from p2p.consensus.quorum import faults
 from tests.support.campaign_chains import CAP, HOUR, PUBLIC_S
 from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS
 from tests.support.contracts import E8, USD
@@ -124,17 +124,12 @@ class Invariants:
 
     def _bonds(self) -> None:
         council, hub = self.run.council, self.run.chains[0].env
-        bonds = {
-            name: hub.call("Bonds", "stake", hub.actor(name)).value[0] for name in council.names
-        }
-        founders = [bond for name, bond in bonds.items() if name.startswith("operator")]
         for name in FOUNDERS:
             lost = FOUNDER_BOND - hub.call("Bonds", "stake", hub.actor(name)).value[0]
             require(lost <= self.run.orders.forfeited[name], "bonds", f"{name} has lost {lost}")
-        seats, total = len(bonds) - len(founders), sum(bonds.values())
-        paid = total - sum(founders)
-        cheap = seats > faults(len(bonds)) and 10 * paid < total
-        require(not cheap, "seats", f"{seats} of {len(bonds)} for {paid / total:.2%} of the bonds")
+        for name in council.names:
+            is_admitted = name in FOUNDERS or admission(hub.actor(name)) in self.run.approvals
+            require(is_admitted, "seats", f"{name} has bought a seat")
 
     def can_withdraw(self, at: int, actor: str) -> bool:
         """Return whether an account has `SAVED` in a vault, and no reason for a refusal."""
