@@ -21,7 +21,8 @@ from keeper.network.books.service import WINDOW_S
 from keeper.settings.parameters.clearing import DEFAULT_DEPTH_UUSD
 from keeper.snapshot.quotes.pricing import BAND_PPM, OBSERVED_AGE_S, QUOTED_AGES_S, UNCHANGED_AGE_S
 
-Floats, Ints = npt.NDArray[np.float64], npt.NDArray[np.int64]
+Floats = npt.NDArray[np.float64]
+Ints = npt.NDArray[np.int64]
 
 FEE, THRESHOLD, HEARTBEAT_S = 0.0005, 0.0015, 1_200
 """The trading fee of a new network, and the terms of Chainlink's feed of ether on Base."""

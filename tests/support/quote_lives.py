@@ -4,7 +4,7 @@ Blocks take 2 s and views 1 s, on trio's virtual clock. The venue checks a quote
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
@@ -230,7 +230,7 @@ class QuoteLife:
         self.chain = VenueChain()
         self.books: list[tuple[bytes, int, int]] = [(ETH_USD, PRICE_E8, PRICE_E8)]
         self.fees: list[int] = []
-        self.lacks_votes = lambda member, view: False
+        self.lacks_votes: Callable[[int, int], bool] = lambda member, view: False
         self.members: dict[int, Member] = {}
         for me in range(4):
             self.start(me)

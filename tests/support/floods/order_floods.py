@@ -17,6 +17,7 @@ from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds
 from keeper.devnet.scenarios.liquidation import all_sealed, until
 from keeper.devnet.traders import GAS, USD, Trader, TraderActions
+from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.transactions.calls import BatchCall
 from tests.support.faults import clock
 from tests.support.floods.accounts import MARKET, PRICE_E8, Accounts
@@ -62,7 +63,7 @@ class Orders:
         await accounts.send_as_crowd(
             accounts.at_venue("order", it.index, MARKET, it.size, False, 0) for it in crowd
         )
-        await trio.sleep(launch.ORDER_DELAY_S + 8)
+        await trio.sleep(ORDER_DELAY_S + 8)
         await accounts.send_as_crowd(accounts.at_venue("fill", it.account, pool) for it in crowd)
         assert await accounts.size(dust[-1]), "the outsider has no positions"
         for member in self.cluster.keepers:

@@ -14,6 +14,7 @@ from keeper.devnet.crowd import large_blocks
 from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.devnet.sizing import DevnetSize
+from keeper.network.deploy.creation import ORDER_DELAY_S
 from keeper.settings.parameters import Parameters
 from tests.support.anvil import CACHE
 from tests.support.faults import clock
@@ -77,8 +78,8 @@ def run_in_world[Result](
         keepers_as_tasks(),
         instant_policies(),
         patch("keeper.devnet.cluster.POLL_S", BLOCK_S),
-        # The devnet of an earlier release has a delay of a second, and its real networks of 30 s.
-        patch.object(launch, "ORDER_DELAY_S", max(30, launch.ORDER_DELAY_S)),
+        # The devnet of an earlier release has a shorter delay than its real networks.
+        patch.object(launch, "ORDER_DELAY_S", ORDER_DELAY_S),
         patch.object(DevnetSize, "block_s", BLOCK_S),
     ):
         return trio.run(main, Path(folder), clock=clock.go_virtual(clock.now(), SocketClock()))

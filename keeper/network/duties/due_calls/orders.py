@@ -55,7 +55,9 @@ class PriceTimes:
         new = listed_at + self._delay_s, now + self._delay_s
         self._delay_ends = {at: self._delay_ends.get(at, new) for at in venue.pending_orders()}
         self._observed, self.block_time = observed, now
-        self.settled_at = UNCHANGED_S + max((at for _, at in self._delay_ends.values()), default=0)
+        ends = [at + UNCHANGED_S for _, at in self._delay_ends.values()]
+        ends += [due.terms.expiry for due in venue.due.values()]
+        self.settled_at = max(ends, default=0)
 
     def is_observed_after(self, market: bytes, time: int) -> bool:
         """Return whether a market's newest round was observed after a time."""

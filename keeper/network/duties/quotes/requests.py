@@ -25,7 +25,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.quotes import OrderTerms
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.head_logs import HeadLogs
-from keeper.network.duties.quotes.stakes import quoted_chains, stake_uusd
+from keeper.network.duties.quotes.stakes import quoted_chains, stake_price, stake_uusd
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.quotes.pricing import QUOTED_AGES_S, MarketPricing, ViewPricing
 
@@ -65,6 +65,14 @@ class _Candidate(NamedTuple):
     terms: OrderTerms
 
 
+class _Ranking(NamedTuple):
+    """A venue's due orders with the most valuable first, and what they follow from."""
+
+    orders: Sequence[_Candidate]
+    logs: object
+    prices: Sequence[int]
+
+
 class QuoteRequests:
     """One member's requests in one epoch."""
 
@@ -81,8 +89,7 @@ class QuoteRequests:
         self._chains = [spec.id for spec in quoted_chains(setting.network)]
         self._room = min(MAX_ORDERS, COMMITTEE_ORDERS // len(setting.members))
         self._pricing: ViewPricing | None = None
-        self._ranked: dict[ChainId, tuple[object, Sequence[_Candidate]]] = {}
-        """Each venue's due orders with the most valuable first, and the logs that they are from."""
+        self._rankings: dict[ChainId, _Ranking] = {}
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Note which markets the newest view could price."""
@@ -148,10 +155,16 @@ class QuoteRequests:
 
     def _rank(self, chain: ChainId, pricing: ViewPricing) -> Sequence[_Candidate]:
         venue = self._head_logs[chain].venue
-        source, ranked = self._ranked.get(chain, (None, ()))
-        if source == (venue, venue.changes):
-            return ranked
-        known = {one.order.account: one for one in ranked}
+        markets = (pricing.market(chain, market) for market in venue.markets)
+        prices = [stake_price(market) if market else 0 for market in markets]
+        last = self._rankings.get(chain)
+        if last and (last.logs, last.prices) == ((venue, venue.changes), prices):
+            return last.orders
+        known = (
+            {one.order.account: one for one in last.orders}
+            if last and last.prices == prices
+            else {}
+        )
         candidates = []
         for account, due in venue.due.items():
             one = known.get(account)
@@ -162,7 +175,7 @@ class QuoteRequests:
                 one = _Candidate(stake_uusd(pricing, venue, order), order, due.terms)
             candidates.append(one)
         candidates.sort(key=_most_valuable_first)
-        self._ranked[chain] = (venue, venue.changes), candidates
+        self._rankings[chain] = _Ranking(candidates, (venue, venue.changes), prices)
         return candidates
 
 

@@ -7,7 +7,11 @@ from keeper.contracts.quotes import QUOTE_S, OrderTerms
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.venue_head import VenueHead
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot.quotes.pricing import ViewPricing
+from keeper.snapshot.quotes.pricing import MarketPricing, ViewPricing
+
+PRICE_BITS = 7
+"""Stakes use prices with this many significant bits. Members then rank orders alike, although they
+value them in different views."""
 
 
 def quoted_chains(network: NetworkSpec) -> list[ChainSpec]:
@@ -25,10 +29,17 @@ def quoted_chains(network: NetworkSpec) -> list[ChainSpec]:
     return chains
 
 
+def stake_price(market: MarketPricing) -> int:
+    """Return the price at which stakes are valued: the agreed one, rounded up."""
+    price_e8 = market.agreed_e8[0]
+    shift = max(0, price_e8.bit_length() - PRICE_BITS)
+    return -(-price_e8 >> shift) << shift
+
+
 def stake_uusd(pricing: ViewPricing, venue: VenueHead, order: SeenOrder) -> int:
     """Return the value of a due order and of the orders that wait behind it."""
     sizes = [(order.market, OrderTerms.decode(order.terms).size)]
     if venue.waiting(order.account) > 1:
         sizes += [(one.market, one.size) for one in venue.queue(order.account)[1:] if one]
     markets = ((pricing.market(order.chain, market), size) for market, size in sizes)
-    return sum(market.value_uusd(size) for market, size in markets if market)
+    return sum(market.value_uusd(size, stake_price(market)) for market, size in markets if market)

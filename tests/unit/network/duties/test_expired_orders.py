@@ -45,6 +45,24 @@ async def test_an_order_is_not_simulated_while_it_can_get_a_quote(autojump_clock
     assert set(await venue.run(6)) == {(0, 20), (1, 150)}
 
 
+async def test_a_renewed_order_at_a_silent_feed_is_filled_after_its_new_delay(
+    autojump_clock, nursery
+):
+    venue = new_venue()
+    close(venue, 0, 1_000)
+    venue.fees_of = {}
+
+    async def renew():
+        await pass_time(venue, 200)
+        venue.emit((perps.DUE_TOPIC, account_id(0)), 1, terms_of(-1_000, venue.time, closes=True))
+        await pass_time(venue, QUOTE_S)
+        venue.fees_of = {account_id(0): [FEE]}
+        await pass_time(venue, 10)
+
+    nursery.start_soon(renew)
+    assert await venue.run(200 + QUOTE_S + 8) == [(0, 20)]
+
+
 async def test_an_unpaid_order_has_the_cap_of_the_trigger_behind_it(autojump_clock):
     venue = new_venue(base_fee=GWEI)
     venue.hold(0, 10_000)

@@ -136,6 +136,19 @@ async def test_larger_orders_that_wait_for_a_round_displace_none_that_has_one(au
         assert life.chain.fills.keys() == {account}
 
 
+async def test_members_that_started_at_different_prices_ask_for_the_same_orders(autojump_clock):
+    async with running() as life:
+        life.books = []
+        for wave, permille in enumerate((1_000, 1_001, 950)):
+            life.model.agreed = replace(life.model.agreed, price_e8=PRICE_E8 * permille // 1_000)
+            for owner in range(40):
+                life.chain.order(100 * wave + owner, 1_000)
+            await trio.sleep(4)
+            life.start(wave)
+        await trio.sleep(4)
+        assert len({one.body.orders for one in life.model.context.observed}) == 1
+
+
 def test_a_venue_with_another_order_delay_gets_no_quotes():
     arguments = replace(Arguments.of(VENUE_SPEC), order_delay_s=30).publish()
     other = replace(SETTING.network, chains=(replace(VENUE_SPEC, arguments=arguments),))
