@@ -42,8 +42,9 @@ class CallLedger:
         self._sent.labels(function, status).inc()
         if function in ("fill", "fill_quoted"):
             self._filled.labels(status).inc(max(1, len(fees)))
-            if outcome.succeeded and sum(fees):
-                self._earned(key=outcome.transaction, uusd=sum(fees))
+            uusd = sum(fees)
+            if outcome.succeeded and uusd:
+                self._earned(key=outcome.transaction, uusd=uusd)
 
     @contextmanager
     def unpaid_gas(self, chain: ChainId, cap_uusd: int) -> Iterator[Callable[[int], None]]:

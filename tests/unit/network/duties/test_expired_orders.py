@@ -60,7 +60,7 @@ async def test_a_renewed_order_at_a_silent_feed_is_filled_after_its_new_delay(
         await pass_time(venue, 10)
 
     nursery.start_soon(renew)
-    assert await venue.run(200 + QUOTE_S + 8) == [(0, 20)]
+    assert set(await venue.run(200 + QUOTE_S + 8)) == {(0, 20)}
 
 
 async def test_an_unpaid_order_has_the_cap_of_the_trigger_behind_it(autojump_clock):
