@@ -44,7 +44,7 @@ from keeper.trader.intents.transfers.lanes import BridgeSections, load_bridges
 from keeper.trader.intents.transfers.routing import RoutePreference
 from keeper.trader.intents.withdrawal_parts import unfinished_warnings
 from keeper.trader.plans.planner import Planner
-from keeper.trader.plans.preview import OrderPreview, preview_order
+from keeper.trader.plans.preview import OrderPreview, preview_order, report_opening
 from keeper.trader.plans.triggers import plan_triggers
 from keeper.trader.protection.trigger_watchers import with_watchers
 from keeper.trader.protection.watch import Notification
@@ -228,8 +228,9 @@ class Client:
         listed, units = self._order_terms(market, size, chain, short, close)
         prices = arguments.trigger_prices(stop, take)
         order = DirectOrder(self.connection, listed, units, close, prices, force)
-        preview = preview_order(self.connection, listed, units, close=close)
-        return replace(preview, trigger_notes=tuple(order.review().lines()))
+        statement = read_statement(self.connection)
+        preview = preview_order(self.connection, listed, units, close=close, statement=statement)
+        return replace(preview, trigger_notes=tuple(order.review(statement).lines()))
 
     def _order_terms(
         self, market: str, size: Amount, chain: Chain | None, short: bool, close: bool
@@ -253,6 +254,7 @@ class Client:
         stop: Amount | None = None,
         take: Amount | None = None,
         force: bool = False,
+        preview: bool = False,
     ) -> perps.Trade:
         """Open or close a position at the keepers' quote, and request the credit for it.
 
@@ -260,6 +262,7 @@ class Client:
         accepts 2 % beyond the present price, and a close any price. An order cannot be withdrawn,
         and is sent only once the account's earlier orders at that venue have ended.
         An opening sets the whole position's `stop` and `take`, as `plan_triggers` does later.
+        With `preview`, an opening first reports its price and costs to `progress`.
         """
         listed, units = self._order_terms(market, size, chain, short, close)
         if worst is None:
@@ -269,7 +272,10 @@ class Client:
             limit = arguments.units(price, PRICE_DECIMALS, "--worst", allow_zero=True)
         prices = arguments.trigger_prices(stop, take)
         order = DirectOrder(self.connection, listed, units, close, prices, force)
-        return order.send(limit, check=self._check, wait=wait)
+        statement = None
+        if preview and not close:
+            statement = report_opening(self.connection, listed, units, check=self._check)
+        return order.send(limit, check=self._check, wait=wait, statement=statement)
 
     def fill(self, *, chain: Chain | None = None) -> str:
         """Fill the account's oldest pending order, and return the transaction's hash."""

@@ -58,11 +58,9 @@ class Fills(Journey):
         first = await self._series("order ETH-USD 4")
         ordinary = await self._series("order ETH-USD 0.2 --close")
         ordinary += await self._series("order ETH-USD 0.1")
-        stops = [await self._stop(index, step) for step, index in enumerate(TRADERS, 1)]
-        for index in TRADERS:
-            await self.trade(index, "order ETH-USD 1")
+        stops = [await self._stop(index, step) for step, index in enumerate(TRADERS[:5], 1)]
         await self.cluster.keepers[-1].stop()
-        one_down = await self._series("order ETH-USD 0.1 --close", TRADERS * 2)
+        one_down = await self._series("order ETH-USD 0.1 --close", TRADERS[5:] * 5)
         return {
             "first_command_s": [one.command_s for one in first],
             "command_s": [one.command_s for one in ordinary],

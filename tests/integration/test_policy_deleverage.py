@@ -117,7 +117,8 @@ async def test_a_keeper_ends_its_own_order_that_pays_no_member(anvil_binary, mon
                 await fork.mine_to((await fork.chain.head()).timestamp + 5)
                 await trio.sleep(0.1)
 
-        close = Call(VENUE, perps, encode_call("Perps", "order", 0, ETH, 10**6, True, 2 * PRICE))
+        await keeper.forks.publish({ETH: PRICE})  # this feed has a round in every block
+        close = Call(VENUE, perps, encode_call("Perps", "order", 0, ETH, 10**3, True, 0))
         deadline = (await fork.chain.head()).timestamp + 600
         request = DELEVERAGE_PROFILE.request(b"k" * 32, close, deadline, "close")
         nursery.start_soon(mine)
@@ -133,4 +134,4 @@ async def test_a_keeper_ends_its_own_order_that_pays_no_member(anvil_binary, mon
                 FailedAttempts("order"),
             )
         nursery.cancel_scope.cancel()
-    assert outcome.cancelled == "perps: beyond the price limit"
+    assert (outcome.traded, outcome.cancelled) == (-(10**3), "")

@@ -39,8 +39,8 @@ from tests.support.policy_network import (
 )
 from tests.support.timeouts import fail_after
 
-WAIT_S = 40
-"""How long a venue waits for the first price after an order."""
+WAIT_S = 1
+"""These venues have no order delay, so the feed's next round prices an order."""
 
 
 def units(value: int) -> int:

@@ -4,7 +4,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from keeper.common.amounts import dollars
+from keeper.common.errors import LocalError
 from keeper.common.legs import Leg
+from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol
 from keeper.settings.waits import DECISION_S, wait_text
 from keeper.snapshot.outcomes import RequestKind
@@ -103,6 +105,10 @@ class OrderPreview:
         parts.append(self.payment)
         return "; ".join(filter(None, [*parts, self.warning, unknown_text(self.unknown)]))
 
+    def with_rates(self) -> str:
+        """Return the text with the cost of holding an opening."""
+        return f"{self}; {self.rates}" if self.rates else str(self)
+
     def _price_text(self) -> str:
         text = f"its expected price is {dollars(self.expected_price_e8 // 100)}"
         if self.price_source == "feed":
@@ -111,27 +117,57 @@ class OrderPreview:
 
 
 def preview_order(
-    connection: Connection, market: Market, size: int, *, close: bool
+    connection: Connection,
+    market: Market,
+    size: int,
+    *,
+    close: bool,
+    statement: Statement | None = None,
 ) -> OrderPreview:
     """Return the preview of an order, whose arguments are those of `perps.place_order`.
+
+    `statement` is the account's, if the caller has just read it.
 
     Raises:
         RefusedError: the order does not fit the position.
     """
-    return _preview(connection, market, size, close=close)
+    return _preview(connection, statement or read_statement(connection), market, size, close=close)
+
+
+def report_opening(
+    connection: Connection, market: Market, size: int, *, check: bool
+) -> Statement | None:
+    """Report an opening's preview, or without `check` its rates. Return any statement read."""
+    statement = None
+    try:
+        if check:
+            statement = read_statement(connection)
+            text = _preview(connection, statement, market, size, close=False).with_rates()
+        else:
+            pools = read_pools(connection.spec.id, connection.api)
+            text = str(quote_order(connection, market, size, pools))
+    except LocalError as error:  # the order itself reports a cause that prevents it
+        text = f"warning: there is no preview: {error.what}"
+    connection.progress(printable(text))
+    return statement
 
 
 def preview_reversal(connection: Connection, market: Market, held: int, size: int) -> OrderPreview:
     """Return the preview of a close of the signed size `held`, and then an opening of `size`."""
-    return _preview(connection, market, size, close=False, closed=held)
+    return _preview(connection, read_statement(connection), market, size, close=False, closed=held)
 
 
 def _preview(
-    connection: Connection, market: Market, size: int, *, close: bool, closed: int = 0
+    connection: Connection,
+    inputs: Statement,
+    market: Market,
+    size: int,
+    *,
+    close: bool,
+    closed: int = 0,
 ) -> OrderPreview:
     chain = market.chain
     name = symbol(market.name)
-    inputs = read_statement(connection)
     elsewhere = (trade for trade in inputs.state.pending if trade.chain != chain.id)
     left = [trade for trade in elsewhere if is_left_unfilled(connection, inputs, trade)]
     # Orders are filled in their turn, and a flow's locked legs only a finality period later.

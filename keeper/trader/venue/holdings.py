@@ -5,12 +5,13 @@ from contextlib import suppress
 
 from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError
+from keeper.common.units import symbol
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import Refusal, RequestKind
+from keeper.trader.account.markets import market_terms
 from keeper.trader.account.pending import read_position
 from keeper.trader.account.state import MarginAccountState, PendingTrade
 from keeper.trader.connection.session import Connection
-from keeper.trader.venue.perps import read_market
 
 FLOW_OPENS = "A FLOW CAN STILL OPEN"
 
@@ -18,7 +19,7 @@ FLOW_OPENS = "A FLOW CAN STILL OPEN"
 def holding_text(connection: Connection, chain: ChainSpec, name: str) -> str:
     """Describe the position in a market at one venue, or return no text if it cannot be read."""
     with suppress(FlowkeeperError):
-        market = read_market(connection, chain, name)
+        market, _ = market_terms(connection, chain, symbol(name))
         position = read_position(connection, market)
         size = position.filled
         amount = format_units(abs(size), market.decimals)

@@ -52,12 +52,17 @@ class DirectOrder:
             self.connection, trades, self.triggers, force=self.force, statement=statement
         )
 
-    def send(self, worst_e8: int, *, check: bool, wait: bool) -> perps.Trade:
-        """Report the warnings, place the order, and with `wait` see it filled."""
+    def send(
+        self, worst_e8: int, *, check: bool, wait: bool, statement: Statement | None = None
+    ) -> perps.Trade:
+        """Report the warnings, place the order, and with `wait` see it filled.
+
+        An opening is reviewed by the `statement`, if the caller has just read one.
+        """
         connection = self.connection
         review = TriggerReview()
         if check or self.triggers.sets_any:
-            review = self._close_review() if self.close else self.review()
+            review = self._close_review() if self.close else self.review(statement)
         for line in review.lines():
             connection.progress(line)
         keeps = review.keeps_triggers

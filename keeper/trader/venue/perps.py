@@ -198,7 +198,6 @@ def _secure_credit(
     """Request credit until the venue would accept an opening's call."""
     chain = market.chain
     for attempt in range(MAX_CREDIT_REQUESTS):
-        market = read_market(connection, chain, market.name)
         try:
             connection.call(chain.id, call.to, call.data)
             if attempt or not (renew and is_tight(connection, market, size)):
@@ -206,7 +205,7 @@ def _secure_credit(
         except RefusedError as error:
             if error.reason not in _NO_CREDIT:
                 raise
-        obtain_credit(connection, market, size, check=check)
+        obtain_credit(connection, read_market(connection, chain, market.name), size, check=check)
 
 
 def order_call(

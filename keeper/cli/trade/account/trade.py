@@ -36,10 +36,10 @@ from keeper.cli.common.trader import (
 )
 from keeper.cli.trade.intent.outcomes import Dry, confirm_and_run
 from keeper.common.amounts import dollars
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.settings.waits import wait_text
-from keeper.trader import Client, OrderPreview, TradeQuote
+from keeper.trader import Client, TradeQuote
 from keeper.trader.connection.session import USDC
 from keeper.trader.connection.waits import waits_on
 from keeper.trader.vault.balances import amount_text
@@ -156,32 +156,19 @@ def order(
         preview = client.preview(
             market, size, chain=chain, short=short, close=close, stop=stop, take=take, force=force
         )
-        lines = _preview_text(preview), *map(printable, preview.trigger_notes)
+        lines = map(printable, (preview.with_rates(), *preview.trigger_notes))
         print_json(asdict(preview)) if as_json else typer.echo("\n".join(lines))
         return
-    if not close:
-        try:
-            if check:
-                text = _preview_text(client.preview(market, size, chain=chain, short=short))
-            else:
-                text = str(client.quote(market, size, chain=chain, short=short))
-        except LocalError as error:  # the order itself reports a cause that prevents it
-            text = f"warning: there is no preview: {error.what}"
-        client.connection.progress(text)
     wait = network is not None if wait is None else wait
     trade = client.order(
         market, size, chain=chain, short=short, close=close, worst=worst, wait=wait,
-        stop=stop, take=take, force=force,
+        stop=stop, take=take, force=force, preview=True,
     )  # fmt: skip
     if as_json:
         print_json(asdict(trade))
         return
     price = [("price", dollars(trade.price_e8 // 100))] if trade.price_e8 else []
     print_rows("Order", [("transaction", trade.transaction), ("state", trade.state), *price])
-
-
-def _preview_text(preview: OrderPreview) -> str:
-    return printable(f"{preview}; {preview.rates}" if preview.rates else str(preview))
 
 
 def _print_quote(quote: TradeQuote, *, as_json: bool) -> None:
