@@ -117,6 +117,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.click("#deposit [value='50%']")
         user.complete("Deposit 5,000 USDC on chain 31501")
         user.fill("trade", size="$6000")
+        user.sees("#preview", "Expected price")
         user.confirm("Open a long of 2 ETH-USD on chain 31502")
         user.sees("#unfinished", "Waiting for")
     user.sees("#warnings", "The command does not answer")
@@ -163,6 +164,7 @@ def test_a_key_deposits_trades_protects_and_withdraws_across_a_restart(
         user.complete("Close 0.5 ETH-USD")
         rows = csv.DictReader(page_request(tab, "export", {})["csv"].splitlines())
         assert {float(row["size"]): float(row["fee_usd"]) for row in rows} == {-0.5: 0.85, 2: 3.1}
+        browser.wait("return document.querySelector('#history').textContent.includes('.00quoted')")
         user.fill("withdraw", amount="100,5")
         user.complete("Withdraw 100.5 USDC")
         user.fill("lend", amount=1_000)
@@ -327,10 +329,8 @@ def test_a_close_survives_another_chains_outage_and_never_ruins_a_hedge(folder, 
         planned(client, close)
 
 
-def test_a_close_has_no_limit_but_checks_the_feeds_and_a_cancellation_is_prompt(
-    client, keeper, monkeypatch
-):
-    close, said = ORDER | {"side": "close", "size": "1"}, []
+def test_a_close_has_no_limit_but_checks_the_feeds_and_a_passed_limit_costs_nothing(client, keeper):
+    close = ORDER | {"side": "close", "size": "1"}
     client.deposit(5_000, chain=HUB)
     trade(client, keeper, 2)
     limited, unlimited = planned(client, close | {"slippage": "2"}), planned(client, close)
@@ -339,21 +339,10 @@ def test_a_close_has_no_limit_but_checks_the_feeds_and_a_cancellation_is_prompt(
     with pytest.raises(RefusedError, match=r"would close ETH-USD at .* a maximum slippage"):
         planned(client, close)
     keeper.publish(OTHER_VENUE, 2_800)
-
-    def progress(line):
-        said.append(line)
-        if line.startswith("waiting for the next price"):  # keepers skip a close that pays no fee
-            keeper.skip_orders(VENUE)
-            keeper.publish(VENUE, 2_800)
-
-    with monkeypatch.context() as patch:
-        patch.setattr("keeper.trader.account.order_queue.SELF_FILL_S", 10**6)
-        patch.setattr(client.connection, "progress", progress)
-        patch.setattr(client.connection, "timeout_s", 30)
-        client.execute(limited)
+    client.execute(limited)
     assert (limited.state, limited.condition) == ("failed", "refused")
-    assert limited.steps[0].result["reason"] == "perps: beyond the price limit"
-    assert any("the venue cancels the order" in line for line in said)
+    assert limited.steps[0].result["reason"] == "perps: limit too tight"
+    assert [entry.kind for entry in client.history().entries] == ["open"]
     assert served(keeper, partial(client.execute, unlimited)).state == "completed"
 
 

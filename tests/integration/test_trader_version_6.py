@@ -60,6 +60,15 @@ def test_the_least_credit_and_the_preview_cover_the_spread_of_a_quiet_feed(net, 
     assert "$30.00 more" in str(preview)
 
 
+def test_the_client_at_once_ends_a_close_that_pays_keepers_nothing(net, said, monkeypatch):
+    client, keeper = net
+    order(client, 2)
+    monkeypatch.setattr(keeper, "work", lambda: keeper.publish(VENUE, 2_800))
+    with pytest.raises(RefusedError, match="worse than the order's limit"):
+        order(client, 2, close=True, worst=2_940)
+    assert "the venue cancels the order" in str(said)
+
+
 def test_an_order_does_not_wait_if_the_credit_covers_the_pending_ones_too(net):
     client, _ = net
     client.credit(1_000, chain=VENUE)
