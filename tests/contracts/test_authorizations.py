@@ -12,7 +12,12 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import LeafKind
-from keeper.network.duties.authorization import Authorizations, build_decision_call, needs_votes
+from keeper.network.duties.authorization import (
+    SEAL_WAIT_S,
+    Authorizations,
+    build_decision_call,
+    needs_votes,
+)
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.archive import Archive
@@ -97,9 +102,10 @@ async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> 
     )
     log.write((block, Certificate(EPOCH, Kind.FINALIZE, VIEW, digest, 0b111, signed)))
 
-    assert authorizations.view_for_decision(transfer) is None, (
-        "a seal is enough, but there is none yet"
-    )
+    for view, ticks in enumerate((0, 2 * SEAL_WAIT_S - 1, 2 * SEAL_WAIT_S), start=VIEW):
+        authorizations.on_final(replace(before, header=replace(header, view=view, tick=ticks)))
+        is_overdue = ticks == 2 * SEAL_WAIT_S
+        assert (authorizations.view_for_decision(transfer) is not None) == is_overdue
     archive.add_seal(VIEW, make_seal(env.group, EPOCH, VIEW, root)[3:], 1)
     sealed = authorizations.view_for_decision(transfer)
     assert sealed is not None

@@ -210,7 +210,7 @@ def test_keeper_breaker_lists_and_explains(file: Path, tmp_path: Path) -> None:
     explained = runner.invoke(breaker_cli.app, ["explain", "curse"])
     assert "a quorum lifts it" in explained.output
     every = json.loads(runner.invoke(breaker_cli.app, ["explain", "--json"]).output)
-    assert len(every) == 9
+    assert len(every) == 10
 
 
 @pytest.mark.parametrize("is_ignored", [False, True])

@@ -147,3 +147,47 @@ def test_an_account_must_be_unhealthy_at_both_of_two_feeds(savers):
 @pytest.mark.parametrize("feeds", [[(MAX_FEEDS, 1, 1)], [(0, -1, 1)], [(0, 1, 1), (0, 2, 1)]])
 def test_malformed_readings_are_refused(feeds):
     assert decode(encode(ObservationBody(1, feeds=tuple(SeenFeed(*row) for row in feeds)))) is None
+
+
+def in_the_unit(usdc, parent=None):
+    """Return the prices if ether's feeds say $2,200, and the two of USDC these cents or nothing."""
+    read = {
+        chain: [SeenPrice(market, 2_200 * E8, NOW) for market in (ETH, WETH)]
+        + ([SeenPrice(USDC, cents * E8 // 100, NOW)] if cents else [])
+        for chain, cents in zip((A, B), usdc, strict=True)
+    }
+    body = ObservationBody(1, prices=newest_prices(read), feeds=differing_feeds(NETWORK, read))
+    observed = [AttachedObservation(number, bytes(20), body) for number in range(3)]
+    inputs = NETWORK, PARAMETERS, parent or {}, observed, ()
+    return agree_feed_prices(*inputs, faults=1, quorum=3, now_ms=1000 * NOW)
+
+
+def test_tokens_count_in_the_unit_and_markets_in_dollars_also_for_the_client():
+    expected = {USDC: E8, WETH: 2_500 * E8, ETH: 2_200 * E8}
+    prices = in_the_unit((88, 88))
+    assert {market: price.price_e8 for market, price in prices.items()} == expected
+    rounds = {
+        (spec.id, feed.address): (prices.get(feed.market, prices[ETH]).dollars_e8, NOW)
+        for spec in NETWORK.chains
+        for feed in spec.feeds
+    }
+    connection = SimpleNamespace(
+        spec=NETWORK, chains=NETWORK.chains, feed_round=lambda *feed: rounds[feed]
+    )
+    read = read_prices(connection, PARAMETERS)
+    assert {market: read[market].median.price_e8 for market in expected} == expected
+
+
+def test_a_stale_unit_keeps_its_last_price_and_makes_no_token_stale():
+    prices = in_the_unit((88, 88))
+    for _ in range(2):
+        prices = in_the_unit((0, 0), prices)
+        assert (prices[USDC].price_e8, prices[USDC].stale) == (E8, True)
+        assert (prices[WETH].price_e8, prices[WETH].stale) == (2_500 * E8, False)
+
+
+def test_a_token_inherits_the_doubt_and_the_other_answer_of_the_unit():
+    prices = in_the_unit((100, 50), in_the_unit((100, 100)))
+    weth = prices[WETH]
+    assert (weth.price_e8, weth.other_e8, weth.in_doubt) == (2_200 * E8, 4_400 * E8, True)
+    assert (prices[USDC].other_e8, prices[ETH].in_doubt) == (0, False)

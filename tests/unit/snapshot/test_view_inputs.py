@@ -71,9 +71,10 @@ class ScriptedViews(DecisionRule):
             raise self.result
         return state, tuple(self.result)
 
-    def view(self, result=(), logs=(), number=None):
+    def view(self, result=(), logs=(), number=None, approved=()):
         self.result, number = result, number or self.snapshot.header.view + 1
         seen = body(number, [self.tables.add(len(self.tables.blocks), logs)])
+        seen = replace(seen, approvals=approved)
         observed = [AttachedObservation(*member, seen) for member in enumerate(MEMBERS)]
         self.snapshot, _ = derive(
             self.setting, self.tables, self.snapshot, number, number, observed, {}
@@ -246,6 +247,7 @@ def test_a_proposal_applies_from_the_first_tick_after_three_days(ticks_early, is
     views.view(
         logs=[IndexedLog(BREAKER, (governance.PROPOSED_TOPIC,), data)],
         number=2 * 3 * 86_400 - ticks_early,
+        approved=(governance.digest_of_proposal(GENESIS_MS // 1000, proposed.encode()),),
     )
     assert views.context.parameters == (proposed if is_adopted else initial)
 

@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from keeper.snapshot.competition.pending_awards import pending_tasks
+from keeper.snapshot.reports.facts import Fact, FactKind, Unfinalized
 from tests.support.auction_cases import (
     NOW,
+    OWNER,
     C,
     award_of,
     cash,
@@ -50,3 +52,11 @@ def test_an_award_is_repeated_if_a_report_shows_that_it_falls_short(final, newes
     fields = {"unfinalized": reported(perp(-newest))} if newest else {}
     context = view_of(perp(-final), perp(5_000, A), perp(5_000, C), **fields)
     assert is_pending(context, award_of(TASK, NOW - 15)) is pending
+
+
+@pytest.mark.parametrize(("current", "pending"), [({A, B}, False), ({A}, True)])
+def test_a_reported_deposit_repeats_an_award_only_if_members_can_read_its_venue(current, pending):
+    deposit = {(FactKind.DEPOSITS, A, OWNER, b"vault", b"token"): Fact(1)}
+    reports = Unfinalized(deposit, current=frozenset(current))
+    context = view_of(cash(60), perp(-900), unfinalized=reports)
+    assert is_pending(context, award_of(TASK, NOW - 15, void_until=NOW)) is pending
