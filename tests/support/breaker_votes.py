@@ -6,11 +6,12 @@ from tests.support.contracts import MEMBERS, ContractEnv, Receipt
 
 def by_quorum(env: ContractEnv, function: str, *args: object) -> Receipt:
     """Send a call from the first members until it takes effect, and return the last receipt."""
-    for number in range(quorum(MEMBERS)):
-        receipt = env.call("Breaker", function, *args, sender=f"operator {number}")
+    *first, last = (f"operator {number}" for number in range(quorum(MEMBERS)))
+    for voter in first:
+        receipt = env.call("Breaker", function, *args, sender=voter)
         if receipt.logs:
-            break
-    return receipt
+            return receipt
+    return env.call("Breaker", function, *args, sender=last)
 
 
 def govern(env: ContractEnv, function: str, *args: object) -> Receipt:

@@ -94,7 +94,8 @@ def _weak_feeds(plan: NetworkPlan, parameters: Parameters) -> Iterator[str]:
         for feed in (*planned_feeds(chain), *plan.extra_feeds(chain.id))
     ]
     margin = parameters.margin
-    underlying = {row.symbol: row.underlying for row in (*margin.assets, *margin.markets)}
+    underlying = {row.symbol: row.underlying for row in margin.assets}
+    underlying |= {row.symbol: row.underlying for row in margin.markets}
     volatile = {
         name
         for name, coin in underlying.items()
