@@ -234,14 +234,13 @@ async def _exit_without_keepers(net: WindDownNetwork) -> float:
     await launch.stop_keepers(net.cluster)
     collateral_usd = await net.vault_usd(net.account_of(LATE))
     await net.run(net.from_page(5, who=LATE))
-    await net.sleep_until(clock.now() + 73 * HOUR_S)
+    await net.sleep_until(clock.now() + 14 * DAY_S + HOUR_S)
     await net.run(net.from_page(5, who=LATE))
     return await net.wallet_usd(net.owner(LATE)) / collateral_usd
 
 
 async def _withdraw_bonds(net: WindDownNetwork) -> float:
-    """Return the smallest share of its bond that a keeper gets back."""
-    await net.sleep_until(clock.now() + 11 * DAY_S)
+    """Return the smallest share of its bond that a keeper gets back, after the exit's 14 days."""
     shares = []
     for keeper in net.cluster.keepers:
         wallet = f"0x{_wallet_of(keeper.index).hex()}"
