@@ -182,8 +182,8 @@ def _example(awards_per_hour: int, timing: BlockTiming, parameters: Parameters) 
 def _open_interest_text(plan: NetworkPlan, parameters: Parameters) -> str:
     least = liquidatable_value(parameters, [plan.min_bond] * plan.committee_size) // PPM
     return (
-        f"${round(least, -2):,} with {plan.committee_size} minimum bonds. Keepers allow no more open interest"
-        " than the members' bonds can liquidate, whatever the pools hold"
+        f"${round(least, -2):,} with {plan.committee_size} minimum bonds. Keepers allow no more"
+        " open interest than the members' bonds can liquidate, whatever the pools hold"
     )
 
 
