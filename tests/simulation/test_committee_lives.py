@@ -24,7 +24,7 @@ def test_any_twenty_seeds_in_a_row_have_every_change_and_mishap():
 @pytest.mark.parametrize(
     ("seed", "reached"),
     [(5, "advice_followed"), (6, "kills_before_seal"), (2, "upgrades")],
-    ids=["a forgotten key", "a view without a seal", "an old share beside release 0.6.0"],
+    ids=["a forgotten key", "a view without a seal", "an old share after an upgrade"],
 )
 def test_a_life_has_no_violation(seed, reached):
     command = [sys.executable, "-m", "scripts.benches.committee_lives", f"--seeds={seed}"]

@@ -33,6 +33,7 @@ NEW_KEY_S = 60
 MAX_CEREMONIES = 2
 """The first ceremony may wait for a lost keeper, which is then barred from the second."""
 SEAL_DELAY_GOAL_S = 60
+UPGRADE_GAP_S = 10
 CEREMONY_MESSAGES = 12
 """A member of four receives at least this many messages in a ceremony."""
 _ACTIVATE = encode_call("Committee", "activate", [])[:4]
@@ -78,19 +79,21 @@ class Life:
         await self._operators.back_up(*net.members)
         await self._traders.open()
         await self._operators.back_up(*net.running)
-        await self._upgrade(self._chance.sample(net.members, 2))
+        if net.outdated:
+            await self._upgrade()
 
-    async def _upgrade(self, keepers: Sequence[KeeperProcess]) -> None:
-        for keeper in keepers:
-            if keeper.home in self._net.outdated:
-                await self._operators.upgrade(keeper)
-                await self._checker.recover()
+    async def _upgrade(self) -> None:
+        """Upgrade all keepers within minutes, as docs/how-to/upgrade.md says."""
+        keepers = self._net.running
+        for keeper in self._chance.sample(keepers, len(keepers)):
+            await self._operators.upgrade(keeper)
+            await trio.sleep(UPGRADE_GAP_S)
+        await self._checker.recover()
 
     async def _end(self) -> None:
-        """Finish the upgrades, wait out every block on withdrawals, and pay out the leavers."""
+        """Wait out every block on withdrawals, and pay out the leavers."""
         net = self._net
         self._note("END")
-        await self._upgrade(net.running)
         for seconds in (0, 0, HOUR_S, 7 * DAY_S, 0):
             await self._pass(seconds)
             if await until(self._traders.is_paid, 24):
@@ -123,12 +126,9 @@ class Life:
             self._is_crash_due = False
             await self._traders.crash()
 
-    async def _upgraded_members(self, number: int) -> list[KeeperProcess]:
-        """Choose members with today's release, because only those can be killed on cue."""
+    async def _some_members(self, number: int) -> list[KeeperProcess]:
         members = await self._net.seated()
         self._chance.shuffle(members)
-        members.sort(key=lambda member: member.home in self._net.outdated)
-        await self._upgrade(members[:number])
         return members[:number]
 
     async def _restart_killed(self, victims: Sequence[KeeperProcess], down_s: float) -> bool:
@@ -191,7 +191,6 @@ class Life:
         await self._operators.run(keeper, f"network bond post --amount {launch.BOND_WEI / 2e18}")
         assert keeper.keys is not None
         for member in await self._net.seated():
-            self._operators.upgrade_stopped(member)  # the previous release cannot approve
             await self._operators.run(
                 member, f"network approve member 0x{keeper.keys.address.hex()}"
             )
@@ -209,7 +208,7 @@ class Life:
         await operators.back_up(*net.paused)
         before = {index: len(backups) - 1 for index, backups in operators.backups.items()}
         await self._pass()
-        victims = await self._upgraded_members(1) if mishap else []
+        victims = await self._some_members(1) if mishap else []
         if mishap is Mishap.KILL_IN_CEREMONY:
             messages, fatal = count(1), self._chance.randint(1, CEREMONY_MESSAGES)
             with net.killing(victims, (Ceremony, "receive"), lambda *_: next(messages) == fatal):
@@ -398,7 +397,7 @@ class Life:
 
     async def kill_before_seal(self) -> None:
         """Two members are killed after the view that releases a withdrawal, before its seal."""
-        net, victims = self._net, await self._upgraded_members(2)
+        net, victims = self._net, await self._some_members(2)
         if not await self._withdraw():
             await self.restore_one()
             return
@@ -417,7 +416,7 @@ class Life:
 
     async def empty_accounts(self) -> None:
         """Two sending accounts of one member run out of gas."""
-        (victim,) = await self._upgraded_members(1)
+        (victim,) = await self._some_members(1)
         assert victim.keys is not None
         await self._withdraw()
         rpc = self._net.anvils[self._chance.choice(CHAINS)].rpc

@@ -91,12 +91,6 @@ class Operators:
             self._net.outdated.remove(keeper.home)
             await keeper.start()
 
-    def upgrade_stopped(self, keeper: KeeperProcess) -> None:
-        """Install today's release in a keeper that is not running."""
-        if keeper.home in self._net.outdated:
-            self._note(f"keeper {keeper.index} upgrades")
-            self._net.outdated.remove(keeper.home)
-
     async def reshare(self, dealers: str) -> None:
         """Follow docs/explanation/threshold-signing.md."""
         net, folder = self._net, Path(f"reshare-{next(self._numbers)}")
