@@ -112,12 +112,11 @@ class CrashDay(Economy):
             self._half_minute(candles[low - lead].low, None)
             self._half_minute(candles[low - lead].close, lead)
         self.wait(4)
-        liquidated = {award.task.target.account for award in self.awards}
         return [
             Outcome(
                 name.split()[0],
                 self._notional_usd / EXAMPLE_USD,
-                self._ids[name] in liquidated,
+                self._ids[name] in self.reduced,
                 self._ids[name] in self._wronged,
                 lowest / USD,
                 self._accounts.equity(self._ids[name]) / USD,

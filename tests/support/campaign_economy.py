@@ -97,6 +97,8 @@ class Economy(ModelledNetwork):
         """The awards that were executed."""
         self.bonuses: dict[bytes, float] = {}
         """The bonus that the venue charged for each of them, by its leaf."""
+        self.reduced: set[bytes] = set()
+        """The accounts of which an award has closed something."""
         self.paid_in = defaultdict[str, float](float)
         self._closed: set[bytes] = set()
         """The tasks that were executed, which keepers see before that is final."""
@@ -253,6 +255,8 @@ class Economy(ModelledNetwork):
                 if is_complete(closed, award.task.size):
                     self._closed.add(award.task.id)
                 self.awards.append(award)
+                if closed:
+                    self.reduced.add(award.task.target.account)
                 after = sum(self.read(at, "realised", payee) for payee in payees)
                 self.bonuses[award.leaf] = (after - before) / USD
 
