@@ -44,7 +44,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     ),
     "stop-loss": (
         "kill-before@venue@eth_call:feaf968c@19.82+5 logs-pruned@venue@*@24.86+37",
-        "unknown-error@venue@eth_getLogs:fe903668@20+inf@network/duties/head_logs.py:_read_checked",
+        "unknown-error@venue@eth_getLogs:451d4ab5@20+inf@network/duties/head_logs.py:_read_checked",
         "unknown-error@venue@eth_call:eff4b60d@20+inf"
         "@network/duties/due_calls/sender.py:_simulate_batch",
     ),
@@ -54,7 +54,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "clock-behind@*@*@5+60",
         "no-gas-urgent@*@*@0+0",
         "slow@venue@*@15+60",
-        "no-answer@venue@eth_sendRawTransaction:83943b6f@20+60",
+        "no-answer@venue@eth_sendRawTransaction:59ed660c@20+60",
     ),
     "full-block": ("empty-list@venue@eth_getBlockReceipts@20+60",),
     "network-verify": (
