@@ -26,7 +26,8 @@ from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.launch import BOND_WEI, FIRST_CHAIN
 from keeper.network.deploy.contract_calls import creation, transaction
 from keeper.network.deploy.contracts import install_committee
-from keeper.network.verify.deployed import STALE_ROW, is_unfit
+from keeper.network.verify.deployed import STALE_ROW, deployed_risks, is_founded
+from keeper.network.verify.founder import ASK_FOR_RECORD
 from keeper.settings import home, network
 from keeper.settings.parameters import Parameters
 from keeper.transactions.calls import BatchCall
@@ -178,7 +179,7 @@ class Verify(NetworkCommand):
             return False
         rows = json.JSONDecoder().raw_decode(output, output.index("{"))[0]
         self.extra_runs += STALE_ROW in rows
-        return not is_unfit(rows)
+        return is_founded(rows) and all(ASK_FOR_RECORD in risk for risk in deployed_risks(rows))
 
 
 class Doctor(NetworkCommand):
