@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.contracts import encode_call
+from keeper.contracts.quotes import QUOTE_S
 from keeper.settings.waits import EXCHANGE_QUOTE_S, FEED_QUOTE_S
 from keeper.snapshot.objects import AccountQuote, NetworkQuotes, QuotedMarket
 from keeper.trader import RefusedError
@@ -77,7 +78,6 @@ def test_a_preview_without_usable_exchange_prices_has_the_feeds_price_and_wait(a
     asking.credit(1_000, chain=VENUE)
     for answer, cause in (
         (served(asking, has_exchanges=False, bid_e8=None, ask_e8=None), ""),
-        (served(asking, age_s=100), "s old"),
         (served(asking, depth_uusd=0), "unusable"),
         (served(asking) | {"network": "0x"}, "another network"),
         (served(asking) | {"markets": None}, "unusable"),
@@ -88,6 +88,14 @@ def test_a_preview_without_usable_exchange_prices_has_the_feeds_price_and_wait(a
         assert (preview.price_source, preview.expected_price_e8) == ("feed", 3_000 * ETH)
         assert (preview.wait_s, preview.spread_uusd) == (FEED_QUOTE_S, 30 * USD)
         assert cause in preview.price_note if cause else not preview.price_note
+    for answer, cause in (
+        (served(asking, age_s=100), "consensus may have halted"),
+        (served(asking, bid_e8=None, ask_e8=None), "too far from the feeds"),
+    ):
+        answers["first"] = answer
+        preview = asking.preview("ETH-USD", 2, chain=VENUE)
+        assert ("NO QUOTE NOW" in str(preview), cause in str(preview)) == (True, True)
+        assert preview.wait_s > QUOTE_S
 
 
 @pytest.mark.parametrize("is_stored", [False, True])

@@ -8,14 +8,17 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from keeper.common.units import ppm_ceil
+from keeper.contracts.quotes import QUOTE_S
 from keeper.settings.network import ChainSpec
 from keeper.settings.waits import EXCHANGE_QUOTE_S
-from keeper.trader.account.keeper_quotes import exchange_prices
+from keeper.trader.account.keeper_quotes import Quoting, read_quoting
 from keeper.trader.account.markets import Market
 from keeper.trader.connection.session import Connection
 from keeper.trader.connection.waits import fill_s
 
 PriceSource = Literal["exchanges", "feed"]
+ROUND_S = 60
+"""The wait for a feed's next round in a moving market. A quiet feed can take its heartbeat."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +31,7 @@ class ExpectedFill:
         wait_s: the time from its block to its fill.
         impact_uusd: what the impact costs.
         spread_uusd: what it costs in addition if the feed publishes no new price in time.
-        note: why no keeper has said whether members read exchanges, or no text.
+        note: why it may get no quote, or why no keeper has said so; or no text.
     """
 
     source: PriceSource
@@ -41,33 +44,28 @@ class ExpectedFill:
 
 def expected_fill(connection: Connection, market: Market, change: int) -> ExpectedFill:
     """Return the expected fill of a signed change of a position."""
-    if quoted := quoted_fill(connection, market, change):
-        return quoted
-    cause = exchange_prices(connection, market.chain)
-    return ExpectedFill(
-        "feed",
-        market.price_e8,
-        fill_s(connection, market.chain),
-        spread_uusd=ppm_ceil(market.notional(change), market.threshold_ppm),
-        note=f"members may quote sooner, at another price: {cause}"
-        if isinstance(cause, str)
-        else "",
-    )
-
-
-def quoted_fill(connection: Connection, market: Market, change: int) -> ExpectedFill | None:
-    """Return that fill if a keeper reports the exchanges' price of the market."""
-    prices = exchange_prices(connection, market.chain) if market.is_quoted else {}
-    if isinstance(prices, str) or market.name not in prices:
-        return None
-    base_e8, price_e8 = prices[market.name].quote(change, market.decimals)
-    impact_uusd = replace(market, price_e8=abs(price_e8 - base_e8)).notional(change)
-    return ExpectedFill("exchanges", price_e8, EXCHANGE_QUOTE_S, impact_uusd)
+    quoting = read_quoting(connection, market.chain, market.name)
+    wait_s = _wait_s(connection, market.chain, quoting)
+    if quoting.price:
+        base_e8, price_e8 = quoting.price.quote(change, market.decimals)
+        impact_uusd = replace(market, price_e8=abs(price_e8 - base_e8)).notional(change)
+        return ExpectedFill("exchanges", price_e8, wait_s, impact_uusd)
+    note = quoting.cause and f"no keeper confirms that price and wait: {quoting.cause}"
+    if quoting.is_suspended:
+        note = (
+            f"KEEPERS GIVE NO QUOTE NOW: {quoting.cause}. Without one, the order waits for the"
+            f" feed's first round after {QUOTE_S} s, and gets the worst price until then"
+        )
+    spread_uusd = ppm_ceil(market.notional(change), market.threshold_ppm)
+    return ExpectedFill("feed", market.price_e8, wait_s, spread_uusd=spread_uusd, note=note)
 
 
 def expected_wait_s(connection: Connection, chain: ChainSpec, market: str = "") -> int:
-    """Return the time from an order's block to its fill, in one market or in any."""
-    prices = exchange_prices(connection, chain)
-    if not isinstance(prices, str) and (market in prices if market else prices):
-        return EXCHANGE_QUOTE_S
-    return fill_s(connection, chain)
+    """Return the time from an order's block to its fill, by default in the first market."""
+    return _wait_s(connection, chain, read_quoting(connection, chain, market))
+
+
+def _wait_s(connection: Connection, chain: ChainSpec, quoting: Quoting) -> int:
+    if quoting.is_suspended:
+        return QUOTE_S + ROUND_S
+    return EXCHANGE_QUOTE_S if quoting.price else fill_s(connection, chain)

@@ -4,7 +4,7 @@ The prices only inform a preview, so one keeper's word suffices. A quote is chec
 venue before it is used, so that a keeper cannot make the owner pay gas for nothing.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Annotated, Any
@@ -21,7 +21,7 @@ from keeper.contracts.leaves import quote_leaf
 from keeper.contracts.quotes import OrderTerms, VotedQuote
 from keeper.margin.impact import with_impact
 from keeper.settings.network import ChainSpec
-from keeper.trader.account.keeper_answers import NO_KEEPER, distinct_keepers
+from keeper.trader.account.keeper_answers import NO_KEEPER, RETRY_S, distinct_keepers
 from keeper.trader.account.newest import read_venue
 from keeper.trader.connection.session import Connection, ContractCall, hex_of
 from keeper.web.client import request, run_sync
@@ -30,8 +30,6 @@ TIMEOUT_S = 2.0
 """The wait for all keepers together. It is short, because an order may follow."""
 REUSE_S = 3.0
 """The prices are reused for this long, so that one plan asks only once."""
-RETRY_S = 30.0
-"""The pause before keepers are asked for prices again, if none has answered in time."""
 STALE_S = 30
 """An older snapshot shows that the keeper lags, or that consensus has halted."""
 SENDING_S = 12
@@ -86,52 +84,73 @@ class OwnQuote:
     spare_s: int
 
 
+@dataclass(frozen=True, slots=True)
+class Quoting:
+    """What a keeper says about the quotes in one market. By default, they come from the feed.
+
+    Args:
+        price: the exchanges' price, if the quotes come from there.
+        is_suspended: whether an order would get no quote now.
+        cause: why it would get none, or why no keeper has said.
+    """
+
+    price: ExchangePrice | None = None
+    is_suspended: bool = False
+    cause: str = ""
+
+
 @dataclass
-class _PriceMemory:
-    """The last result of `exchange_prices` for each chain, and the time until which it is used."""
+class _KeeperMemory:
+    """The last answers, the time until which they are reused, and when keepers timed out."""
 
-    results: dict[ChainId, tuple[Mapping[str, ExchangePrice] | str, float]] = field(
-        default_factory=dict
-    )
+    answers: Sequence[_Answer | str] = ()
+    reused_until: float = 0
+    timed_out_at: dict[str, float] = field(default_factory=dict)
 
 
-def exchange_prices(connection: Connection, chain: ChainSpec) -> Mapping[str, ExchangePrice] | str:
-    """Return the markets that members quote from exchanges now, or why no keeper says so."""
+def read_quoting(connection: Connection, chain: ChainSpec, market: str = "") -> Quoting:
+    """Return the first fresh statement of a keeper on a market, or on the venue's first one."""
     if not connection.spec.contracts_on(chain.id).quotes_orders:
-        return {}
-    results, began = connection.memory(_PriceMemory).results, CLOCK.unix()
-    if chain.id not in results or began >= results[chain.id][1]:
-        result = _first_prices(_ask_all(connection, chain), chain.id)
-        is_silent = isinstance(result, str) and CLOCK.unix() - began > TIMEOUT_S / 2
-        results[chain.id] = result, CLOCK.unix() + (RETRY_S if is_silent else REUSE_S)
-    return results[chain.id][0]
-
-
-def _first_prices(answers: list[_Answer | str], chain: ChainId) -> dict[str, ExchangePrice] | str:
-    errors = []
-    for answer in answers:
+        return Quoting()
+    memory = connection.memory(_KeeperMemory)
+    if CLOCK.unix() >= memory.reused_until:
+        memory.answers = _ask_all(connection, {})
+        memory.reused_until = CLOCK.unix() + REUSE_S
+    errors, ages_s = [], []
+    for answer in memory.answers:
         if isinstance(answer, str):
             errors.append(answer)
-        elif (age_s := abs(CLOCK.unix_s() - answer.time)) > STALE_S:
-            errors.append(f"a keeper's snapshot is {age_s:,} s old")
+        elif (age_s := CLOCK.unix_s() - answer.time) > STALE_S:
+            ages_s.append(age_s)
         else:
-            rows = (row for row in answer.markets if row.get("chain") == chain)
             try:
-                return {
-                    str(row.get("market")): msgspec.convert(row, ExchangePrice)
-                    for row in rows
-                    if row.get("bid_e8") is not None
-                }
+                return _quoting(answer, chain.id, market)
             except msgspec.ValidationError as error:
                 errors.append(f"a keeper's prices are unusable: {error}")
-    return "; ".join(dict.fromkeys(errors)) or NO_KEEPER
+    if ages_s:
+        cause = f"the newest view is {min(ages_s):,} s old, so consensus may have halted"
+        return Quoting(is_suspended=True, cause=cause)
+    return Quoting(cause="; ".join(dict.fromkeys(errors)) or NO_KEEPER)
+
+
+def _quoting(answer: _Answer, chain: ChainId, market: str) -> Quoting:
+    for row in answer.markets:
+        if row.get("chain") != chain or market not in ("", row.get("market")):
+            continue
+        if row.get("bid_e8") is not None:
+            return Quoting(msgspec.convert(row, ExchangePrice))
+        if row.get("has_exchanges"):
+            return Quoting(is_suspended=True, cause="the exchanges are too far from the feeds")
+        break
+    return Quoting()
 
 
 def own_quote(connection: Connection, chain: ChainSpec) -> OwnQuote | None:
     """Return a quote that the venue would take now, if a keeper has one."""
     if not connection.spec.contracts_on(chain.id).quotes_orders:
         return None
-    for quote in _offered(_ask_all(connection, chain, connection.account)):
+    params = {"chain": str(chain.id), "id": connection.account.hex()}
+    for quote in _offered(_ask_all(connection, params)):
         with suppress(FlowkeeperError):
             if checked := _checked(connection, chain, quote):
                 return checked
@@ -176,20 +195,28 @@ def _are_votes_for(quote: VotedQuote, leaf: bytes) -> bool:
     return quote.votes.startswith(view) and verify_proof(root, leaf, quote.proof)
 
 
-def _ask_all(connection: Connection, chain: ChainSpec, account: bytes = b"") -> list[_Answer | str]:
-    """Return each listed keeper's answer, or why it has given none."""
-    answers: dict[str, _Answer | str] = dict.fromkeys(distinct_keepers(connection.api), "")
-    params = {"chain": str(chain.id), "id": account.hex()} if account else {}
+def _ask_all(connection: Connection, params: Mapping[str, str]) -> list[_Answer | str]:
+    """Return each listed keeper's answer, or why it has given none.
+
+    A keeper that has timed out is left out for a while, unless a quote needs it as the last one.
+    """
+    urls, began = distinct_keepers(connection.api), CLOCK.unix()
+    timed_out_at = connection.memory(_KeeperMemory).timed_out_at
+    answers: dict[str, _Answer | str] = dict.fromkeys(urls, "a keeper has timed out")
+    asked = [url for url in urls if not 0 <= began - timed_out_at.get(url, 0) < RETRY_S]
+    asked = asked or (urls if params else [])
 
     async def ask(url: str) -> None:
         answers[url] = await _ask(url, params, connection.spec.id)
+        if isinstance(answers[url], str) and CLOCK.unix() - began > TIMEOUT_S / 2:
+            timed_out_at[url] = CLOCK.unix()
 
     async def ask_all() -> None:
         async with trio.open_nursery() as nursery:
-            for url in answers:
+            for url in asked:
                 nursery.start_soon(ask, url)
 
-    if answers:
+    if asked:
         run_sync(ask_all)
     return list(answers.values())
 

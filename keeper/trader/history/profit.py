@@ -31,7 +31,7 @@ from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.outcomes import RequestKind, RequestState
 from keeper.trader.account.discount import discount_on, discount_ppm
-from keeper.trader.account.expected_fill import quoted_fill
+from keeper.trader.account.keeper_quotes import read_quoting
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.past_values import PastValues, PastValueStore
 from keeper.trader.account.queued_releases import polled_releases
@@ -165,9 +165,9 @@ class ProfitReader:
         feed_e8 = position.venue_price_e8
         if abs(feed_e8 - position.price_e8) * PPM > position.price_e8 * MAX_GAP_PPM:
             feed_e8 = position.price_e8
-        market = replace(market, price_e8=feed_e8)
-        quoted = quoted_fill(self._connection, market, -position.size)
-        price_e8 = quoted.price_e8 if quoted else market.bound(buys=position.size < 0)
+        price_e8 = replace(market, price_e8=feed_e8).bound(buys=position.size < 0)
+        if market.is_quoted and (price := read_quoting(self._connection, chain, market.name).price):
+            _, price_e8 = price.quote(-position.size, market.decimals)
         change = position.size * (price_e8 - position.price_e8) // 10 ** (position.decimals + 2)
         fees = replace(market, price_e8=price_e8).fees(position.size)
         return int(position.profit_uusd + position.funding_uusd + change - fees)

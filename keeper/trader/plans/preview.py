@@ -62,7 +62,7 @@ class OrderPreview:
         impact_uusd: what the impact costs. It grows with the size, and with the same side's
             trades at this venue in the last minute.
         price_source: "exchanges" if a keeper reports that members read enough, or else "feed".
-        price_note: why no keeper has confirmed the price and the wait, or no text.
+        price_note: why the order may get no quote, or why no keeper confirms the price.
     """
 
     chain: ChainId
