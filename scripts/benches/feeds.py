@@ -88,9 +88,9 @@ def stops() -> None:
 class Replay(FeedEconomy):
     """A network with a new deployment's margins. `rounds` has the ETH feeds that a replay sets."""
 
-    def __init__(self, feeds: int, compares: bool) -> None:
+    def __init__(self, feeds: int, compares: bool, version: int) -> None:
         self.compares, self.rounds = compares, dict[int, SeenPrice]()
-        terms = replace(DEPLOYED, threshold_ppm=FEED_TERMS[SMALL][1])
+        terms = replace(DEPLOYED, threshold_ppm=FEED_TERMS[SMALL][1], version=version)
         super().__init__(feeds, terms=terms)
 
     def _parameters(self) -> Parameters:
@@ -122,9 +122,9 @@ class Replay(FeedEconomy):
 
 
 @played_once
-def _funded(setup: str) -> Replay:
+def _funded(setup: str, version: int = DEPLOYED.version) -> Replay:
     """Return a network in which each trader has just got the credit for the greatest leverage."""
-    net = Replay(*SETUPS[setup])
+    net = Replay(*SETUPS[setup], version)
     for at in VENUES:
         net.lend(at, "lender", 1_000_000)
     net.settle()
@@ -176,7 +176,7 @@ def _taken(setup: str, move: float, seen_after_s: int, order_after_s: int) -> fl
 
     After a rise it opens a long. After a fall it closes one that it held before.
     """
-    net, who = _funded(setup), f"long {SMALL} {LEADS_MIN[0]}"
+    net, who = _funded(setup, 6), f"long {SMALL} {LEADS_MIN[0]}"
     size = net.units(NOTIONAL)
     if move < 0:
         net.order(SMALL, who, size)
@@ -195,7 +195,7 @@ def _taken(setup: str, move: float, seen_after_s: int, order_after_s: int) -> fl
 
 
 def frozen() -> None:
-    """Print what $10,000 with a live credit take from the pool of a frozen feed."""
+    """Print what $10,000 with a live credit take at a frozen feed, on contract version 6."""
     for name, case in {
         "within_tolerance": (0.0069, 0, 60),
         "jump_seen_after_5_s": (0.08, 5, 0),

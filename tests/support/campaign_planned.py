@@ -39,9 +39,9 @@ def planned_parameters() -> Parameters:
     """Return the parameters of a new plan, on the chains 1 to 3."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "net.toml")
-        chains = [f"--chain={chain}=http://127.0.0.1:1" for chain in PUBLIC_CHAINS]
-        command = [Path(sys.executable).with_name("keeper"), "network", "new", path, *chains]
-        subprocess.run(command, check=True, capture_output=True)
+        options = [f"--chain={chain}=http://127.0.0.1:1" for chain in PUBLIC_CHAINS]
+        command = [str(Path(sys.executable).with_name("keeper")), "network", "new", str(path)]
+        subprocess.run([*command, *options], check=True, capture_output=True)
         plan = replace(network_plan.read(path), native_e8=FIRST_PRICE * E8)
     timings = {at: BlockTiming(12_000 if at == plan.hub else 2_000, SLOW_S) for at in PUBLIC_CHAINS}
     made = plan_parameters.parameters(plan, timings)

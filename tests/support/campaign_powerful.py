@@ -10,6 +10,8 @@
 Each run's `play` returns the violated property. `figures` has the amounts that it has judged.
 """
 
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from random import Random
 
 from tests.support.campaign_chains import HOUR
@@ -27,10 +29,14 @@ LEAVE_S = 2 * HOUR
 founded = played_once(PlannedEconomy)
 
 
-class _Run:
+class _Run(ABC):
     def __init__(self, seed: int) -> None:
         self.draw, self.net = Random(seed), founded()
         self.figures: dict[str, float] = {}
+
+    @abstractmethod
+    def play(self) -> dict[str, str]:
+        """Return the violated property, if any."""
 
     def _judged(self, name: str, holds: bool) -> dict[str, str]:
         detail = ", ".join(f"{label}: {value:,.0f}" for label, value in self.figures.items())
@@ -179,4 +185,9 @@ class DepegRun(_Run):
         return self._judged("one unit", has_joined and gain <= 0)
 
 
-POWERFUL_RUNS = (OutsiderRun, GovernorRun, StalledChainRun, DepegRun)
+POWERFUL_RUNS: tuple[Callable[[int], _Run], ...] = (
+    OutsiderRun,
+    GovernorRun,
+    StalledChainRun,
+    DepegRun,
+)

@@ -8,7 +8,6 @@
 from dataclasses import replace
 from random import Random
 
-from keeper.contracts.leaves import AWARD_LEAF
 from keeper.network.status.report_checks import advance_conditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.snapshot.clearing.valuation import covers_in
@@ -19,7 +18,6 @@ from tests.support.campaign_reports import CONFIRMATIONS, funded
 from tests.support.contracts import USD
 
 SHORTFALL_PROPERTIES = ("uncovered pool", "locked bond", "lost advance")
-AWARD_FIELDS = len(AWARD_LEAF.types)
 POOL, ALLOWANCE = 100_000, 15_000
 
 
@@ -55,13 +53,12 @@ class UncoveredPoolRun:
         net.liquidate()
         award = net.awards[0]
         (decision,) = (one for one in net.snapshot.state.outstanding if one.leaf == award.leaf)
-        terms, position = decision.fields[:AWARD_FIELDS], decision.fields[AWARD_FIELDS:]
         place = *net.sealed[award.leaf], decision.chain, decision.contract
         stakes = [hub.call("Bonds", "stake", award.ranks[0]).value[:2]]
-        net.must(HUB, "Bonds", "lock", *place, terms, *position)
+        net.must(HUB, "Bonds", "lock", *place, decision.fields)
         for seconds in (1, hub.call("Bonds", "parameters").values[3]):
             net.let_pass(seconds)
-            net.send(HUB, "Bonds", "unlock", terms[0])
+            net.send(HUB, "Bonds", "unlock", award.task.id)
             stakes.append(hub.call("Bonds", "stake", award.ranks[0]).value[:2])
         bonds, locked = zip(*stakes, strict=True)
         is_right = len(set(bonds)) == 1 and list(map(bool, locked)) == [False, True, False]

@@ -389,24 +389,28 @@ class TwoChains:
         call = decision_call(decision, seal, proof)
         return await self._call(call, self.keepers[0].secret)
 
-    async def _store_root(self, chain: ChainId, seal: SealTuple) -> SealTuple:
-        """Store a sealed root by all members' votes, and return the seal that refers to it."""
+    def _votes(self, seal: SealTuple) -> tuple[Any, ...]:
+        """Return all members' votes for a sealed root."""
         epoch, view, root, *_ = seal
         block = (view - 1, bytes(32), self.tick, bytes(32))
         config, digest = self.committee.config, block_digest(*block, root)
         signed = vote_digest(epoch, config, 3, view, digest, self.network.id)
         votes = [compact(keeper.secret, signed) for keeper in self.keepers]
-        fields = (epoch, view, root, *block, 2 ** len(votes) - 1, votes)
-        data = encode_call("Snapshots", "ensure_votes", *fields)
+        return (epoch, view, root, *block, 2 ** len(votes) - 1, votes)
+
+    async def _store_root(self, chain: ChainId, seal: SealTuple) -> SealTuple:
+        """Store a sealed root by all members' votes, and return the seal that refers to it."""
+        data = encode_call("Snapshots", "ensure_votes", *self._votes(seal))
         await self._call(Call(chain, self.contract(chain, "Snapshots"), data), self.deployer)
-        return (epoch, view, root, 0, 0, 0)
+        return (*seal[:3], 0, 0, 0)
 
     async def execute(self, award: Decision, keeper: bytes) -> MinedCall:
         """Send the one transaction of a keeper that runs an award."""
         decision, seal, proof = self.sealed[award.leaf]
         size = decision.fields[4]
         assert isinstance(size, int)
-        call = execute(decision, seal, proof, size, self.network.account(keeper))
+        payee, votes = self.network.account(keeper), self._votes(seal)
+        call = execute(decision, (*seal[:3], 0, 0, 0), proof, size, payee, votes)
         return await self._call(call, self.keeper(keeper).secret)
 
     async def settle(self) -> None:
