@@ -54,7 +54,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "clock-behind@*@*@5+60",
         "no-gas-urgent@*@*@0+0",
         "slow@venue@*@15+60",
-        "no-answer@venue@eth_sendRawTransaction:59ed660c@20+60",
+        "no-answer@venue@eth_sendRawTransaction:25c32eff@20+60",
     ),
     "full-block": ("empty-list@venue@eth_getBlockReceipts@20+60",),
     "network-verify": (

@@ -1,20 +1,23 @@
 """The member of the story `member` fires and fills a stop loss whose owner is offline.
 
 Both traders have a stop. Ether falls to the first, and neither position becomes liquidatable. The
-member has no exchanges, so it quotes a round of the feed.
+member quotes the order from stand-in exchanges.
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+from unittest.mock import patch
 
 import trio
 
 from keeper.contracts.triggers import Side, Trigger, set_call
-from keeper.snapshot.quotes.pricing import OBSERVED_AGE_S
+from keeper.devnet import launch
 from tests.support.faults.catalog import Event
 from tests.support.faults.lasting import LastingFault
 from tests.support.faults.stories.member import MARKET, Member, _hex
 from tests.support.faults.story import Truth
 from tests.support.faults.world import World
+from tests.support.memory_books import SECTION, memory_books
 
 STOPS_PPM = (998_000, 500_000)
 FALLEN_PPM = 997_000
@@ -26,12 +29,19 @@ class StopLoss(Member):
 
     instant_events = frozenset[str]()
     own_sites = ("network/duties/",)
+    outside_s = 2 * ROUND_S + 1
+
+    async def join(self, world: World, stack: AsyncExitStack) -> None:
+        """Create and bond a member that reads exchanges."""
+        self._books = {"ETH": self._prices[MARKET]}
+        stack.enter_context(memory_books(self._books))
+        with patch.object(launch, "books_section", return_value=SECTION):
+            await super().join(world, stack)
 
     async def warm_up(self, world: World) -> None:
         """Open the positions, and set their stops."""
         await super().warm_up(world)
         venue = self._cluster.contracts[1]
-        self.outside_s = OBSERVED_AGE_S + 2 * ROUND_S
         for trader, stop_ppm in zip(self._traders, STOPS_PPM, strict=True):
             stop = Trigger(0, Side.BELOW, self._prices[MARKET] * stop_ppm // 10**6)
             call = _hex(set_call(0, stop))
@@ -39,9 +49,9 @@ class StopLoss(Member):
         await trio.sleep(ROUND_S)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
-        """Let ether fall to the first stop, and publish the rounds that price its order."""
+        """Let ether fall to the first stop."""
         self._fell = True
-        self._prices[MARKET] = self._prices[MARKET] * FALLEN_PPM // 10**6
+        self._books["ETH"] = self._prices[MARKET] = self._prices[MARKET] * FALLEN_PPM // 10**6
         for _ in range(int(self.outside_s) // ROUND_S + 1):
             self._publish(world)
             await trio.sleep(ROUND_S)
