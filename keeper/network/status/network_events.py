@@ -95,7 +95,8 @@ class NetworkEvents:
             f"An account is liquidated below a health factor of 1.00.{health_note}",
         )
         if self._accounts.is_deleveraging(task):
-            verb, why = "deleverage", "A pool's cover is below 1.00. That pool pays the bonus."
+            verb = "deleverage"
+            why = "A pool's cover is below 1.00, or its feed has stopped. That pool pays the bonus."
         self._event_log.add(
             DashboardEvent(
                 f"award {task.hex()}",
