@@ -71,9 +71,6 @@ log = structlog.get_logger(__name__)
 MAX_UNSEALED_VIEWS, MAX_PROOF_PAUSE_S = 256, 30.0
 """A seal starts the turns of the decisions of this many views. Any other decision without a proof
 is looked up again after a quarter of its age, up to this long."""
-SEAL_WAIT_S = 20.0
-"""An inherited decision without a seal goes with votes after this long, which costs more gas. No
-member seals a view of an ended epoch."""
 UNBATCHED_S = 600.0
 """How long decisions go alone after their chain has shown that it has no Multicall3."""
 CLOCK_SLACK_S = 1
@@ -312,21 +309,13 @@ class DecisionRelayer:
                 item.refusal = cause
                 self._log_once(decision, cause)
                 self._schedule(item, now + random.uniform(1, 5))
-            elif view := self._proof_of(item, now):
+            elif view := self._authorizations.view_for_decision(item.decision):
                 lane.record_attempt(item, now)
                 ready.append((item, view))
             else:
                 item.refusal = item.refusal or "its view has no seal or lacks the members' votes"
                 self._schedule(item, now + min(max(1.0, (now - item.since) / 4), MAX_PROOF_PAUSE_S))
         return ready
-
-    def _proof_of(self, item: PendingDecision, now: float) -> SealedView | None:
-        """Return the view that authorizes a decision, with votes if its seal is past due."""
-        view = self._authorizations.view_for_decision(item.decision)
-        is_past_due = item.is_inherited and now - item.since >= SEAL_WAIT_S
-        if view is None and is_past_due and self._network.contracts.checks_votes:
-            return self._authorizations.view_with_votes(item.decision.leaf)
-        return view
 
     def _end_attempt(self, item: PendingDecision) -> None:
         item.lane.own.discard(item)

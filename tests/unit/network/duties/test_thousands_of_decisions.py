@@ -187,11 +187,9 @@ async def test_an_inherited_decision_without_a_seal_goes_with_votes(autojump_clo
     keeper.proofs.view_with_votes = lambda *_: SealedView(NETWORK.id, keeper.get(1), VOTES)
     keeper.sealed_in = lambda *_: None
     if is_inherited:
-        keeper.snapshot = replace(keeper.snapshot, decisions=())
-    relayer = keeper.relayer(me=0, size=4)
-    await run_for(15, relayer)
-    assert not keeper.sent
-    await run_for(15, relayer)
+        header = replace(keeper.snapshot.header, view=2)
+        keeper.snapshot = replace(keeper.snapshot, header=header, decisions=())
+    await run_for(5, keeper.relayer(me=0, size=4))
     assert keeper.sent[CHAIN] == is_inherited
 
 
