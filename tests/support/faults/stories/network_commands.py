@@ -24,7 +24,7 @@ from keeper.contracts.records.committee import committee_of
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.launch import BOND_WEI, FIRST_CHAIN
-from keeper.network.deploy.contract_calls import creation, transaction
+from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.verify.deployed import STALE_ROW, deployed_risks, is_founded
 from keeper.network.verify.founder import ASK_FOR_RECORD
@@ -130,17 +130,25 @@ class NetworkCommand(Story):
         run = partial(self.world.machine.command, "network", "vault")
         options = f"--chain={HUB}", f"--key={self._key}"
         self.successor = json.loads(await run("new", *options, "--json"))["vault"]
+        vault, successor = self._spec.chain(HUB).vault, bytes.fromhex(self.successor[2:])
         await anvil.rpc.call("anvil_removeBlockTimestampInterval", [])
         if self.other_votes < 3:  # only a vote needs the breaker's consent, which takes days
-            await run("guard", self.successor, *options)
-            head = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
-            delay_s = Parameters.decode(self._spec.parameters).breakers.step_delay_s
-            await anvil.rpc.call("evm_mine", [int(head["timestamp"], 16) + delay_s])
-            await run("guard", self.successor, *options)
-        vault, successor = self._spec.chain(HUB).vault, bytes.fromhex(self.successor[2:])
+            await self._guard(anvil, successor)
         for at in range(1, 1 + self.other_votes):
             vote = transaction("Vault", vault, "hand_over", successor)
             await BatchSender(anvil.rpc, HUB, anvil.key(at)).send(vote)
+
+    async def _guard(self, anvil: Anvil, successor: bytes) -> None:
+        """Let the three other members apply the breaker's limits to the successor."""
+        breaker = self._spec.chain(HUB).contract("Breaker")
+        voters = [BatchSender(anvil.rpc, HUB, anvil.key(at)) for at in (1, 2, 3)]
+        change = await view(anvil.rpc, "Breaker", breaker, "guard_change", successor, True)
+        for voter in voters:
+            await voter.send(transaction("Breaker", breaker, "announce", change))
+        head = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
+        delay_s = Parameters.decode(self._spec.parameters).breakers.step_delay_s
+        await anvil.rpc.call("evm_mine", [int(head["timestamp"], 16) + delay_s])
+        await voters[0].send(transaction("Breaker", breaker, "set_guard", successor, True))
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Let the user begin."""
@@ -174,12 +182,15 @@ class Verify(NetworkCommand):
         return "network", "verify", str(self.plan), "--json"
 
     def is_whole(self, output: str, failed: bool) -> bool:
-        """Return whether the network passes `--strict`, apart from its key without a ceremony."""
-        if failed:
+        """Return whether the only risk is the key without a ceremony, for which it must fail."""
+        if not failed:
+            self.unsafe = "verify succeeds, but has not checked the first key"
+        if ASK_FOR_RECORD not in output:
             return False
         rows = json.JSONDecoder().raw_decode(output, output.index("{"))[0]
         self.extra_runs += STALE_ROW in rows
-        return is_founded(rows) and all(ASK_FOR_RECORD in risk for risk in deployed_risks(rows))
+        key_risks = [risk for risk in deployed_risks(rows) if ASK_FOR_RECORD in risk]
+        return is_founded(rows) and key_risks == [rows["warning"]]
 
 
 class Doctor(NetworkCommand):
