@@ -104,9 +104,9 @@ class Testnet:
         assert receipt["status"] == "0x1", receipt
         return _bytes(receipt["contractAddress"])
 
-    def catch_up(self) -> None:
-        """Mine the blocks that are due."""
-        if (due := int(clock.now() - self._times[-1]) // self.block_s) > 0:
+    def catch_up(self, until_s: float | None = None) -> None:
+        """Mine the blocks that are due now, or were due at an earlier time."""
+        if (due := int((until_s or clock.now()) - self._times[-1]) // self.block_s) > 0:
             self._mine(due)
 
     def _mine(self, count: int) -> None:

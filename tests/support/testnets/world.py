@@ -99,14 +99,17 @@ class World:
         plan = plan.replace("tick_ms = 1000", "tick_ms = 4000")  # it saves CPU time
         await trio.Path("net.toml").write_text(plan.replace('# min_bond = "1"', 'min_bond = "0.1"'))
 
-    def publish(self, chain: Testnet) -> None:
-        """Publish the price of ether on a chain."""
-        chain.catch_up()
-        report = calldata("report(int256,uint256)", self.price * 10**8, int(clock.now()) - 12)
+    def publish(self, chain: Testnet, ago_s: int = 0) -> None:
+        """Publish the price of ether on a chain, now or before the story began."""
+        at_s = clock.now() - ago_s
+        chain.catch_up(at_s)
+        report = calldata("report(int256,uint256)", self.price * 10**8, int(at_s) - 12)
         chain.send(self.contracts[chain.id]["ETH"], report)
 
     async def run_feed(self, chain: Testnet) -> None:
-        """Publish at each heartbeat."""
+        """Publish at each heartbeat, starting with those since the feed's creation."""
+        for ago_s in range(FINAL_S, 0, -HEARTBEATS_S[chain.id]):
+            self.publish(chain, ago_s)
         while True:
             self.publish(chain)
             await trio.sleep(HEARTBEATS_S[chain.id])
