@@ -27,6 +27,8 @@ from keeper.settings.network import ChainSpec
 
 EXIT_KEY_TOKEN: Final = keccak(b"flowkeeper/exit-key")[12:]
 """The pseudo-token with which an owner registers its exit key. The amount is the x coordinate."""
+MAX_AMOUNT: Final = 2**64 - 1
+"""The vault accepts a request of any amount. This one can be stored, and exceeds every balance."""
 
 
 @dataclass(slots=True)
@@ -91,7 +93,6 @@ class HubEvents:
             return NewOwner(account, amount.to_bytes(32, "big"))
         if token == self.token:
             # The last two arguments are the receiver's key hash and the request's nonce.
-            return WithdrawalRequest(
-                account, amount, address_at(log.data, 1), unsigned(log.data, 2)
-            )
+            to, nonce = address_at(log.data, 1), unsigned(log.data, 2)
+            return WithdrawalRequest(account, min(amount, MAX_AMOUNT), to, nonce)
         return None
