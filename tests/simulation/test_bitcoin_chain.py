@@ -97,6 +97,31 @@ async def test_a_watcher_indexes_a_utxo_chain_like_any_other(
     assert await held(again) == 2 * COIN
 
 
+async def test_a_request_for_the_largest_amount_does_not_stop_the_scan(known, hub):
+    hub.wish(ACCOUNT, 2**256 - 1, b"\x01" * 20, 1, T0 + 3)
+    known["a"] = FakeDaemon()
+    for transactions in ((), (deposit(1),), *[()] * 6):
+        known["a"].mine(*transactions)
+    assert await held(chain(["a"], hub)) == COIN
+
+
+async def test_a_syncing_daemon_is_not_asked_whether_a_coin_is_spent(known, hub, autojump_clock):
+    class Syncing(FakeDaemon):
+        async def call(self, method, params=()):
+            return None if method == "gettxout" else await super().call(method, params)
+
+    class Synced(FakeDaemon):
+        async def call(self, method, params=()):
+            return {} if method == "gettxout" else await super().call(method, params)
+
+    known["a"], known["b"] = Syncing("a"), Synced("b")
+    for _ in range(8):
+        known["b"].mine()
+    port = chain(["a", "b"], hub)
+    await held(port)
+    assert not await port.is_spent(outsider(1).outpoint)
+
+
 async def test_the_branch_with_more_work_wins_in_any_daemon_order(
     known: dict[str, FakeDaemon], hub: Hub
 ) -> None:

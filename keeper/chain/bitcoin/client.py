@@ -21,7 +21,7 @@ import trio
 from keeper.chain.bitcoin.blocks import BitcoinBlock
 from keeper.chain.bitcoin.daemons import Daemons, trusted_headers
 from keeper.chain.bitcoin.header_store import HeaderStore
-from keeper.chain.bitcoin.headers import BitcoinHeader, Branch
+from keeper.chain.bitcoin.headers import BitcoinHeader, Branch, first_needed
 from keeper.chain.bitcoin.hub_events import HubEvents
 from keeper.chain.bitcoin.ledger import BitcoinLedger, Record
 from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork, sha256d
@@ -194,6 +194,8 @@ class BitcoinChain:
                 continue
             except ValueError as error:
                 raise ConfigError(str(error), where="the network descriptor") from error
+            if (needed := first_needed(self.scan.height)) > first:
+                first, headers = needed, []
             headers += self.scan.headers(first + len(headers))
             headers += self._headers.after(first + len(headers) - 1, headers[-1])
             self._create_daemons(first, headers)
@@ -409,7 +411,7 @@ class BitcoinChain:
 
     async def is_spent(self, coin: Outpoint) -> bool:
         """Return whether a mined transaction has spent an output."""
-        return await (await self._open()).is_spent(coin)
+        return await (await self._open()).is_spent(coin, self.scan.height)
 
     # unsupported EVM operations ---
 

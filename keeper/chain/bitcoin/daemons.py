@@ -236,14 +236,17 @@ class Daemons:
 
         return await self._first_answer(fetch)
 
-    async def is_spent(self, coin: Outpoint) -> bool:
-        """Return whether a mined transaction has spent an output that is known to have existed.
+    async def is_spent(self, coin: Outpoint, height: int) -> bool:
+        """Return whether a mined transaction has spent an output of a block up to `height`.
 
         Raises:
-            RemoteFault: no daemon answers.
+            RemoteFault: no daemon that has this block answers.
         """
 
         async def fetch(rpc: Rpc) -> bool:
+            count = await rpc.call("getblockcount")
+            if type(count) is not int or count < height:  # a syncing daemon lacks the output
+                raise endpoint_down(rpc.name, f"it has not reached block {height:,} yet")
             return await rpc.call("gettxout", [coin.txid[::-1].hex(), coin.index, False]) is None
 
         return await self._first_answer(fetch)

@@ -99,6 +99,11 @@ class BitcoinHeader:
         return (1 << 256) // (target_of(self.bits) + 1)
 
 
+def first_needed(height: int) -> int:
+    """Return the oldest height whose header a rule needs once `height` is final."""
+    return (height // RETARGET_BLOCKS - 1) * RETARGET_BLOCKS - 1
+
+
 class Branch:
     """A chain of headers, each validated against its ancestors.
 
@@ -205,7 +210,7 @@ class Branch:
 
     def prune(self, height: int) -> list[BitcoinHeader]:
         """Drop and return the headers that no rule needs once `height` is final."""
-        keep = (height // RETARGET_BLOCKS - 1) * RETARGET_BLOCKS - 1
+        keep = first_needed(height)
         if keep <= self.first:
             return []
         dropped, self.headers = self.headers[: keep - self.first], self.headers[keep - self.first :]

@@ -27,6 +27,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
+
 from keeper.chain.bitcoin.encoding import op_return_data
 from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import RBF_SEQUENCE, Outpoint, Transaction
@@ -165,6 +167,21 @@ class _AccountUtxo:
     counts: bool
 
 
+class _Saved(msgspec.Struct):
+    """The fields of a `BitcoinLedger`."""
+
+    keys: list[bytes]
+    owners: dict[bytes, bytes]
+    addresses: dict[bytes, tuple[bytes, bytes, bytes]]
+    utxos: list[_AccountUtxo]
+    deposits: dict[int, int]
+    depositors: dict[int, set[bytes]]
+    immature: dict[int, dict[bytes, int]]
+    requests: dict[bytes, WithdrawalRequest]
+    balances: dict[bytes, int]
+    fee_rates: list[int]
+
+
 @dataclass(slots=True)
 class BitcoinLedger:
     """The vault's state after the last applied block.
@@ -203,6 +220,37 @@ class BitcoinLedger:
     def total(self) -> int:
         """The sum of all coins of the vault."""
         return sum(utxo.coin.value for utxo in self._utxos.values())
+
+    def save(self) -> bytes:
+        """Return the state, which only this release can `restore`."""
+        saved = _Saved(
+            keys=self.keys,
+            owners=self.owners,
+            addresses=self._addresses,
+            utxos=list(self._utxos.values()),
+            deposits=self._deposits,
+            depositors=self._depositors,
+            immature={height: dict(spent) for height, spent in self._immature.items()},
+            requests=self._requests,
+            balances=self._balances,
+            fee_rates=self._fee_rates,
+        )
+        return msgspec.msgpack.encode(saved)
+
+    def restore(self, encoded: bytes) -> None:
+        """Give a new ledger a saved state."""
+        saved = msgspec.msgpack.decode(encoded, type=_Saved)
+        self.keys, self.owners, self._addresses = saved.keys, saved.owners, saved.addresses
+        self._deposits, self._depositors = saved.deposits, saved.depositors
+        self._immature = {height: Counter(spent) for height, spent in saved.immature.items()}
+        self._requests, self._balances = saved.requests, saved.balances
+        self._fee_rates = saved.fee_rates
+        for utxo in saved.utxos:
+            self._add(utxo)
+
+    def _add(self, utxo: _AccountUtxo) -> None:
+        self._utxos[utxo.coin.outpoint] = utxo
+        self._utxos_by_account.setdefault(utxo.account, {})[utxo.coin.outpoint] = utxo
 
     def apply_block(
         self,
@@ -313,9 +361,7 @@ class BitcoinLedger:
             committee, account, owner = derivation
             coin = VaultUtxo(Outpoint(txid, index), output.value, committee, owner, time)
             counts = tracks_change or committee == self.keys[-1]
-            utxo = _AccountUtxo(coin, account, None if is_vault_payment else height, counts)
-            self._utxos[coin.outpoint] = utxo
-            self._utxos_by_account.setdefault(account, {})[coin.outpoint] = utxo
+            self._add(_AccountUtxo(coin, account, None if is_vault_payment else height, counts))
             if not is_vault_payment:
                 self._deposits[height] = self._deposits.get(height, 0) + output.value
                 self._depositors.setdefault(height, set()).add(account)

@@ -3,8 +3,8 @@
     block, hub events ─▶ BitcoinLedger ─▶ records   one row per block: its header, the hub's events
                                                     and the relevant transactions
 
-A restart replays the rows, which is cheap for blocks without activity. The records of any block can
-be recomputed in this way, so they are not stored.
+The records of any block can be recomputed by replaying the rows, so they are not stored. A replay
+begins at a saved state of the ledger if there is one, so a restart does not slow down with age.
 
 The hub's events install a committee's key (`NewKey`), register an account's exit key (`NewOwner`),
 or request a withdrawal. With its exit key, an owner can recover a deposit without the committee.
@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgpack
 
+from keeper import __version__
 from keeper.chain.bitcoin.blocks import BitcoinBlock
 from keeper.chain.bitcoin.encoding import Reader
 from keeper.chain.bitcoin.headers import BitcoinHeader
@@ -31,6 +32,8 @@ from keeper.common.store import Store
 
 CACHED_BLOCKS = 64
 """The number of blocks whose records are cached, which is more than one request covers."""
+SAVE_BLOCKS = 256
+"""The ledger is saved at this interval. The last two states are kept."""
 _EVENT_TYPES = (NewKey, NewOwner, WithdrawalRequest)
 
 ScannedBlock = tuple[int, list[Record], int]
@@ -57,6 +60,14 @@ class Scan:
             " PRIMARY KEY (chain, height)) WITHOUT ROWID",
             "CREATE INDEX coin_ids ON coin_blocks (chain, id)",
         )
+        store.table(
+            "coin_states",
+            1,
+            "CREATE TABLE coin_states (chain INTEGER NOT NULL, height INTEGER NOT NULL,"
+            " release TEXT NOT NULL, block BLOB NOT NULL, state BLOB NOT NULL,"
+            " PRIMARY KEY (chain, height))",
+            added=True,
+        )
         self._recent: OrderedDict[int, tuple[list[Record], int]] = OrderedDict()
         self.state, self.height = new_ledger(), -1
         self._load()
@@ -64,13 +75,25 @@ class Scan:
     def _load(self) -> None:
         self.state, self.height = self._new_ledger(), -1
         self._recent.clear()
-        for scanned in self._replay(self.state):
+        query = "SELECT coalesce(max(height), 0) FROM coin_blocks WHERE chain = ?"
+        ((newest,),) = self._store.read(query, (self._chain,))
+        for scanned in self._replay(self.state, newest - CACHED_BLOCKS + 1):
             self._remember(*scanned)
 
-    def _replay(self, state: BitcoinLedger) -> Iterator[ScannedBlock]:
+    def _replay(self, state: BitcoinLedger, first: int) -> Iterator[ScannedBlock]:
+        """Apply the stored blocks to a new ledger, beginning at `first` or before it."""
+        saved = self._store.read(
+            "SELECT height, state FROM coin_states JOIN coin_blocks USING (chain, height)"
+            " WHERE chain = ? AND height < ? AND release = ? AND block = id"
+            " ORDER BY height DESC LIMIT 1",
+            (self._chain, first, __version__),
+        )
+        if saved:
+            state.restore(saved[0][1])
         rows = self._store.read(
-            "SELECT height, header, seen FROM coin_blocks WHERE chain = ? ORDER BY height",
-            (self._chain,),
+            "SELECT height, header, seen FROM coin_blocks WHERE chain = ? AND height > ?"
+            " ORDER BY height",
+            (self._chain, saved[0][0] if saved else -1),
         )
         for height, header, seen in rows:
             rate, event_rows, raws = msgpack.unpackb(seen)
@@ -138,6 +161,15 @@ class Scan:
                 "INSERT INTO coin_blocks VALUES (?, ?, ?, ?, ?, ?)",
                 (self._chain, height, block.header.id, block.header.raw, hub_resume_block, packed),
             )
+            if height % SAVE_BLOCKS == 0:
+                rows.execute(
+                    "DELETE FROM coin_states WHERE chain = ? AND height != ?",
+                    (self._chain, height - SAVE_BLOCKS),
+                )
+                rows.execute(
+                    "INSERT INTO coin_states VALUES (?, ?, ?, ?, ?)",
+                    (self._chain, height, __version__, block.header.id, self.state.save()),
+                )
         self._remember(height, records, self.state.total)
 
     def rewind(self, height: int) -> None:
@@ -154,7 +186,7 @@ class Scan:
             for height in range(first, last + 1):
                 yield height, self._recent[height][0]
             return
-        for height, records, _ in self._replay(self._new_ledger()):
+        for height, records, _ in self._replay(self._new_ledger(), first):
             if first <= height <= last:
                 yield height, records
 
