@@ -17,7 +17,7 @@ from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.network.duties.bitcoin_payments import BitcoinPayer
-from keeper.snapshot.settlement.bitcoin import NAME
+from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.service import Channel
 from p2p.types import Committee, Member
@@ -34,6 +34,7 @@ class Daemon:
     def __init__(self, env: CoinEnv) -> None:
         self.network, self.env = env.network, env
         self.waiting: dict[bytes, Transaction] = {}
+        self.min_rate = 0
 
     async def is_in_mempool(self, txid: bytes) -> bool:
         await trio.lowlevel.checkpoint()
@@ -45,12 +46,18 @@ class Daemon:
     async def submit(self, raw: bytes) -> bytes:
         transaction, txid, _ = read_transaction(Reader(raw))
         held = self.env.unspent
+        if transaction.inputs[0].outpoint.txid in self.waiting:  # a child
+            self.waiting[txid] = transaction
+            return txid
         spent = [held[tx_input.outpoint][1] for tx_input in transaction.inputs]
         taken = {tx_input.outpoint for other in self.waiting.values() for tx_input in other.inputs}
         if txid not in self.waiting and taken & {
             tx_input.outpoint for tx_input in transaction.inputs
         }:
             raise RemoteFault("daemon", Reason.TX_REFUSED, "txn-mempool-conflict")
+        fee = sum(coin.value for coin in spent) - sum(it.value for it in transaction.outputs)
+        if 1_000 * fee < self.min_rate * transaction.vsize:
+            raise RemoteFault("daemon", Reason.TX_REFUSED, "mempool min fee not met")
         homes = [self.env.at(coin) for coin in spent]
         outputs = [type(transaction.outputs[0])(c.value, h.locking) for c, h in homes]
         digests = transaction.sighashes(outputs)
@@ -240,6 +247,32 @@ async def test_a_fee_bump_replaces_the_first_transaction(members: Members, autoj
         assert first.inputs == second.inputs
         assert first.outputs[0] == second.outputs[0]
         nursery.cancel_scope.cancel()
+
+
+async def test_a_full_mempool_gets_a_dearer_parent_and_then_its_children(tmp_path, autojump_clock):
+    env = CoinEnv("litecoin")
+    members = Members(tmp_path, env)
+    env.key(members.key(1))
+    env.block(env.pay((0, COIN)))
+    for _ in range(30):
+        env.block()
+    env.decide(LEAF, "Release", 0, COIN // 10, PAYEE)
+    members.daemon.min_rate = 2 * env.rate
+    async with trio.open_nursery() as nursery:
+        for payer in members.payers:
+            nursery.start_soon(payer.run)
+        for _ in range(200):
+            members.final()
+            await trio.sleep(env.network.spacing_s)
+            env.block()
+            if len(members.daemon.waiting) > 1:
+                break
+        nursery.cancel_scope.cancel()
+    parent, child = members.daemon.waiting.values()
+    assert (parent.outputs[0].value, child.inputs[0].outpoint.txid) == (COIN // 10, parent.txid)
+    env.block(parent, child)
+    env.view()
+    assert not payments_of(env.state).get(CHAIN)
 
 
 async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(

@@ -21,10 +21,11 @@ import trio
 
 from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.bitcoin.ledger import COINS_TOPIC, decode_coins
-from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
+from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, packages
 from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork
+from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId, Instant
 from keeper.settings.network import NetworkSpec
@@ -74,17 +75,21 @@ class _UnconfirmedPayment:
 
     Args:
         chain, payment: identify it.
-        spends: its transactions by id; each depends on the previous one.
+        spends: its transactions by id.
+        packages: the chains of these ids that exclude each other, the cheapest parent first.
         signed: the transactions that are fully signed.
         failure: why this member's last attempt has left it outside the daemons.
+        is_first_refused: the daemons have refused its first transaction.
     """
 
     chain: ChainId
     payment: BitcoinPayment
     spends: Mapping[bytes, Spend]
+    packages: Sequence[Sequence[bytes]]
     next_check: float = 0.0
     signed: dict[bytes, bytes] = field(default_factory=dict)
     failure: str = ""
+    is_first_refused: bool = False
 
 
 class BitcoinPayer:
@@ -224,23 +229,24 @@ class BitcoinPayer:
         self._refused = {payment: until for payment, until in self._refused.items() if until > now}
         for payment, locked in zip(payments, self._lock.acquire(claims, unspent), strict=True):
             if locked:
-                transactions = spends(network, payment)
-                self._allow_signing(payment, transactions)
-                yield _UnconfirmedPayment(
-                    chain, payment, {spend.transaction.txid: spend for spend in transactions}
-                )
+                chains = packages(network, payment)
+                ids = [[spend.transaction.txid for spend in package] for package in chains]
+                spends = {spend.transaction.txid: spend for package in chains for spend in package}
+                self._allow_signing(payment, chains)
+                yield _UnconfirmedPayment(chain, payment, spends, ids)
             else:
                 log.warning("payment_not_signed", chain=chain, leaf=payment.leaf.hex())
                 self._refused[payment] = now + RECHECK_S
 
-    def _allow_signing(self, payment: BitcoinPayment, transactions: Sequence[Spend]) -> None:
-        """Allow signing these transactions, and send nonce commitments to the first leader."""
-        for spend in transactions:
-            group = self._group_of(spend)
-            if group is not None:
-                group.signer.allow(_job(spend))
-                first = _leader_seed(payment) % group.committee.size
-                self._perform(group, group.signer.offer(first, spend.transaction.txid))
+    def _allow_signing(self, payment: BitcoinPayment, chains: Sequence[Sequence[Spend]]) -> None:
+        """Allow signing the packages, and send the first one's nonce commitments to its leader."""
+        for number, package in enumerate(chains):
+            for spend in package:
+                if (group := self._group_of(spend)) is not None:
+                    group.signer.allow(_job(spend))
+                    if number == 0:
+                        first = _leader_seed(payment) % group.committee.size
+                        self._perform(group, group.signer.offer(first, spend.transaction.txid))
 
     def _group_of(self, spend: Spend) -> _SigningGroup | None:
         address, _ = spend.spent[0]  # all inputs are under the key of one committee
@@ -318,7 +324,7 @@ class BitcoinPayer:
             return
         try:
             if not await chain.is_spent(open_payment.payment.coins[0].outpoint):
-                for txid in open_payment.spends:
+                for txid in await self._package(open_payment):
                     if not await chain.is_in_mempool(txid) and not await self._broadcast_or_sign(
                         open_payment, txid
                     ):
@@ -328,8 +334,17 @@ class BitcoinPayer:
             open_payment.failure = ""
         except RemoteFault as fault:
             open_payment.failure = str(fault)
+            open_payment.is_first_refused |= fault.reason is Reason.TX_REFUSED
             log.warning("payment_not_taken", chain=open_payment.chain, error=str(fault))
         open_payment.next_check = now + RECHECK_S
+
+    async def _package(self, open_payment: _UnconfirmedPayment) -> Sequence[bytes]:
+        """Return the package whose parent waits in a mempool, else the one that may enter it."""
+        if len(open_payment.packages) > 1:
+            for package in open_payment.packages:
+                if await self._chains[open_payment.chain].is_in_mempool(package[0]):
+                    return package
+        return open_payment.packages[-1 if open_payment.is_first_refused else 0]
 
     async def _broadcast_or_sign(self, open_payment: _UnconfirmedPayment, txid: bytes) -> bool:
         """Broadcast a signed transaction, or start signing it. Return whether it was sent."""
