@@ -14,9 +14,10 @@ from keeper import __version__
 from keeper.bridges.port import AttestedBridge, Crossing, LaneTerms, Transfer
 from keeper.common.endpoint_url import EndpointUrl
 from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.schedule import Backoff
 from keeper.web.remote import Remote, Service
 
-SERVICE = Service(timeout_s=5, max_bytes=1 << 20, longest_pause_s=600)
+SERVICE = Service(timeout_s=5, max_bytes=1 << 20, longest_pause_s=600, backoff=Backoff(10, 300))
 REQUESTS_PER_S, BURST = 20, 10
 """A token bucket for each host. Circle blocks a client for five minutes after more than 35 requests
 in a second, and the rest is a margin for requests that the network delays."""

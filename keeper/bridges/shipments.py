@@ -107,8 +107,8 @@ class Shipment:
 
     @property
     def expected_out(self) -> int:
-        """Return the amount expected at the destination."""
-        return self.quoted_out if self.transfer is None else self.transfer.amount
+        """Return the amount expected at the destination. A log cannot raise it above the input."""
+        return self.quoted_out if self.transfer is None else min(self.transfer.amount, self.amount)
 
     def key(self, index: int, last: bool) -> bytes:
         """Return a transaction's idempotency key. The last moves funds, after any approval."""

@@ -75,6 +75,7 @@ class TrackedTransfer:
         renewals: the requests for a new attestation.
         attestations: keeps the attestation across a restart.
         is_unstored: the last write of the attestation failed.
+        expired: an attestation that has expired, and the failure that has shown it.
     """
 
     sent: Transfer | None = None
@@ -83,6 +84,7 @@ class TrackedTransfer:
     renewals: Schedule = field(default_factory=lambda: Schedule(_RENEWALS), compare=False)
     attestations: AttestationStore | None = field(default=None, compare=False)
     is_unstored: bool = False
+    expired: tuple[Transfer, str] | None = None
 
     @property
     def transfer(self) -> Transfer | None:
@@ -125,7 +127,7 @@ class TrackedTransfer:
         if self.attested is None or not ready:
             return StepResult.WAITING
         try:
-            failure = await send(bridge.delivery_call(self.attested))
+            failure = self._known_failure() or await send(bridge.delivery_call(self.attested))
         except RemoteFault as fault:
             self.delay = f"the delivery failed: {fault}"
             return StepResult.WAITING
@@ -134,7 +136,14 @@ class TrackedTransfer:
             return StepResult.DELIVERED
         self.delay = f"the delivery failed: {failure}"
         url = bridge.renewal_url(self.attested, failure)
+        self.expired = (self.attested, failure) if url else None
         return await self.renew(url, fetch) if url else StepResult.FAILED
+
+    def _known_failure(self) -> str:
+        """An expired attestation is tried again only once for each request for a new one."""
+        if self.expired is None or self.renewals.is_due(RENEW_S):
+            return ""
+        return self.expired[1] if self.expired[0] == self.attested else ""
 
     async def _fetch_attestation(
         self, bridge: AttestedBridge, sent: Transfer, fetch: Fetch

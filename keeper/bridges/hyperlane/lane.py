@@ -45,6 +45,8 @@ PROCESS_ID_TOPIC = type_hash("ProcessId(bytes32)")
 RECEIVED_TOPIC = type_hash("ReceivedTransferRemote(uint32,bytes32,uint256)")
 INSERTED_TOPIC = type_hash("InsertedIntoTree(bytes32,uint32)")
 _QUOTE_SIGNATURE = "quoteTransferRemote(uint32,bytes32,uint256)"
+_SCALE_GETTERS = ("scale()", "scaleNumerator()", "scaleDenominator()")
+"""Newer routers multiply a message's amount by a scale. A getter that a router lacks reverts."""
 _PROBE_AMOUNT = 10**9
 """The amount for which the fee is quoted; large enough that the fee is not rounded to zero."""
 
@@ -102,7 +104,7 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
         return origin.token or origin.router, destination.token or destination.router
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
-        """Return reads of the fee, the remote routers, the security module and the collateral."""
+        """Return reads of the fee, the routers, the security module, collateral and scales."""
         origin, destination = self._pair(crossing)
         reads = [
             BridgeRead(
@@ -142,12 +144,18 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             for deployment in (origin, destination)
             if deployment.token
         ]
+        reads += [
+            BridgeRead(deployment.chain, Call(deployment.router, calldata(getter)))
+            for deployment in (origin, destination)
+            for getter in _SCALE_GETTERS
+        ]
         return tuple(reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the terms, with a fault if the contracts differ from the configuration."""
         origin, destination = self._pair(crossing)
         kinds = (("uint256",), ("bytes32",), ("bytes32",), ("address",))
+        replies, scales = replies[: -2 * len(_SCALE_GETTERS)], replies[-2 * len(_SCALE_GETTERS) :]
         try:
             (fee,), (origin_peer,), (destination_peer,), (ism,) = (
                 decode_output(types, data) for types, data in zip(kinds, replies, strict=False)
@@ -171,6 +179,8 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             fault = "its routers are not enrolled with each other"
         elif [address(token) for token in wrapped_tokens] != collateral:
             fault = "one of its routers holds another token than the configured one"
+        elif any(scale and int.from_bytes(scale) != 1 for scale in scales):
+            fault = "one of its routers scales amounts, which this release does not support"
         elif destination.ism and address(ism) != destination.ism:
             fault = "another module checks its messages"
         elif not validators_match:

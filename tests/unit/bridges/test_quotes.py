@@ -355,6 +355,17 @@ def test_amounts_are_exact():
     ]  # fmt: skip
 
 
+async def test_a_rate_limit_without_a_time_pauses_requests():
+    port, asked = free_port(), []
+    routes = {"/": lambda query: asked.append(query) or Response(b"", 429)}
+    async with trio.open_nursery() as nursery:
+        await nursery.start(Server("127.0.0.1", port, routes).run)
+        answers = [await fetch_json("GET", f"http://127.0.0.1:{port}/") for _ in range(10)]
+        nursery.cancel_scope.cancel()
+    assert len(asked) == 1
+    assert "requests pause" in answers[-1].error
+
+
 async def test_a_burst_of_requests_stays_within_circles_rate_limit(autojump_clock, monkeypatch):
     times = {"a.invalid": [], "b.invalid": []}
 

@@ -198,8 +198,12 @@ def test_a_public_warp_route_has_the_configured_security_class() -> None:
     sound = [
         abi_reply("uint256", 5), word(at(10)), word(at(1)), word(at(77)),
         abi_reply("(address,uint256)[]", quotes), abi_reply("uint256", 10**12), word(at(101)),
-        word(at(110)),
+        word(at(110)), *[b""] * 6,
     ]  # fmt: skip
+    for place in range(8, 14):
+        for scale in (1, 10**12):
+            scaled = [*sound[:place], abi_reply("uint256", scale), *sound[place + 1 :]]
+            assert ("scales amounts" in lane.quoted(OUT, scaled).fault) == (scale != 1)
     terms = lane.quoted(OUT, sound)
     assert (terms.value, terms.fee_ppm, terms.capacity, terms.fault) == (5, 1000, 10**12, "")
     allow, send = lane.sends(OUT, 10**6, ME, ME, terms)

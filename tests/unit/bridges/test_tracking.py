@@ -131,6 +131,7 @@ async def test_a_renewal_is_requested_at_most_once_a_minute(autojump_clock):
         assert env.tracked.transfer == SENT
     assert results == [StepResult.RENEWING, StepResult.FAILED, StepResult.RENEWING]
     assert env.requests == ["proof", "renew", "proof", "proof", "renew"]
+    assert len(env.calls) == 2, "the expired attestation is not tried in between"
 
 
 async def test_a_failed_renewal_is_reported_until_one_succeeds(autojump_clock):
