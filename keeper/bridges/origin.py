@@ -1,8 +1,8 @@
 """The interface for signing, verifying and delivering one chain's bridge messages. Pure.
 
-    logs of final blocks ─▶ process_logs ─▶ SignedMessage: frames for all other keepers
-    peers' frames ─▶ receive ─▶ threshold reached ─▶ ready: deliveries and this keeper's turn
-    undelivered: signed and not known to have arrived ─▶ forget(id) ─▶ removed
+    logs of final blocks ─▶ read ─▶ verify ─▶ FinalMessage, which the relayer stores
+    FinalMessage.record ─▶ sign ─▶ SignedMessage: a frame for all other keepers
+    peers' frames ─▶ receive ─▶ threshold reached ─▶ turn, delivery ─▶ forget
 
 The relayer (`relayer.py`) reads the chains, keeps time and sends.
 """
@@ -25,6 +25,7 @@ class OriginWatch:
     """The logs that the relayer reads for an origin, and the format of its frames.
 
     Args:
+        name: a hash of the settings. The origin is read again from its start if it changes.
         chain, start: the origin, and the block from which it is read.
         addresses, topics: the log filter: contract addresses and first topics.
         keepers: the number of signers, which take turns to deliver.
@@ -32,6 +33,7 @@ class OriginWatch:
         checks: calls made at a recent block, to verify that no log up to it is missing.
     """
 
+    name: bytes
     chain: ChainId
     start: BlockNumber
     addresses: tuple[bytes, ...]
@@ -47,21 +49,22 @@ class OriginWatch:
 
 
 @dataclass(frozen=True, slots=True)
-class SignedMessage:
-    """A message that this keeper signed, with its signature frame and its origin block."""
+class FinalMessage:
+    """A message of a final block. `record` has all that its origin needs to sign it."""
 
     id: bytes
-    frame: bytes
+    destination: ChainId
+    record: bytes
     block: BlockRef
 
 
 @dataclass(frozen=True, slots=True)
-class ReadyDelivery:
-    """A delivery with enough signatures. `turn` is this keeper's position in the round-robin."""
+class SignedMessage:
+    """A transfer that this keeper signed, with its bridge and the frame of the signature."""
 
-    id: bytes
-    turn: int
-    send: BridgeCall
+    bridge: Bridge
+    transfer: Transfer
+    frame: bytes
 
 
 class Origin(Protocol):
@@ -72,34 +75,49 @@ class Origin(Protocol):
         """The logs and checks to read."""
         ...
 
-    def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
-    ) -> tuple[SignedMessage, ...]:
-        """Process the logs of new final blocks, and the results (`answers`) of `watch.checks`.
+    @property
+    def progress(self) -> bytes:
+        """What the origin must remember of the logs that it has read."""
+        ...
+
+    def resume(self, progress: bytes) -> None:
+        """Continue after an earlier `progress`, or from the start if it is empty."""
+        ...
+
+    def read(self, logs: Sequence[Log]) -> tuple[FinalMessage, ...]:
+        """Return the served messages in the next logs of final blocks.
+
+        Raises:
+            ValueError: logs are missing or malformed. The origin must `resume`.
+        """
+        ...
+
+    def verify(self, answers: Sequence[bytes], unfinal: Sequence[Log]) -> None:
+        """Compare the logs that were read with the results (`answers`) of `watch.checks`.
 
         `unfinal` has the later logs up to the block of the checks. They are never signed.
 
         Raises:
-            ValueError: logs are missing or forged. The state is reset and must be read again.
+            ValueError: logs are missing or forged. The origin must `resume`.
         """
+        ...
+
+    def sign(self, record: bytes) -> SignedMessage:
+        """Sign a verified message, and collect peers' signatures until it is forgotten."""
         ...
 
     def receive(self, frame: bytes) -> Reason | None:
         """Process a peer's frame; return the reason if it is rejected."""
         ...
 
-    def ready(self) -> tuple[ReadyDelivery, ...]:
-        """Return the deliveries that have enough signatures, oldest first."""
+    def turn(self, message_id: bytes) -> int | None:
+        """Return this keeper's place in the delivery order, or None without enough signatures."""
         ...
 
-    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
-        """Return the signed transfers not known to have arrived, each with its bridge."""
-        ...
-
-    def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames for undelivered messages, in the order of `undelivered`."""
+    def delivery(self, message_id: bytes) -> BridgeCall:
+        """Return the call that delivers a message that has a `turn`."""
         ...
 
     def forget(self, message_id: bytes) -> None:
-        """Forget a transfer. The relayer also bounds the undelivered ones in this way."""
+        """Forget a message's signatures."""
         ...

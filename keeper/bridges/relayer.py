@@ -1,7 +1,7 @@
 """Relay bridge messages: follow final blocks, sign, exchange signatures and deliver.
 
-    chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ frames ─▶ broadcast (to all other keepers)
-    receive_frame ◀─ peers                 │
+    chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ Backlog ─▶ frames ─▶ all other keepers
+    receive_frame ◀─ peers                            │
     ready ─▶ arrived already? ─▶ my turn? ─▶ deliver (a transaction on the destination)
 
 A frame is a gossip message with one keeper's signature. Each kind of bridge defines its signing and
@@ -14,22 +14,25 @@ verify that no log is missing.
 """
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import zip_longest
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from itertools import batched
 
 import structlog
 import trio
 
-from keeper.bridges.origin import Origin, ReadyDelivery, SignedMessage
+from keeper.bridges import relayer_store
+from keeper.bridges.backlog import STEP, Backlog, Waiting, pause_after_first
+from keeper.bridges.origin import FinalMessage, Origin
 from keeper.bridges.origins import FRAME_SIZES
-from keeper.bridges.port import Bridge, BridgeCall, Crossing, Stage, Transfer
-from keeper.chain.port import BlockRef, Chain, Header, Level
+from keeper.bridges.port import BridgeCall, Crossing, Stage
+from keeper.chain.port import BlockRef, Chain, Header, Level, Log
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin
 from keeper.common.schedule import Schedule
+from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 
 log = structlog.get_logger(__name__)
@@ -43,13 +46,10 @@ DELIVERY_TIMEOUT_S = 60.0
 """The limit on one poll's deliveries to one chain, so that a halted chain does not delay the rest.
 Nothing is mined or expires on a halted chain, so the transaction stays pending after the timeout.
 """
-MAX_SERVED, MAX_WAITING = 256, 4_096
-"""An origin's undelivered messages whose frames are exchanged at one time, and those that are kept.
-
-Flood: anyone can send a transfer for its gas. The largest of each crossing are served first. Beyond
-the second bound, the smallest are dropped until a restart, which `pending` reports. A message
-counts only once its destination has said that it has not arrived.
-"""
+MAX_MISMATCHES = 30
+"""After this many reads in a row that contradict the stored progress, that progress is dropped."""
+PROGRESS_S = 600.0
+"""The interval at which the progress is stored while no log is found."""
 EXPECTED_S = 900.0
 """The expected time of a final message. A keeper may learn of its arrival only at the next final
 block, which can take 6.4 minutes."""
@@ -58,73 +58,55 @@ CHECK_DEPTH = 16
 head itself, a reorg or a lagging log index would often make the relayer read all logs again."""
 _READ_AGAIN = Remedy("Restart the keepers one at a time, once the larger transfers have arrived.")
 
-_Waiting = tuple[Bridge, Transfer]
-
 
 class OriginRelayer:
     """Signs and delivers the messages that leave one chain. See `BridgeRelayer` for the arguments.
 
     Attributes:
         next_block: the origin's first unread block.
-        sent_at: the block timestamps of the undelivered messages.
+        backlog: the messages that are not known to have arrived.
         problems: chain → why its last read failed, or an empty string.
     """
 
     def __init__(
         self,
         origin: Origin,
+        store: Store,
         chains: Mapping[ChainId, Chain],
         broadcast: Callable[[bytes], None],
         send_transaction: Callable[[BridgeCall], Awaitable[bool]],
         on_delivery: Callable[[str, Crossing, int], None],
         turn_s: float,
     ) -> None:
-        self.origin, self.chain, self.next_block = origin, origin.watch.chain, origin.watch.start
-        self.sent_at: dict[bytes, int] = {}
+        self.origin, self.chain = origin, origin.watch.chain
+        self._rows = relayer_store.OriginRows(store, origin.watch.name)
+        self.next_block, self._progress = self._rows.progress()
+        self.backlog = Backlog(origin, self._rows)
         self.problems: dict[ChainId, str] = {}
-        self._failures: dict[bytes, str] = {}
-        """Undelivered message → why its last delivery failed."""
-        self._unchecked: set[bytes] = set()
-        """The signed messages about which their destination has not answered yet."""
-        self._dropped = 0
+        self._mismatches, self._progress_writes = 0, Schedule()
         self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
         self._send_transaction, self._broadcasts = send_transaction, Schedule()
         self._turns = RoundRobin[bytes](origin.watch.keepers, turn_s, MAX_DOUBLINGS)
+        origin.resume(self._progress)
 
     def pending(self) -> Iterator[PendingWork]:
         """Yield the undelivered messages, and the reads that fail or have no first result."""
         for chain, problem in ({self.chain: "it has not run yet"} | self.problems).items():
             if problem:
                 yield pending_read("read of a bridge", chain, problem)
-        ready = {delivery.id for delivery in self.origin.ready()}
-        ranks = {transfer.id: rank for rank, (_, transfer) in enumerate(self._by_amount())}
-        for _, transfer in self.origin.undelivered():
-            rank = ranks.get(transfer.id, 0)
-            cause = self._failures.get(transfer.id, "")
-            cause = cause if transfer.id in ready else "it has too few signatures"
+        ranks = {one.id: rank for rank, one in enumerate(self.backlog.ranked)}
+        for message_id, one in self.backlog.waiting.items():
+            cause, rank = one.failure, ranks.get(message_id, 0)
+            if not self.backlog.is_served(rank):
+                cause = f"{rank:,} other transfers come first"
+            elif self.origin.turn(message_id) is None:
+                cause = "it has too few signatures"
             yield PendingWork(
-                name="bridge message",
-                chain=transfer.crossing.destination,
-                id=transfer.id,
-                expected_s=EXPECTED_S,
-                cause=cause if rank < MAX_SERVED else f"{rank:,} other transfers come first",
-                about=transfer.id,
+                "bridge message", one.destination, message_id, EXPECTED_S, cause, about=message_id
             )
-        if self._dropped:
-            cause = f"{self._dropped:,} small ones were dropped, because {MAX_WAITING:,} waited"
+        if self.backlog.dropped:
+            cause = self.backlog.dropped_text()
             yield PendingWork("bridge message", self.chain, None, 0, cause, remedy=_READ_AGAIN)
-
-    def _by_amount(self) -> list[_Waiting]:
-        """Return the checked transfers that wait, the largest first.
-
-        The crossings take turns, and so do the transfers whose delivery has failed. Undeliverable
-        ones therefore block no other.
-        """
-        groups = defaultdict[tuple[Crossing, bool], list[_Waiting]](list)
-        for bridge, transfer in sorted(self.origin.undelivered(), key=lambda one: -one[1].amount):
-            if transfer.id not in self._unchecked:
-                groups[transfer.crossing, transfer.id in self._failures].append((bridge, transfer))
-        return [waiting for turn in zip_longest(*groups.values()) for waiting in turn if waiting]
 
     async def follow(self) -> None:
         """Sign newly final messages, and broadcast the frames of undelivered ones."""
@@ -145,18 +127,38 @@ class OriginRelayer:
         answers = [await chain.call(check.to, check.data, last) for check in watch.checks]
         logs = await chain.history(watch.addresses, self.next_block, last, watch.topics)
         final_logs = [event for event in logs if event.block.number <= final.number]
-        try:
-            signed = self.origin.process_logs(final_logs, answers, logs[len(final_logs) :])
-        except ValueError as error:
-            self.next_block = watch.start
-            raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
-        self.next_block = BlockNumber(final.number + 1)
-        self._unchecked.update(message.id for message in signed)
+        messages = await self._verified(final_logs, answers, logs[len(final_logs) :])
+        await self.backlog.add(messages)
+        self.next_block, self._progress = BlockNumber(final.number + 1), self.origin.progress
+        if self._progress_writes.start_if_due(PROGRESS_S) or final_logs:
+            self._rows.set_progress(self.next_block, self._progress)
         served = await self.undelivered()
-        pending = [message for message in signed if message.id in served]
-        for message in pending:
-            self._broadcast(message.frame)
+        pending = [(it.block, served[it.id]) for it in messages if it.id in served]
+        for _, one in pending:
+            self._broadcast(one.signed.frame)
         await self._record_send_times(pending)
+
+    async def _verified(
+        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log]
+    ) -> list[FinalMessage]:
+        """Return the messages of the next final logs, if the checks show that none is missing."""
+        messages: list[FinalMessage] = []
+        self.origin.resume(self._progress)
+        try:
+            for number, part in enumerate(batched(logs, STEP, strict=False)):
+                await pause_after_first(number)
+                messages += self.origin.read(part)
+            self.origin.verify(answers, unfinal)
+        except ValueError as error:
+            self._mismatches += 1
+            if self._mismatches == MAX_MISMATCHES:  # the stored progress may be the false part
+                self.next_block, self._progress = self.origin.watch.start, b""
+                self._rows.set_progress(self.next_block, self._progress)
+                self.backlog.clear()
+            self.origin.resume(self._progress)
+            raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
+        self._mismatches = 0
+        return messages
 
     async def _recent_block(self, final: BlockRef) -> BlockRef:
         """Return the block at `CHECK_DEPTH`, or the final one if that is newer."""
@@ -167,130 +169,106 @@ class OriginRelayer:
         (header,) = await chain.by_number([number])
         return header.ref
 
-    async def _record_send_times(self, pending: Sequence[SignedMessage]) -> None:
+    async def _record_send_times(self, pending: Sequence[tuple[BlockRef, Waiting]]) -> None:
         """Record the block timestamps of undelivered messages."""
-        for block_ref in dict.fromkeys(message.block for message in pending):
-            block = await self._chains[self.chain].block(block_ref.hash)
-            if block is not None:
-                message_ids = [message.id for message in pending if message.block == block_ref]
-                self.sent_at |= dict.fromkeys(message_ids, block.timestamp)
+        headers: dict[BlockRef, Header | None] = {}
+        for block, one in pending:
+            if block not in headers:
+                headers[block] = await self._chains[self.chain].block(block.hash)
+            if header := headers[block]:
+                one.sent_at = header.timestamp
 
     async def deliver(self) -> None:
         """Deliver the ready messages whose turn has come and that have not arrived."""
-        now = trio.current_time()
-        is_periodic = self._broadcasts.start_if_due(REBROADCAST_S)
-        served = [transfer.id for _, transfer in self._by_amount()[:MAX_SERVED]]
-        if is_periodic:
-            ids = (transfer.id for _, transfer in self.origin.undelivered())
-            frames = dict(zip(ids, self.origin.frames(), strict=True))
-            # Peers may reach a destination that this keeper cannot, and need its signatures.
-            newest = [one for one in frames if one in self._unchecked][-MAX_SERVED:]
-            for message_id in (*served, *newest):
-                self._broadcast(frames[message_id])
-        signed = {delivery.id: delivery for delivery in self.origin.ready()}
-        ready = [signed[message_id] for message_id in served if message_id in signed]
-        self._turns.set_ready((delivery.id for delivery in ready), now)
-        due = {
-            delivery.id
-            for delivery in ready
-            if now >= self._turns.due_at(delivery.id, delivery.turn)
-        }
-        must_check = due or (is_periodic and self._unchecked)
-        to_send = due & await self.undelivered() if must_check else due
+        must_check = self._broadcasts.start_if_due(REBROADCAST_S) and await self._rebroadcast()
+        now, served = trio.current_time(), self.backlog.served
+        turns = {one.id: turn for one in served if (turn := self.origin.turn(one.id)) is not None}
+        self._turns.set_ready(turns, now)
+        due = [key for key, turn in turns.items() if now >= self._turns.due_at(key, turn)]
+        undelivered = await self.undelivered() if due or must_check else {}
+        by_chain = defaultdict[ChainId, list[Waiting]](list)
+        for one in filter(None, map(undelivered.get, due)):
+            by_chain[one.destination].append(one)
         async with trio.open_nursery() as nursery:
-            for chain in dict.fromkeys(delivery.send.chain for delivery in ready):
-                deliveries = [
-                    delivery
-                    for delivery in ready
-                    if delivery.id in to_send and delivery.send.chain == chain
-                ]
-                nursery.start_soon(self._deliver_all, deliveries)
+            for messages in by_chain.values():
+                nursery.start_soon(self._deliver_all, messages)
 
-    async def _deliver_all(self, ready: Sequence[ReadyDelivery]) -> None:
+    async def _rebroadcast(self) -> bool:
+        """Broadcast the frames again, and return whether any message is unchecked."""
+        unchecked = await self.backlog.unchecked()
+        # Peers may reach a destination that this keeper cannot, and need its signatures.
+        for messages in (self.backlog.served, *unchecked.values()):
+            for number, part in enumerate(batched(messages, STEP, strict=False)):
+                await pause_after_first(number)
+                for one in part:
+                    self._broadcast(one.signed.frame)
+        return bool(unchecked)
+
+    async def _deliver_all(self, messages: Sequence[Waiting]) -> None:
         """Deliver the messages for one chain, concurrently with the other chains."""
         with trio.move_on_after(DELIVERY_TIMEOUT_S) as scope:
-            for delivery in ready:
-                await self._send(delivery)
+            for one in messages:
+                if self.origin.turn(one.id) is not None:  # it may have arrived meanwhile
+                    await self._send(one)
         if scope.cancelled_caught:
             fault = f"not delivered within {DELIVERY_TIMEOUT_S:g} s; a later round tries again"
-            log.warning("bridge", message=delivery.id.hex(), chain=delivery.send.chain, fault=fault)
+            log.warning("bridge", message=one.id.hex(), chain=one.destination, fault=fault)
 
-    async def _send(self, ready: ReadyDelivery) -> None:
-        send = ready.send
+    async def _send(self, one: Waiting) -> None:
         try:
-            done = await self._send_transaction(send)
-            log.info("bridge", message=ready.id.hex(), chain=send.chain, delivered=done)
+            done = await self._send_transaction(self.origin.delivery(one.id))
+            log.info("bridge", message=one.id.hex(), chain=one.destination, delivered=done)
         except RemoteFault as fault:  # one chain that is down must not stop the others
-            self._failures[ready.id] = str(fault)
-            log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
+            self.backlog.record_failure(one, str(fault))
+            log.warning("bridge", message=one.id.hex(), chain=one.destination, fault=str(fault))
         finally:  # also after a timeout
-            self._turns.record_attempt(ready.id, trio.current_time())
+            self._turns.record_attempt(one.id, trio.current_time())
 
-    async def undelivered(self) -> set[bytes]:
+    async def undelivered(self) -> dict[bytes, Waiting]:
         """Remove the transfers that have arrived according to the destination's newest block.
 
-        Returns the IDs of the served ones that have not. Those that cannot be checked are left out.
+        Returns the served ones that have not, by ID. Those that cannot be checked are left out.
         """
-        waiting = self.origin.undelivered()
-        message_ids = {transfer.id for _, transfer in waiting}
-        self.sent_at = {
-            message_id: at for message_id, at in self.sent_at.items() if message_id in message_ids
-        }
-        self._failures = {key: text for key, text in self._failures.items() if key in message_ids}
-        self._unchecked &= message_ids
-        new = (one for one in waiting if one[1].id in self._unchecked)
-        checked = defaultdict[ChainId, list[_Waiting]](list)
-        for bridge, transfer in (*self._by_amount()[:MAX_SERVED], *new):
-            checked[transfer.crossing.destination].append((bridge, transfer))
-        for chain in self.problems.keys() - checked.keys() - {self.chain}:
+        unchecked, served = await self.backlog.unchecked(), self.backlog.served
+        chains = sorted({*unchecked, *(one.destination for one in served)})
+        for chain in self.problems.keys() - {*chains, self.chain}:
             del self.problems[chain]  # nothing is read there any more
-        undelivered = set[bytes]()
-        for chain, head in (await self._heads(checked)).items():
-            try:
-                for at in range(0, len(checked[chain]), MAX_SERVED):
-                    batch = checked[chain][at : at + MAX_SERVED]
-                    undelivered |= await self._unarrived(chain, batch, head)
-            except RemoteFault as fault:
-                log.warning("bridge", chain=chain, fault=str(fault))
-                self.problems[chain] = str(fault)
-        self._unchecked -= undelivered
-        ranked = [transfer.id for _, transfer in self._by_amount()]
-        for message_id in ranked[MAX_WAITING:]:
-            self.origin.forget(message_id)
-            self._dropped += 1
-        return undelivered.intersection(ranked[:MAX_SERVED])
-
-    async def _unarrived(
-        self, chain: ChainId, waiting: Sequence[_Waiting], head: Header
-    ) -> set[bytes]:
-        """Check transfers to one chain at its head, with one read."""
         unarrived = set[bytes]()
-        reads = [read.call for bridge, one in waiting for read in bridge.arrival_reads(one)]
-        answers = await self._chains[chain].calls(reads, head.ref)
-        self.problems[chain] = next((answer.cause for answer in answers if not answer.ok), "")
-        for (bridge, transfer), answer in zip(waiting, answers, strict=True):
-            if not answer.ok:
-                continue
-            if bridge.stage(transfer, [answer.output]) is not Stage.ARRIVED:
-                unarrived.add(transfer.id)
-                continue
-            self.origin.forget(transfer.id)
-            sent = self.sent_at.pop(transfer.id, None)
-            if sent is not None:
-                took_s = max(head.timestamp - sent, 0)
-                self._on_delivery(bridge.name, transfer.crossing, took_s * 1000)
-        return unarrived
-
-    async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
-        """Return the newest block of each chain that answers, with one request per chain."""
-        heads: dict[ChainId, Header] = {}
-        for chain in dict.fromkeys(chains):
+        for chain in chains:
             try:
-                heads[chain] = await self._chains[chain].head()
+                head, self.problems[chain] = await self._chains[chain].head(), ""
+                known = [one for one in served if one.destination == chain]
+                unarrived |= await self._check(chain, known, head)
+                while chain in unchecked and (new := await self.backlog.unchecked_to(chain)):
+                    unarrived |= await self._check(chain, new, head)
+                    if self.problems.get(chain):
+                        break
             except RemoteFault as fault:
                 log.warning("bridge", chain=chain, fault=str(fault))
                 self.problems[chain] = str(fault)
-        return heads
+        return {one.id: one for one in self.backlog.served if one.id in unarrived}
+
+    async def _check(self, chain: ChainId, messages: Sequence[Waiting], head: Header) -> set[bytes]:
+        """Check transfers to one chain with one read, and return those that have not arrived."""
+        if not messages:
+            return set()
+        signed = [one.signed for one in messages]
+        reads = [read.call for it in signed for read in it.bridge.arrival_reads(it.transfer)]
+        answers = await self._chains[chain].calls(reads, head.ref)
+        arrived, unarrived = list[Waiting](), list[Waiting]()
+        for one, answer in zip(messages, answers, strict=True):
+            if not answer.ok:
+                self.problems[chain] = answer.cause
+            elif one.signed.bridge.stage(one.signed.transfer, [answer.output]) is Stage.ARRIVED:
+                arrived.append(one)
+            else:
+                unarrived.append(one)
+        for one in arrived:
+            if one.sent_at is not None:
+                took_ms, one.sent_at = max(head.timestamp - one.sent_at, 0) * 1000, None
+                self._on_delivery(one.signed.bridge.name, one.signed.transfer.crossing, took_ms)
+        self.backlog.record_check(arrived, unarrived)
+        return {one.id for one in unarrived}
 
 
 class BridgeRelayer:
@@ -298,6 +276,7 @@ class BridgeRelayer:
 
     Args:
         origins: the signing state for each source chain.
+        store: the database, which keeps the progress and the undelivered messages.
         chains: the clients of all source and destination chains.
         broadcast: hands a frame to all other keepers; never blocks.
         send_transaction: returns whether the transaction was mined and did not revert, or raises
@@ -310,6 +289,7 @@ class BridgeRelayer:
     def __init__(
         self,
         origins: Sequence[Origin],
+        store: Store,
         chains: Mapping[ChainId, Chain],
         broadcast: Callable[[bytes], None],
         send_transaction: Callable[[BridgeCall], Awaitable[bool]],
@@ -319,8 +299,9 @@ class BridgeRelayer:
         poll_s: float = 1.0,
     ) -> None:
         self._poll_s = poll_s
+        relayer_store.prepare(store, {it.watch.name: it.watch.start for it in origins})
         self.origins = [
-            OriginRelayer(origin, chains, broadcast, send_transaction, on_delivery, turn_s)
+            OriginRelayer(origin, store, chains, broadcast, send_transaction, on_delivery, turn_s)
             for origin in origins
         ]
 

@@ -60,7 +60,7 @@ def composed(
     watchers = {chain: SimpleNamespace(chain=site.chain) for chain, site in sites.items()}
     parts = SimpleNamespace(
         keys=Keys(key, b""), network=SimpleNamespace(id=VERIFIER), watchers=watchers,
-        executor=executor, p2p=network,
+        executor=executor, p2p=network, store=Store(":memory:"),
     )  # fmt: skip
     config = SimpleNamespace(home=Path("home"), bridges=sections)
     return BridgeRelayers(cast(Any, parts), cast(Any, config))

@@ -8,6 +8,7 @@ import trio
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import Bridge, BridgeCall
 from keeper.bridges.relayer import BridgeRelayer
+from keeper.common.store import Store
 from keeper.common.units import ChainId
 from tests.support.hyperlane_contracts import Site
 
@@ -41,7 +42,13 @@ async def running(
         if me not in silent:
             origins = origins_of([bridge], key)
             bridge_relayers[me] = BridgeRelayer(
-                origins, chains, voice(me), submitter(me), turn_s=0.2, poll_s=0.02
+                origins,
+                Store(":memory:"),
+                chains,
+                voice(me),
+                submitter(me),
+                turn_s=0.2,
+                poll_s=0.02,
             )
     async with trio.open_nursery() as nursery:
         for relayer in bridge_relayers.values():

@@ -1,7 +1,7 @@
 """Sign one chain's CCIP bridge messages, and collect the signatures that deliver them. No I/O.
 
     final CCIPMessageSent of a configured token ─▶ sign keccak(tag, id) ─▶ frame
-    peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: the delivery, signed by t
+    peers' frames ─▶ recover the signer ─▶ t of them ─▶ the delivery, signed by t
 
 The keeper signs only final, token-only transfers between the configured pools, whose tokens are
 already locked or burned. If an RPC endpoint withholds a message, t other keepers can still deliver
@@ -18,15 +18,11 @@ from dataclasses import dataclass, field
 from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.message import decode_ccip
-from keeper.bridges.origin import (
-    MAX_EARLY_FRAMES,
-    OriginWatch,
-    ReadyDelivery,
-    SignedMessage,
-)
-from keeper.bridges.port import Bridge, Transfer
+from keeper.bridges.origin import MAX_EARLY_FRAMES, FinalMessage, OriginWatch, SignedMessage
+from keeper.bridges.port import BridgeCall, Transfer
 from keeper.chain.port import Log
 from keeper.common.ecdsa import sign, signer_of
+from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId
 from keeper.settings.keys import address_of
@@ -57,6 +53,9 @@ class MessageSigner:
         key: this keeper's private key, whose address is one of the signers.
     """
 
+    progress = b""
+    """CCIP's messages do not depend on earlier ones."""
+
     def __init__(self, tokens: Sequence[Ccip], chain: ChainId, key: bytes) -> None:
         self._tokens, self._key = tuple(tokens), key
         self._committee, deployment = tokens[0].committee, tokens[0].deployment(chain)
@@ -64,6 +63,7 @@ class MessageSigner:
         if self._own_address not in self._signers:
             raise ValueError("this keeper is not a signer of the committee")
         self.watch = OriginWatch(
+            keccak(repr((chain, self._committee, [it.deployments for it in tokens])).encode()),
             chain,
             start=BlockNumber(min(token.deployment(chain).first_block for token in tokens)),
             addresses=(deployment.on_ramp,),
@@ -78,19 +78,30 @@ class MessageSigner:
         }
         self._arrived: dict[bytes, None] = {}
 
-    def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
-    ) -> tuple[SignedMessage, ...]:
-        """Sign the transfers in the logs of final blocks. CCIP needs no other call results."""
-        del answers, unfinal
+    def resume(self, progress: bytes) -> None:
+        """Do nothing."""
+
+    def read(self, logs: Sequence[Log]) -> tuple[FinalMessage, ...]:
+        """Return the served transfers in the logs of final blocks."""
         return tuple(
-            SignedMessage(transfer.id, self._sign(token, transfer), log.block)
+            FinalMessage(transfer.id, crossing.destination, transfer.payload, log.block)
             for log in logs
             for token in self._tokens
             for crossing in token.crossings()
             if crossing.origin == self.watch.chain
             for transfer in token.sent(crossing, [log])
         )
+
+    def verify(self, answers: Sequence[bytes], unfinal: Sequence[Log]) -> None:
+        """Do nothing, because no contract of CCIP sums up the messages."""
+
+    def sign(self, record: bytes) -> SignedMessage:
+        """Sign a transfer that was read."""
+        token, transfer = next(
+            (token, found) for token in self._tokens if (found := token.decode_transfer(record))
+        )
+        self._arrived.pop(transfer.id, None)
+        return SignedMessage(token, transfer, self._sign(token, transfer))
 
     def _sign(self, token: Ccip, transfer: Transfer) -> bytes:
         number = decode_ccip(transfer.payload).number
@@ -129,25 +140,22 @@ class MessageSigner:
         self._early[signer] = [*early, (message_id, signature)][-MAX_EARLY_FRAMES:]
         return None
 
-    def ready(self) -> tuple[ReadyDelivery, ...]:
-        """Return the deliveries that have enough signatures, oldest first."""
-        threshold = self._committee.threshold
-        return tuple(
-            self._delivery(message_id, waiting)
-            for message_id, waiting in self._waiting.items()
-            if len(waiting.signatures) >= threshold
-        )
+    def turn(self, message_id: bytes) -> int | None:
+        """Return this keeper's place in the delivery order, or None without enough signatures."""
+        waiting = self._waiting.get(message_id)
+        if waiting is None or len(waiting.signatures) < self._committee.threshold:
+            return None
+        return (self._signers.index(self._own_address) - waiting.number) % len(self._signers)
 
-    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
-        """Return the signed transfers not known to have arrived."""
-        return tuple((waiting.token, waiting.transfer) for waiting in self._waiting.values())
-
-    def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames for undelivered messages, for peers that missed them."""
-        return tuple(self._frame(waiting) for waiting in self._waiting.values())
+    def delivery(self, message_id: bytes) -> BridgeCall:
+        """Return the call that delivers a message with enough signatures."""
+        waiting = self._waiting[message_id]
+        chosen = sorted(waiting.signatures)[: self._committee.threshold]
+        signatures = {signer: waiting.signatures[signer] for signer in chosen}
+        return waiting.token.deliver(waiting.transfer, signatures)
 
     def forget(self, message_id: bytes) -> None:
-        """Forget a transfer that has arrived, or that exceeds the relayer's bound."""
+        """Forget a message's signatures."""
         self._waiting.pop(message_id, None)
         self._arrived[message_id] = None
         if len(self._arrived) > MAX_ARRIVED:
@@ -155,9 +163,3 @@ class MessageSigner:
 
     def _frame(self, waiting: _PendingAttestation) -> bytes:
         return self.watch.frame_prefix + waiting.transfer.id + waiting.signatures[self._own_address]
-
-    def _delivery(self, message_id: bytes, waiting: _PendingAttestation) -> ReadyDelivery:
-        chosen = sorted(waiting.signatures)[: self._committee.threshold]
-        signatures = {signer: waiting.signatures[signer] for signer in chosen}
-        turn = (self._signers.index(self._own_address) - waiting.number) % len(self._signers)
-        return ReadyDelivery(message_id, turn, waiting.token.deliver(waiting.transfer, signatures))

@@ -1,8 +1,8 @@
 """Sign one chain's Hyperlane bridge messages, and collect the signatures that deliver them. No I/O.
 
     final Dispatch(message), served   ─▶ waiting
-    final InsertedIntoTree(id, index) ─▶ own Merkle tree ─▶ root ─▶ sign the checkpoint ─▶ frame
-    peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: metadata in the multisig's order
+    final InsertedIntoTree(id, index) ─▶ own Merkle tree ─▶ root ─▶ checkpoint ─▶ sign ─▶ frame
+    peers' frames ─▶ recover the signer ─▶ t of them ─▶ metadata in the multisig's order
 
 The validator signs only final messages, over a root that it computed itself, because a false
 checkpoint can be proven against its signer on the origin chain. Source: CheckpointLib, MerkleLib
@@ -16,6 +16,7 @@ arrives before its message is final here.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from keeper.bridges.message import checkpoint_digest, decode_hyperlane
 from keeper.bridges.origin import MAX_EARLY_FRAMES
@@ -37,9 +38,15 @@ for _ in range(TREE_DEPTH):
 class MessageTree:
     """The append-only tree of the MerkleTreeHook."""
 
-    def __init__(self) -> None:
-        self.count = 0
-        self._branch = [bytes(32)] * TREE_DEPTH
+    def __init__(self, encoded: bytes = b"") -> None:
+        """Continue a tree from `encode`, or begin an empty one."""
+        encoded = encoded.ljust(8 + 32 * TREE_DEPTH, b"\0")
+        self.count = int.from_bytes(encoded[:8])
+        self._branch = [encoded[at : at + 32] for at in range(8, len(encoded), 32)]
+
+    def encode(self) -> bytes:
+        """Return the number of leaves and the newest branch."""
+        return self.count.to_bytes(8) + b"".join(self._branch)
 
     def insert(self, leaf: bytes) -> bytes:
         """Add a leaf and return the root."""
@@ -64,14 +71,12 @@ class MessageTree:
         return node
 
 
-@dataclass(frozen=True, slots=True)
-class ProvenMessage:
-    """A message with its proof, and this keeper's position in the delivery order."""
+class Checkpoint(NamedTuple):
+    """A message, the number of its leaf, and the tree's root after that leaf."""
 
-    id: bytes
-    turn: int
     message: bytes
-    metadata: bytes
+    leaf: int
+    root: bytes
 
 
 @dataclass(slots=True)
@@ -127,11 +132,14 @@ class Validator:
             return
         if len(self._dispatched) >= MAX_UNINSERTED:
             del self._dispatched[next(iter(self._dispatched))]
-        if message.id not in self._waiting:
-            self._dispatched[message.id] = raw
+        self._dispatched[message.id] = raw
 
-    def on_insert(self, message_id: bytes, index: int) -> bytes | None:
-        """Insert a leaf from a final block; return the frame to send to all other keepers.
+    def resume(self, tree: MessageTree) -> None:
+        """Continue after an earlier tree."""
+        self.tree, self._dispatched = tree, {}
+
+    def on_insert(self, message_id: bytes, index: int) -> Checkpoint | None:
+        """Insert a leaf from a final block; return its checkpoint if the message is served.
 
         Raises:
             ValueError: a leaf is missing before this one.
@@ -140,9 +148,13 @@ class Validator:
             raise ValueError(f"received leaf {index}, but expected leaf {self.tree.count}")
         root = self.tree.insert(message_id)
         raw = self._dispatched.pop(message_id, None)
-        if raw is None:  # any account may insert the newest message once more
-            return None
-        waiting = self._waiting[message_id] = _PendingCheckpoint(raw, index, root)
+        # Any account may insert the newest message once more.
+        return None if raw is None else Checkpoint(raw, index, root)
+
+    def sign(self, checkpoint: Checkpoint) -> bytes:
+        """Sign a checkpoint of this tree; return the frame to send to all other keepers."""
+        message_id = keccak(checkpoint.message)
+        waiting = self._waiting[message_id] = _PendingCheckpoint(*checkpoint)
         digest = self._digest(message_id, waiting)
         waiting.signatures[self._own_address] = sign(self._key, digest)
         for validator, frames in self._early.items():
@@ -182,26 +194,22 @@ class Validator:
         self._early[validator] = [*early, (message_id, signature)][-MAX_EARLY_FRAMES:]
         return None
 
-    def ready(self) -> tuple[ProvenMessage, ...]:
-        """Return the messages that have enough signatures, oldest first."""
-        return tuple(
-            self._with_proof(message_id, waiting)
-            for message_id, waiting in self._waiting.items()
-            if len(waiting.signatures) >= self._threshold
-        )
+    def turn(self, message_id: bytes) -> int | None:
+        """Return this keeper's place in the delivery order, or None without enough signatures."""
+        waiting = self._waiting.get(message_id)
+        if waiting is None or len(waiting.signatures) < self._threshold:
+            return None
+        return (self._validators.index(self._own_address) - waiting.index) % len(self._validators)
 
-    def messages(self) -> tuple[bytes, ...]:
-        """Return the signed messages not known to have arrived."""
-        return tuple(waiting.message for waiting in self._waiting.values())
+    def proven(self, message_id: bytes) -> tuple[bytes, bytes]:
+        """Return a message that has enough signatures, and its metadata."""
+        waiting = self._waiting[message_id]
+        ordered = [validator for validator in self._validators if validator in waiting.signatures]
+        chosen = [waiting.signatures[validator] for validator in ordered[: self._threshold]]
+        return waiting.message, metadata_of(self._hook, waiting.root, waiting.index, chosen)
 
-    def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames for undelivered messages, for peers that missed them."""
-        return tuple(
-            self._frame(message_id, waiting) for message_id, waiting in self._waiting.items()
-        )
-
-    def mark_delivered(self, message_id: bytes) -> None:
-        """Forget a message that has arrived."""
+    def forget(self, message_id: bytes) -> None:
+        """Forget a message's signatures."""
         self._waiting.pop(message_id, None)
 
     def _digest(self, message_id: bytes, waiting: _PendingCheckpoint) -> bytes:
@@ -210,13 +218,6 @@ class Validator:
     def _frame(self, message_id: bytes, waiting: _PendingCheckpoint) -> bytes:
         head = self._domain.to_bytes(4, "big") + waiting.index.to_bytes(4, "big")
         return head + message_id + waiting.root + waiting.signatures[self._own_address]
-
-    def _with_proof(self, message_id: bytes, waiting: _PendingCheckpoint) -> ProvenMessage:
-        ordered = [validator for validator in self._validators if validator in waiting.signatures]
-        chosen = [waiting.signatures[validator] for validator in ordered[: self._threshold]]
-        metadata = metadata_of(self._hook, waiting.root, waiting.index, chosen)
-        turn = (self._validators.index(self._own_address) - waiting.index) % len(self._validators)
-        return ProvenMessage(message_id, turn, waiting.message, metadata)
 
 
 def metadata_of(hook: bytes, root: bytes, index: int, signatures: list[bytes]) -> bytes:

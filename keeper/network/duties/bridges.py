@@ -88,6 +88,7 @@ class BridgeRelayers:
         # An origin is this keeper's signing state for the bridge messages that leave one chain.
         self._relayer = BridgeRelayer(
             origins_of(bridges, parts.keys.operator),
+            parts.store,
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
             lambda frame: parts.p2p.publish(Topic.MESSAGES, frame),
             DeliverySender(parts),

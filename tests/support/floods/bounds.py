@@ -129,7 +129,7 @@ NOT_FLOODED = {
         )
     ),
     "The floods' network has no bridge. A test of the relayer lowers it, and the smallest wait.": (
-        _names("keeper.bridges.relayer MAX_SERVED MAX_WAITING")
+        _names("keeper.bridges.backlog MAX_SERVED MAX_WAITING")
     ),
     "Only an alert about the smallest requests is left out, and their owners see the reason.": (
         _names("keeper.network.status.pending_work MAX_JUDGED")
@@ -253,7 +253,7 @@ NOT_FILLABLE = {
         "keeper.snapshot.rotation MAX_EXCLUDED",
     ),
     "It counts this keeper's own attempts or acts.": _names(
-        "keeper.bridges.relayer MAX_DOUBLINGS",
+        "keeper.bridges.relayer MAX_DOUBLINGS MAX_MISMATCHES",
         f"{_DUTIES}.used_leaves MAX_QUERIES",
         "keeper.network.epoch.catch_up MAX_ROUNDS",
         "keeper.network.epoch.final_state MAX_POLLS MAX_BACKOFF_FACTOR MAX_FETCHES",

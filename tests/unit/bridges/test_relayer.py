@@ -1,7 +1,7 @@
 """The relayer that serves every kind of bridge, tested with stub origins and chains."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any
 
@@ -10,16 +10,17 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from keeper.bridges import relayer
+from keeper.bridges import backlog, relayer
 from keeper.bridges.ccip.committee import CCIP_FRAME
 from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
-from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
-from keeper.bridges.port import Bridge, BridgeCall, BridgeRead, Crossing, Stage, Transfer
+from keeper.bridges.origin import FinalMessage, OriginWatch, SignedMessage
+from keeper.bridges.port import BridgeCall, BridgeRead, Crossing, Stage, Transfer
 from keeper.bridges.relayer import DELIVERY_TIMEOUT_S, REBROADCAST_S, BridgeRelayer
 from keeper.chain.port import BlockRef, Call, Header, Level, Log, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 
 HOME, AWAY, FAR = ChainId(1), ChainId(2), ChainId(3)
@@ -88,39 +89,41 @@ class Messages:
         self, start: int = 1, frame: int = HYPERLANE_FRAME, checks: tuple[Call, ...] = ()
     ) -> None:
         self.watch = OriginWatch(
-            HOME, BlockNumber(start), (BOX,), (b"topic",), KEEPERS, frame, b"home", checks
+            b"name", HOME, BlockNumber(start), (BOX,), (b"topic",), KEEPERS, frame, b"home", checks
         )
         self.held: dict[bytes, Transfer] = {}
         self.said: Reason | None = None
-        self.lies = False
+        self.lies, self.progress, self.signed = False, b"", 0
         self.amounts: dict[bytes, int] = {}
 
-    def process_logs(
-        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log] = ()
-    ) -> tuple[SignedMessage, ...]:
+    def resume(self, progress):
+        self.progress = progress
+
+    def read(self, logs):
+        self.progress += b"".join(log.data for log in logs)
+        return tuple(
+            FinalMessage(log.data, FAR if log.data[0] % 2 else AWAY, log.data, log.block)
+            for log in logs
+        )
+
+    def verify(self, answers, unfinal):
         if self.lies:
-            self.held = {}
             raise ValueError("no such root")
-        for log in logs:
-            crossing = Crossing(HOME, FAR if log.data[0] % 2 else AWAY, symbol("USDC"))
-            self.held[log.data] = Transfer(log.data, crossing, BOX, self.amounts.get(log.data, 1))
-        return tuple(SignedMessage(log.data, b"say" + log.data, log.block) for log in logs)
+
+    def sign(self, record):
+        self.signed += 1
+        crossing = Crossing(HOME, FAR if record[0] % 2 else AWAY, symbol("USDC"))
+        self.held[record] = Transfer(record, crossing, BOX, self.amounts.get(record, 1))
+        return SignedMessage(Far(), self.held[record], b"say" + record)
 
     def receive(self, frame: bytes) -> Reason | None:
         return self.said
 
-    def ready(self) -> tuple[ReadyDelivery, ...]:
-        return tuple(
-            ReadyDelivery(name, 0, BridgeCall(transfer.crossing.destination, BOX, name))
-            for name, transfer in self.held.items()
-        )
+    def turn(self, name):
+        return 0 if name in self.held else None
 
-    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
-        bridge: Any = Far()
-        return tuple((bridge, transfer) for transfer in self.held.values())
-
-    def frames(self) -> tuple[bytes, ...]:
-        return tuple(b"say" + name for name in self.held)
+    def delivery(self, name):
+        return BridgeCall(self.held[name].crossing.destination, BOX, name)
 
     def forget(self, name: bytes) -> None:
         self.held.pop(name, None)
@@ -129,14 +132,16 @@ class Messages:
 class Env:
     """A relayer over three chains. It records its broadcasts and the time of each delivery."""
 
-    def __init__(self, *origins: Messages, refused: bool = False) -> None:
+    def __init__(self, *origins: Messages, refused: bool = False, store=None) -> None:
         self.said: list[bytes] = []
         self.brought: list[tuple[float, BridgeCall]] = []
         self.ports = {chain: Port(chain) for chain in (HOME, AWAY, FAR)}
         self._refused = refused
         self.still: ChainId | None = None
         chains: Any = self.ports
-        self.relayer = BridgeRelayer(origins, chains, self.said.append, self._bring)
+        self.relayer = BridgeRelayer(
+            origins, store or Store(":memory:"), chains, self.said.append, self._bring
+        )
 
     async def _bring(self, send: BridgeCall) -> bool:
         self.brought.append((trio.current_time(), send))
@@ -152,9 +157,10 @@ class Env:
             await self.relayer.run()
 
 
-async def test_checks_use_the_last_block_read_and_a_mismatch_rereads_all_logs(
-    autojump_clock: MockClock,
-) -> None:
+async def test_checks_use_the_last_block_read_and_lasting_mismatches_reread_all_logs(
+    autojump_clock, monkeypatch
+):
+    monkeypatch.setattr(relayer, "MAX_MISMATCHES", 2)
     origin = Messages(checks=(CHECK,))
     env, home = Env(origin), Messages().watch
 
@@ -171,8 +177,8 @@ async def test_checks_use_the_last_block_read_and_a_mismatch_rereads_all_logs(
     assert asked() == all_of(1, 3)
     broadcast_count = len(env.said)
     env.ports[HOME].number, origin.lies = 5, True
-    await env.run(1.5)
-    assert asked() == all_of(4, 5) + all_of(1, 5)
+    await env.run(2.5)
+    assert asked() == all_of(4, 5) * 2 + all_of(1, 5)
     assert (len(env.said), origin.held) == (broadcast_count, {})
     origin.lies = False
     await env.run(1.5)
@@ -196,15 +202,45 @@ async def test_a_down_destination_is_tried_once_and_the_others_are_served() -> N
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
-async def test_a_ready_message_is_delivered_while_its_origin_is_down(
-    autojump_clock: MockClock,
-) -> None:
-    origin = Messages()
-    env = Env(origin)
-    origin.process_logs([Log(BlockRef(HOME, BlockNumber(2), b""), 0, b"", BOX, (), b"\2")], [])
+async def test_a_restart_reads_and_signs_only_what_has_not_arrived(autojump_clock):
+    store, origin = Store(":memory:"), Messages()
+    env = Env(Messages(), refused=True, store=store)
+    env.ports[HOME].number = 100
+    env.ports[AWAY].answer = b"arrived"
+    env.ports[FAR].arrived = {bytes([at]) for at in range(99)}
+    await env.run(5)
+    env = Env(origin, store=store)
     env.ports[HOME].down = True
-    await env.run(0.5)
-    assert [send for _, send in env.brought] == [BridgeCall(AWAY, BOX, b"\2")]
+    await env.run(1.5)
+    assert [send for _, send in env.brought] == [BridgeCall(FAR, BOX, bytes([99]))]
+    assert (origin.signed, origin.progress) == (1, bytes(range(1, 101)))
+    env.ports[HOME].down, env.ports[HOME].number = False, 101
+    await env.run(1.5)
+    assert origin.progress == bytes(range(1, 102))
+
+
+async def test_changed_settings_read_the_history_again(autojump_clock):
+    store, origin = Store(":memory:"), Messages()
+    await Env(Messages(), refused=True, store=store).run(5)
+    origin.watch = replace(origin.watch, name=b"other", start=3)
+    await Env(origin, refused=True, store=store).run(5)
+    assert set(origin.held) == {b"\3"}
+    assert store.read("SELECT origin FROM relayer_message") == [(b"other",)]
+
+
+async def test_only_the_newest_messages_to_a_down_chain_are_signed(autojump_clock, monkeypatch):
+    monkeypatch.setattr(backlog, "MAX_SERVED", 4)
+    env = Env(origin := Messages())
+    env.ports[FAR].down, env.ports[AWAY].answer = True, b"arrived"
+    for number in (100, 200):
+        env.ports[HOME].number = number
+        await env.run(15)
+        assert set(origin.held) == {bytes([at]) for at in range(number - 7, number, 2)}
+        assert set(env.said[-4:]) == {b"say" + name for name in origin.held}
+    env.ports[FAR].down = False
+    env.ports[FAR].arrived = {bytes([at]) for at in range(2, 200)}
+    await env.run(15)
+    assert [send.data for _, send in env.brought] == [b"\1"]
 
 
 async def test_a_delivery_to_a_halted_chain_times_out_and_blocks_no_other_chain(
@@ -275,7 +311,7 @@ def test_frames_are_routed_to_their_origins() -> None:
 async def test_larger_transfers_that_cannot_be_delivered_block_no_other(
     autojump_clock, monkeypatch, is_down
 ):
-    monkeypatch.setattr(relayer, "MAX_SERVED", 4)
+    monkeypatch.setattr(backlog, "MAX_SERVED", 4)
     origin, small, brought = Messages(), bytes([20]), []
     origin.amounts = {bytes([at]): 10 for at in range(1, 20)}
     chains = {chain: Port(chain, number=20) for chain in (HOME, AWAY, FAR)}
@@ -288,7 +324,7 @@ async def test_larger_transfers_that_cannot_be_delivered_block_no_other(
         return True
 
     with trio.move_on_after(60):
-        await BridgeRelayer([origin], chains, lambda _: None, bring).run()
+        await BridgeRelayer([origin], Store(":memory:"), chains, lambda _: None, bring).run()
     assert small in brought
 
 
@@ -296,8 +332,8 @@ async def test_larger_transfers_that_cannot_be_delivered_block_no_other(
 async def test_dust_and_a_delivered_history_displace_no_larger_transfer(
     autojump_clock, monkeypatch, kept
 ):
-    monkeypatch.setattr(relayer, "MAX_SERVED", 4)
-    monkeypatch.setattr(relayer, "MAX_WAITING", kept)
+    monkeypatch.setattr(backlog, "MAX_SERVED", 4)
+    monkeypatch.setattr(backlog, "MAX_WAITING", kept)
     origin, brought = Messages(), []
     history, large = {bytes([at]) for at in range(1, 101)}, bytes([150])
     origin.amounts = dict.fromkeys(history, 10**12) | {large: 10**6}
@@ -308,7 +344,7 @@ async def test_dust_and_a_delivered_history_displace_no_larger_transfer(
         chains[send.chain].arrived.add(send.data)
         return True
 
-    service = BridgeRelayer([origin], chains, lambda _: None, bring)
+    service = BridgeRelayer([origin], Store(":memory:"), chains, lambda _: None, bring)
     chains[AWAY].down = True
     with trio.move_on_after(24):
         await service.run()

@@ -21,6 +21,7 @@ from keeper.common.ecdsa import CURVE_ORDER, sign
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.common.units import BlockNumber, Timestamp, Wei
 from keeper.settings.keys import address_of
 from tests.support.ccip_lane import HERE, LANE, MESSAGE, THERE, TOKENS, sent_log, told
@@ -50,20 +51,24 @@ def frame_of(key: bytes, name: bytes, selector: int = HERE.selector, tag: bytes 
     return selector.to_bytes(8, "big") + name + sign(key, signed_digest(tag, name))
 
 
+def signed_of(member, *logs):
+    return tuple(member.sign(found.record) for found in member.read(logs))
+
+
 def test_a_message_is_ready_at_the_threshold_with_signatures_sorted_by_address() -> None:
     member = signer(ORDERED[3])
     raw = message(5)
-    (signed,) = member.process_logs([sent_log(raw)], [])
-    name = signed.id
+    (signed,) = signed_of(member, sent_log(raw))
+    name = signed.transfer.id
     assert (name, len(signed.frame)) == (keccak(raw), CCIP_FRAME)
     assert member.receive(frame_of(ORDERED[1], name)) is None
-    assert member.ready() == ()
+    assert member.turn(name) is None
     assert member.receive(frame_of(ORDERED[0], name)) is None
-    (ready,) = member.ready()
-    assert (ready.id, ready.turn) == (name, (3 - 5) % 4)
-    assert (ready.send.chain, ready.send.to) == (THERE.chain, THERE.off_ramp)
+    send = member.delivery(name)
+    assert member.turn(name) == (3 - 5) % 4
+    assert (send.chain, send.to) == (THERE.chain, THERE.off_ramp)
     kinds = ("bytes", "address[]", "bytes[]", "uint32")
-    shown, verifiers, (proof,), gas = decode_output(kinds, ready.send.data[4:])
+    shown, verifiers, (proof,), gas = decode_output(kinds, send.data[4:])
     assert (shown, verifiers, gas) == (raw, ("0x" + THERE.resolver.hex(),), 0)
     assert proof[:6] == b"KEEP" + (192).to_bytes(2, "big")
     digest = signed_digest(b"KEEP", name)
@@ -77,10 +82,10 @@ def test_a_message_is_ready_at_the_threshold_with_signatures_sorted_by_address()
 
 def _turn(key: bytes, raw: bytes) -> int:
     member = signer(key)
-    member.process_logs([sent_log(raw)], [])
+    signed_of(member, sent_log(raw))
     for other in KEYS:
         member.receive(frame_of(other, keccak(raw)))
-    return member.ready()[0].turn
+    return member.turn(keccak(raw))
 
 
 def test_frames_that_arrive_before_finality_count_later() -> None:
@@ -89,16 +94,16 @@ def test_frames_that_arrive_before_finality_count_later() -> None:
     for key in KEYS[1:3]:
         assert member.receive(frame_of(key, name)) is None
         assert member.receive(frame_of(key, name)) is Reason.DUPLICATE
-    assert member.ready() == ()
-    member.process_logs([sent_log(raw)], [])
-    assert [ready.id for ready in member.ready()] == [name]
+    assert member.turn(name) is None
+    signed_of(member, sent_log(raw))
+    assert member.turn(name) is not None
     assert member.receive(frame_of(KEYS[1], name)) is Reason.DUPLICATE
 
 
 def test_invalid_frames_are_rejected() -> None:
     raw = message(1)
     name, member = keccak(raw), signer(KEYS[0])
-    member.process_logs([sent_log(raw)], [])
+    signed_of(member, sent_log(raw))
     good = frame_of(KEYS[1], name)
     high = CURVE_ORDER - int.from_bytes(good[72:104], "big")
     for frame, reason in (
@@ -113,7 +118,7 @@ def test_invalid_frames_are_rejected() -> None:
         (good[:40] + b"\xff" * 64 + b"\x1b", Reason.BAD_SIGNATURE),
     ):
         assert member.receive(frame) is reason
-    assert member.ready() == ()
+    assert member.turn(name) is None
     assert member.receive(good) is None
     member.forget(name)
     assert member.receive(frame_of(KEYS[2], name)) is Reason.STALE
@@ -129,9 +134,8 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
         message(1, token_transfer=b""),
         message(1, destination=9),
     ):
-        assert member.process_logs([sent_log(raw)], []) == ()
-    assert member.process_logs([sent_log(message(1), address=HERE.router)], []) == ()
-    assert member.undelivered() == member.frames() == ()
+        assert signed_of(member, sent_log(raw)) == ()
+    assert signed_of(member, sent_log(message(1), address=HERE.router)) == ()
     with pytest.raises(ValueError, match="not a signer"):
         signer(keccak(b"outsider"))
 
@@ -143,9 +147,9 @@ def test_early_frames_and_arrived_ids_are_bounded_and_no_message_is_dropped() ->
     oldest_kept, dropped = (frame_of(KEYS[1], keccak(message(number))) for number in (5, 4))
     assert (member.receive(oldest_kept), member.receive(dropped)) == (Reason.DUPLICATE, None)
     for number in range(300):
-        member.process_logs([sent_log(message(number))], [])
-    pending_ids = [transfer.id for _, transfer in member.undelivered()]
-    assert pending_ids == [keccak(message(number)) for number in range(300)]
+        signed_of(member, sent_log(message(number)))
+    own = [frame_of(KEYS[0], keccak(message(number))) for number in range(300)]
+    assert {member.receive(frame) for frame in own} == {Reason.DUPLICATE}
     names = [number.to_bytes(32, "big") for number in range(MAX_ARRIVED + 9)]
     for name in names:
         member.forget(name)
@@ -157,7 +161,7 @@ def test_a_frame_that_has_been_counted_leaves_room_for_another_early_frame() -> 
     frames = [frame_of(KEYS[1], keccak(message(at))) for at in range(MAX_EARLY_FRAMES + 1)]
     for frame in frames[:-1]:
         member.receive(frame)
-    member.process_logs([sent_log(message(1))], [])
+    signed_of(member, sent_log(message(1)))
     assert (member.receive(frames[-1]), member.receive(frames[0])) == (None, Reason.DUPLICATE)
 
 
@@ -207,7 +211,7 @@ async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn(
     other = token(replace(COMMITTEE, signers=tuple(sorted(map(address_of, KEYS[1:]))), threshold=2))
     tokens = [token(first_block=2), token(first_block=1), other]
     relayer = BridgeRelayer(
-        origins_of(tokens, KEYS[0]), chains, broadcasts.append, bring,
+        origins_of(tokens, KEYS[0]), Store(":memory:"), chains, broadcasts.append, bring,
         lambda *call: observed.append(call),
         turn_s=0.0,
     )  # fmt: skip
@@ -235,6 +239,6 @@ async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn(
     await followed.deliver()
     await followed.deliver()
     assert len(deliveries) == 2
-    assert followed.origin.undelivered() == ()
+    assert followed.backlog.waiting == {}
     assert observed == [("ccip", Crossing(HERE.chain, THERE.chain, LANE.asset), 70_000)], "once"
     await trio.lowlevel.checkpoint()

@@ -36,6 +36,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.settings.keys import address_of
 
@@ -67,12 +68,21 @@ def validator(place: int) -> Validator:
     )
 
 
+def signed_insert(member: Validator, message_id: bytes, index: int) -> bytes | None:
+    checkpoint = member.on_insert(message_id, index)
+    return None if checkpoint is None else member.sign(checkpoint)
+
+
+def is_ready(member: Validator, nonce: int = 0) -> bool:
+    return member.turn(message(nonce).id) is not None
+
+
 def validator_after(place: int, count: int = 1) -> tuple[Validator, list[bytes]]:
     """Return a validator that has signed `count` messages, and its frames."""
     member, frames = validator(place), []
     for nonce in range(count):
         member.on_dispatch(message(nonce).encode())
-        frame = member.on_insert(message(nonce).id, nonce)
+        frame = signed_insert(member, message(nonce).id, nonce)
         assert frame is not None
         frames.append(frame)
     return member, frames
@@ -80,18 +90,18 @@ def validator_after(place: int, count: int = 1) -> tuple[Validator, list[bytes]]
 
 def test_a_message_is_ready_at_the_threshold_with_signatures_in_multisig_order() -> None:
     member, _ = validator_after(3)
-    assert member.ready() == ()
+    assert not is_ready(member)
     assert member.receive(validator_after(1)[1][0]) is None
-    assert member.ready() == ()
+    assert not is_ready(member)
     assert member.receive(validator_after(0)[1][0]) is None
-    (delivery,) = member.ready()
-    assert (delivery.id, delivery.message, delivery.turn) == (message(0).id, message(0).encode(), 3)
-    signatures = [delivery.metadata[68 + 65 * at :][:65] for at in range(3)]
-    assert len(delivery.metadata) == 68 + 3 * 65
+    raw, metadata = member.proven(message(0).id)
+    assert (raw, member.turn(message(0).id)) == (message(0).encode(), 3)
+    signatures = [metadata[68 + 65 * at :][:65] for at in range(3)]
+    assert len(metadata) == 68 + 3 * 65
     expected = [validator_after(place)[1][0][-65:] for place in (0, 1, 3)]
     assert signatures == expected
-    member.mark_delivered(delivery.id)
-    assert member.ready() == member.frames() == ()
+    member.forget(message(0).id)
+    assert not is_ready(member)
 
 
 def test_frames_that_arrive_before_finality_count_later() -> None:
@@ -100,9 +110,9 @@ def test_frames_that_arrive_before_finality_count_later() -> None:
         assert member.receive(validator_after(place)[1][0]) is None
     assert member.receive(validator_after(2)[1][0]) is Reason.DUPLICATE
     member.on_dispatch(message(0).encode())
-    assert member.ready() == ()
-    assert member.on_insert(message(0).id, 0) is not None
-    assert len(member.ready()) == 1
+    assert not is_ready(member)
+    assert signed_insert(member, message(0).id, 0) is not None
+    assert is_ready(member)
 
 
 def test_invalid_frames_are_rejected() -> None:
@@ -118,12 +128,12 @@ def test_invalid_frames_are_rejected() -> None:
     byzantine = validator(1)
     byzantine.tree.insert(keccak(b"made up"))
     byzantine.on_dispatch(message(0).encode())
-    other = byzantine.on_insert(message(0).id, 1)
+    other = signed_insert(byzantine, message(0).id, 1)
     assert other is not None
     assert member.receive(other) is Reason.OTHER_ROOT
     assert member.receive(good) is None
-    assert member.ready() == ()
-    member.mark_delivered(message(0).id)
+    assert not is_ready(member)
+    member.forget(message(0).id)
     assert member.receive(validator_after(2)[1][0]) is Reason.STALE
 
 
@@ -131,15 +141,15 @@ def test_an_early_frame_over_another_root_never_counts() -> None:
     member, byzantine = validator(0), validator(1)
     byzantine.tree.insert(keccak(b"made up"))
     byzantine.on_dispatch(message(0).encode())
-    frame = byzantine.on_insert(message(0).id, 1)
+    frame = signed_insert(byzantine, message(0).id, 1)
     assert frame is not None
     assert member.receive(frame) is None  # not known to be false yet
     assert member.receive(validator_after(2)[1][0]) is None
     member.on_dispatch(message(0).encode())
-    assert member.on_insert(message(0).id, 0) is not None
-    assert member.ready() == ()
+    assert signed_insert(member, message(0).id, 0) is not None
+    assert not is_ready(member)
     assert member.receive(validator_after(3)[1][0]) is None
-    assert len(member.ready()) == 1
+    assert is_ready(member)
 
 
 def test_only_canonical_signatures_are_accepted() -> None:
@@ -161,13 +171,15 @@ def test_only_served_messages_are_signed_each_once_and_every_leaf_counts() -> No
     odd = replace(message(0), body=b"short")
     for raw in (foreign.encode(), odd.encode(), b"\x03", b""):
         member.on_dispatch(raw)
-    assert member.on_insert(foreign.id, 0) is None
-    assert member.on_insert(odd.id, 1) is None
+    assert signed_insert(member, foreign.id, 0) is None
+    assert signed_insert(member, odd.id, 1) is None
     with pytest.raises(ValueError, match="received leaf 3, but expected leaf 2"):
-        member.on_insert(message(1).id, 3)
+        signed_insert(member, message(1).id, 3)
     member.on_dispatch(message(1).encode())
-    assert member.on_insert(message(1).id, 2) is not None
-    assert member.on_insert(message(1).id, 3) is None, "a leaf put in again is not signed again"
+    assert signed_insert(member, message(1).id, 2) is not None
+    assert signed_insert(member, message(1).id, 3) is None, (
+        "a leaf put in again is not signed again"
+    )
     tree = MessageTree()
     for leaf in (foreign.id, odd.id, message(1).id, message(1).id):
         tree.insert(leaf)
@@ -176,7 +188,7 @@ def test_only_served_messages_are_signed_each_once_and_every_leaf_counts() -> No
 
 def test_early_frames_are_bounded_and_no_signed_message_is_dropped() -> None:
     member, _ = validator_after(0, 300)
-    assert len(member.messages()) == 300
+    assert len({member.proven(message(nonce).id) for nonce in range(300)}) == 300
     hoarder = validator(1)
     _, frames = validator_after(2, MAX_EARLY_FRAMES + 20)
     assert {hoarder.receive(frame) for frame in frames} == {None}
@@ -283,7 +295,9 @@ async def test_no_frame_is_broadcast_if_the_leaves_do_not_match_the_hooks_root()
         raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: byzantine, AWAY: DishonestChain([], MessageTree().root)}
-    relayer = BridgeRelayer(origins_of([route()], KEYS[0]), chains, broadcasts.append, bring)
+    relayer = BridgeRelayer(
+        origins_of([route()], KEYS[0]), Store(":memory:"), chains, broadcasts.append, bring
+    )
     (followed, _) = relayer.origins
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
         byzantine.logs = logs
@@ -325,7 +339,9 @@ async def test_a_recent_root_verifies_the_leaves_and_only_final_ones_are_signed(
     home = Rollup(logs_of(1) + unfinal, tree.root)
     chains: Any = {HOME: home, AWAY: DishonestChain([], MessageTree().root)}
     broadcasts: list[bytes] = []
-    relayer = BridgeRelayer(origins_of([route()], KEYS[0])[:1], chains, broadcasts.append, None)
+    relayer = BridgeRelayer(
+        origins_of([route()], KEYS[0])[:1], Store(":memory:"), chains, broadcasts.append, None
+    )
     with pytest.raises(RemoteFault):
         await relayer.origins[0].follow()
     (failed,) = relayer.pending()
@@ -335,6 +351,20 @@ async def test_a_recent_root_verifies_the_leaves_and_only_final_ones_are_signed(
     assert [frame[8:40] for frame in broadcasts] == [message(0).id, message(1).id]
     waiting = [(work.about, work.cause) for work in relayer.pending()]
     assert waiting == [(message(nonce).id, "it has too few signatures") for nonce in (0, 1)]
+
+
+async def test_a_restarted_validator_continues_its_tree_and_signs_the_same_frames():
+    store, tree, frames = Store(":memory:"), MessageTree(), []
+    for first, count in ((0, 5), (5, 8)):
+        for nonce in range(first, count):
+            tree.insert(message(nonce).id)
+        home = Rollup(logs_of(count)[2 * first :], tree.root)
+        chains = {HOME: home, AWAY: DishonestChain([], b"")}
+        relayer = BridgeRelayer(origins_of([route()], KEYS[0]), store, chains, frames.append, None)
+        relayer.origins[0].next_block = 0  # the stub's final block does not advance
+        await relayer.origins[0].follow()
+    await relayer.origins[0].deliver()
+    assert frames[-8:] == validator_after(0, 8)[1]
 
 
 async def test_the_latency_of_other_senders_messages_is_observed() -> None:
@@ -353,15 +383,20 @@ async def test_the_latency_of_other_senders_messages_is_observed() -> None:
     chains: Any = {HOME: home, AWAY: away}
     origins = origins_of([route()], KEYS[0])
     relayer = BridgeRelayer(
-        origins, chains, lambda _: None, bring, lambda *arguments: observed.append(arguments)
+        origins,
+        Store(":memory:"),
+        chains,
+        lambda _: None,
+        bring,
+        lambda *arguments: observed.append(arguments),
     )
     (followed, _) = relayer.origins
     await followed.follow()
-    assert (observed, len(followed.sent_at)) == ([], 3)
+    assert observed == []
     away.done = (1).to_bytes(32, "big")
     await followed.undelivered()
     assert observed == [("hyperlane", Crossing(HOME, AWAY, USDC), 30_000)] * 3
-    assert followed.sent_at == {}
+    assert followed.backlog.waiting == {}
     await followed.undelivered()
     assert len(observed) == 3, "each is observed once"
 
@@ -401,7 +436,12 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         third: DishonestChain([], MessageTree().root),
     }
     relayer = BridgeRelayer(
-        origins_of([bridge], KEYS[0]), chains, broadcasts.append, bring, turn_s=0.0
+        origins_of([bridge], KEYS[0]),
+        Store(":memory:"),
+        chains,
+        broadcasts.append,
+        bring,
+        turn_s=0.0,
     )
     followed = relayer.origins[0]
     await followed.follow()
