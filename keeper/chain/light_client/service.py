@@ -257,14 +257,11 @@ class LightClientService:
             except ForbiddenUpdate as refused:
                 return UpdateVerdict(refused.reason, refused.detail)
         client = self.client
-        while client.next is None or self.spec.period(self._now()) > client.period + 1:
-            before = client.period, client.next
-            for update in await self._source.updates(
-                client.period, _PERIODS_PER_REQUEST, committee_size
-            ):
-                self._process(client, update)
-            if (client.period, client.next) == before:
-                break
+        verdict = UpdateVerdict()
+        try:
+            await self._learn_committees(client)
+        except RemoteFault as fault:  # the known committee still proves the newest finality
+            verdict = UpdateVerdict(fault.reason, f"{fault.culprit}: {fault.detail}")
         update = await self._source.finality_update(committee_size)
         if update != self._last_finality_update:
             self._process(client, update)
@@ -273,7 +270,19 @@ class LightClientService:
                 None if early else update
             )  # retry it: the local clock may be slow
         await self._save(client.trusted)
-        return UpdateVerdict()
+        return verdict
+
+    async def _learn_committees(self, client: LightClient) -> None:
+        """Apply the periods' updates. Some nodes refuse a range beyond the current period."""
+        current = self.spec.period(self._now())
+        while client.next is None or current > client.period + 1:
+            before = client.period, client.next
+            count = min(_PERIODS_PER_REQUEST, max(1, current - client.period + 1))
+            size = self.spec.committee_size
+            for update in await self._source.updates(client.period, count, size):
+                self._process(client, update)
+            if (client.period, client.next) == before:
+                break
 
     async def _start_client(self) -> LightClient:
         """Return a client that starts from the stored state, or else from the trusted root.

@@ -168,6 +168,28 @@ async def test_a_silent_node_stays_reported_during_the_next_poll(
     assert "does not answer" in service.last_error
 
 
+async def test_no_update_beyond_the_current_period_is_requested(env):
+    async def updates(first, count, size):
+        assert first + count - 1 <= env.beacon.spec.period(env.now)
+        return await env.updates(first, count, size)
+
+    service = _service(env, source=(source := Switch(env)))
+    source.updates = updates
+    for slots in (0, 200):
+        env.grow(slots)
+        await service.step(env.header)
+        assert service.client.finalized.beacon.root() == env.final().root
+
+
+async def test_finality_advances_and_the_fault_is_shown_while_updates_fail(env):
+    service = _service(env, source=(source := Switch(env)))
+    source.updates = Dead().updates
+    env.grow(16)
+    await service.step(env.header)
+    assert service.client.finalized.beacon.root() == env.final().root
+    assert service.last_error == "endpoint_down: dead: connection refused"
+
+
 async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) -> None:
     service = _service(env, source=(switch := Switch(env)))
     await service.step(env.header)
