@@ -1,6 +1,6 @@
 """Let a whole keeper fill orders before they are final, on virtual time. A failed check raises.
 
-python -m tests.support.virtual_devnet.early_fills FINALITY_S FOLDER
+python -m tests.support.virtual_devnet.early_fills FINALITY_S FOLDER [RIVALS]
 """
 
 # ruff: noqa: E402
@@ -10,6 +10,7 @@ clock.install()
 
 import sys
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -19,7 +20,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.contracts.order import OnchainOrder, OrderTerms
-from keeper.devnet import playground
+from keeper.devnet import launch, playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
@@ -117,15 +118,42 @@ async def play(cluster: Cluster, finality_s: int) -> None:
     assert booked == [FEE, -1_200 * USD, FEE], booked
 
 
-async def main(finality_s: int, folder: Path) -> None:
-    async with run_cluster(
-        folder, Path.home() / ".cache" / "flowkeeper", keepers=1, chains=2, tick_ms=1_000,
-        announce=lambda _: None, playground=True, sections=SETTINGS, finality_s=finality_s,
-    ) as cluster:  # fmt: skip
-        await play(cluster, finality_s)
+async def race(cluster: Cluster, orders: int) -> int:
+    """Place orders of $1,000 for rival fillers, and return how many are delivered."""
+    async with publishing_prices(cluster):
+        await playground.fund(cluster)
+        await trio.sleep(2 * WAIT_S)
+        return sum([await is_delivered(cluster, 1_000) for _ in range(orders)])
+
+
+async def main(finality_s: int, folder: Path, rivals: int) -> None:
+    make_home = launch.make_home
+
+    def make_filler(cluster: Cluster, keeper: Any, *arguments: Any, **options: Any) -> Any:
+        made = make_home(cluster, keeper, *arguments, **options)
+        with (keeper.home / "keeper.toml").open("a") as file:
+            file.write(SETTINGS)
+        return made
+
+    with patch.object(launch, "make_home", make_filler):
+        async with run_cluster(
+            folder,
+            Path.home() / ".cache" / "flowkeeper",
+            keepers=rivals or 1,
+            chains=2,
+            tick_ms=1_000,
+            announce=lambda _: None,
+            playground=True,
+            finality_s=finality_s,
+        ) as cluster:
+            if rivals:
+                print(await race(cluster, 2 * rivals + 1))
+            else:
+                await play(cluster, finality_s)
 
 
 if __name__ == "__main__":
     with virtual_anvils(), keepers_as_tasks(), instant_policies():
         virtual = clock.go_virtual(clock.now(), SocketClock())
-        trio.run(main, int(sys.argv[1]), Path(sys.argv[2]), clock=virtual)
+        rivals = int(sys.argv[3]) if sys.argv[3:] else 0
+        trio.run(main, int(sys.argv[1]), Path(sys.argv[2]), rivals, clock=virtual)

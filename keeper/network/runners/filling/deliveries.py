@@ -209,18 +209,19 @@ class Deliveries:
             if early and outcome.status in _UNSENT:
                 early.release(order)
         self._attempts.labels(outcome.status.value).inc()
-        await self._report(deliverable, outcome, is_early=early is not None)
+        await self._report(deliverable, outcome, early)
 
     async def _report(
-        self, deliverable: Deliverable, outcome: TaskOutcome, *, is_early: bool
+        self, deliverable: Deliverable, outcome: TaskOutcome, early: EarlyFills | None
     ) -> None:
         """Log a delivery's outcome. An order stays open until a rival's fill is final."""
         order = deliverable.open.id
         has_rival = outcome.detail.endswith(FILLED_ALREADY)
-        if is_early and outcome.status is Status.REVERTED:
+        if early and outcome.status is Status.REVERTED:
             with suppress(RemoteFault):
                 has_rival = await self._is_filled(deliverable)
-        if has_rival and is_early:
+        if has_rival and early:
+            early.on_lost_race(order)
             self.on_lost_race()
             log.info("race_lost", order=order.hex(), status=outcome.status.value)
             return

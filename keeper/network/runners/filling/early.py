@@ -80,6 +80,7 @@ class EarlyFills:
         self._settlers = {s.id: found for s in network.chains if (found := s.contract("Intents"))}
         store.table("early_fills", 1, _TABLE, added=True)
         self._fills = {row[0]: _Fill(*row) for row in store.read("SELECT * FROM early_fills")}
+        self._lost_races: set[bytes] = set()
         self._waits = expected_waits(network) if limit else {}
         self._seen: dict[bytes, tuple[OpenOrder, BlockRef]] = {}
         self._last_read: dict[ChainId, tuple[int, int]] = {}
@@ -89,7 +90,8 @@ class EarlyFills:
     @property
     def room(self) -> int:
         """The µUSD that may still be delivered early."""
-        return self._limit - sum(fill.paid for fill in self._fills.values())
+        exposed = (fill for fill in self._fills.values() if fill.id not in self._lost_races)
+        return self._limit - sum(fill.paid for fill in exposed)
 
     def status(self) -> EarlyFillStatus:
         """Return the exposure and its limit."""
@@ -187,10 +189,19 @@ class EarlyFills:
         locked = await chain.call(self._settlers[order.origin], query, (await chain.head()).ref)
         return (unsigned(locked, 2), locked[96:128]) != (order.input_amount, order.data_hash)
 
+    def on_lost_race(self, order: bytes) -> None:
+        """Free the exposure of a fill that has reverted behind a rival's.
+
+        It stays stored, so that it is booked if a reorg puts it before the rival's.
+        """
+        if order in self._fills:
+            self._lost_races.add(order)
+
     def release(self, order: bytes, *, offer_again: bool = False) -> None:
         """Take an order out of the exposure."""
         if not offer_again:
             self._seen.pop(order, None)
+        self._lost_races.discard(order)
         if self._fills.pop(order, None):
             try:
                 with self._store.cached() as rows:
