@@ -1,7 +1,7 @@
 """A file of reserved disk space, which lets the databases beside it be written on a full disk.
 
 A transaction is broadcast only after it is stored, so a full disk would keep the guard from acting.
-Before each write, `Store` calls `free_space`, which shortens the reserve if the disk is nearly
+Before each write, `Store` calls `adjust`, which shortens the reserve if the disk is nearly
 full. It is released in small steps because whatever filled the disk competes for the freed space.
 """
 
@@ -33,12 +33,15 @@ def fill(folder: Path) -> str:
     return ""
 
 
-def free_space(folder: Path) -> None:
-    """Release a part of the reserve if the disk is nearly full and the folder has a reserve."""
+def adjust(folder: Path) -> None:
+    """Release a part of a folder's reserve on a full disk, and refill it once there is space."""
     with suppress(OSError):
+        path = folder / NAME
+        size = path.stat().st_size
         if _free_bytes(folder) < STEP:
-            path = folder / NAME
-            os.truncate(path, max(0, path.stat().st_size - STEP))
+            os.truncate(path, max(0, size - STEP))
+        elif size < SIZE:
+            fill(folder)
 
 
 def _free_bytes(folder: Path) -> int:

@@ -31,6 +31,9 @@ _SCHEMA_TABLE = (
     "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
 )
 
+WAL_BYTES = 8 << 20
+"""The write-ahead log shrinks to this size. Only another program's open read keeps it larger."""
+
 Migrations = Mapping[tuple[int, int], Callable[[sqlite3.Connection], object]]
 """Migrations, keyed by (from version, to version)."""
 _SyncLevel = Literal["FULL", "NORMAL"]
@@ -78,6 +81,7 @@ class Store:
             )
             if not read_only:
                 self._connection.execute("PRAGMA journal_mode=WAL")
+                self._connection.execute(f"PRAGMA journal_size_limit={WAL_BYTES}")
                 self._connection.execute("PRAGMA foreign_keys=ON")
                 self._connection.execute(_SCHEMA_TABLE)
             damage = "ok"
@@ -91,9 +95,9 @@ class Store:
             )
 
     def _free_space(self) -> None:
-        """If the disk is nearly full, shrink the file that reserves space beside the database."""
+        """Fit the file that reserves space beside the database to the disk's free space."""
         if self._folder is not None:
-            disk_reserve.free_space(self._folder)
+            disk_reserve.adjust(self._folder)
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:

@@ -231,6 +231,13 @@ _EVERY_KEEPER = {
         "The disk of the home has less than 2 GiB free.",
         "Free some space. Old files in `records` serve only backtests and replays.",
     ),
+    "database_reader": AlertKind(
+        SOON, NOTE, "database_reader", "A reader of the database fills the disk.",
+        "The database's write-ahead log is small again",
+        "A database's write-ahead log exceeds 128 MiB, because another program's open read"
+        " transaction blocks its checkpoint.",
+        "End that program or its transaction. The log then shrinks by itself.",
+    ),
     "unwritten": AlertKind(
         ACT, FAILS, "unwritten", "Database writes fail.", "The database can be written again",
         "The disk fails, or another program writes to the keeper's database.",

@@ -3,16 +3,19 @@
 import re
 import shutil
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from keeper.common.condition import Condition, Remedy, State, bad, check, graded, ok, unknown
 from keeper.common.endpoint_url import redact_url
 from keeper.common.formatting import chain_name
+from keeper.common.store import WAL_BYTES
 from keeper.common.units import ChainId
 from keeper.node.doctor.machine import LOW_FREE_BYTES, MIN_FREE_BYTES
 
 _DISK_GRADES = ("disk", "little_disk")
+BLOCKED_WAL_BYTES = 16 * WAL_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +25,8 @@ class Disk:
     home: Path
 
     def conditions(self) -> Iterator[Condition]:
-        """Report the free space."""
+        """Report the free space, and a write-ahead log that grows."""
+        yield self._wal_condition()
         try:
             free = shutil.disk_usage(self.home).free
         except OSError as error:
@@ -36,6 +40,15 @@ class Disk:
             found = bad("disk" if free < MIN_FREE_BYTES else "little_disk", "", cause, step)
         yield from graded(_DISK_GRADES, found)
         yield ok("unwritten")  # a node whose write fails stops, and `StorageOutage` reports it
+
+    def _wal_condition(self) -> Condition:
+        for wal in self.home.glob("*.db-wal"):
+            with suppress(OSError):
+                if (size := wal.stat().st_size) > BLOCKED_WAL_BYTES:
+                    cause = f"{wal.name} has grown to {size >> 20:,} MiB"
+                    step = Remedy("End the program that reads", str(wal.with_suffix(".db")))
+                    return bad("database_reader", "", cause, step)
+        return ok("database_reader")
 
 
 def chain_condition(chain: ChainId, error: str) -> Condition:

@@ -36,6 +36,11 @@ def free_space(mebibytes: int) -> AbstractContextManager[Any]:
     return patch.object(shutil, "disk_usage", return_value=SimpleNamespace(free=mebibytes << 20))
 
 
+def grown_wal() -> AbstractContextManager[Any]:
+    """Let the database's write-ahead log count as too large."""
+    return patch("keeper.node.monitoring.node_checks.BLOCKED_WAL_BYTES", 0)
+
+
 def failing_receiver(world: World) -> AbstractContextManager[Any]:
     """Let the service for notifications and heartbeats refuse all requests."""
     return patch.object(world.services["owner"], "handle", lambda _: _UNAVAILABLE)

@@ -17,3 +17,6 @@ def test_a_write_on_a_full_disk_first_releases_a_part_of_the_reserve(tmp_path, m
             assert reserve.stat().st_size == disk_reserve.SIZE - disk_reserve.STEP
     assert disk_reserve.fill(tmp_path).startswith("only 0 MiB are free")
     assert reserve.stat().st_size < disk_reserve.SIZE, "a full disk is not filled further"
+    monkeypatch.undo()
+    with closing(Store(tmp_path / "keeper.db")):
+        assert reserve.stat().st_size == disk_reserve.SIZE, "it is refilled once there is space"

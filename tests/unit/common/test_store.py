@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from keeper import __version__
+from keeper.common.condition import State
 from keeper.common.errors import StoreBlockedError, StoreError
-from keeper.common.store import Store
+from keeper.common.store import WAL_BYTES, Store
+from keeper.node.monitoring.node_checks import Disk
 
 FIRST = "CREATE TABLE tallies (name TEXT, value INTEGER)"
 THIRD = "CREATE TABLE tallies (name TEXT, value INTEGER, unit TEXT, note TEXT)"
@@ -116,6 +118,26 @@ def test_the_wal_of_a_held_database_is_checkpointed(tmp_path: Path) -> None:
             with store.cached() as rows:
                 rows.execute("INSERT INTO tallies VALUES (?, 1)", (f"{number:04000}",))
         assert (tmp_path / "keeper.db-wal").stat().st_size < 6_000_000  # 12 MB were written
+
+
+def test_a_wal_that_a_reader_keeps_growing_is_reported_and_shrinks_afterwards(tmp_path):
+    def write(count, size):
+        for _ in range(count):
+            with store.cached() as rows:
+                rows.execute("UPDATE tallies SET name = randomblob(?)", (size,))
+
+    def is_reported():
+        states = {it.kind: it.state for it in Disk(tmp_path).conditions()}
+        return states["database_reader"] is State.BAD
+
+    with closing(Store(old_file(tmp_path))) as store:
+        with closing(Store(store.path, read_only=True)) as reader, reader.reading() as rows:
+            rows.execute("SELECT * FROM tallies").fetchall()
+            write(130, 1 << 20)
+            assert is_reported()
+        write(3, 10)
+        assert not is_reported()
+        assert (tmp_path / "keeper.db-wal").stat().st_size <= WAL_BYTES
 
 
 def test_a_locked_database_raises_a_one_line_error_with_a_remedy(tmp_path: Path) -> None:

@@ -161,6 +161,7 @@ class LocalRescue(Story):
         return {
             "disk": AlertedFault(partial(node_faults.free_space, 100)),
             "little_disk": AlertedFault(partial(node_faults.free_space, 1_000)),
+            "database_reader": AlertedFault(node_faults.grown_wal),
             "notify": AlertedFault(partial(node_faults.failing_receiver, world), raised_s=240),
             "unsearched": AlertedFault(partial(node_faults.failing_search, world), raised_s=180),
         }
