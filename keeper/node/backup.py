@@ -60,6 +60,7 @@ MAX_TOTAL_BYTES = 32 << 30
 """Size limit of the unpacked backup."""
 MAX_FILE_COUNT = 100_000
 """Maximum files in a backup. Each epoch adds four."""
+MAX_FOLDER_DEPTH = 64
 _MAX_HEADER_BYTES = 64 << 10
 _SQLITE_MAGIC = b"SQLite format 3\0"
 
@@ -68,7 +69,7 @@ def save(home: Path, target: Path) -> int:
     """Write the backup of a home, whose keeper may be running, and return its size in bytes.
 
     Raises:
-        ConfigError: the target exists, or the directory is not a keeper's home.
+        ConfigError: the target exists or cannot be written, or there is no keeper's home.
         KeyFileError: the home has no public key yet, and its keys cannot be opened.
     """
     settings = config.load(home)
@@ -93,8 +94,14 @@ def save(home: Path, target: Path) -> int:
                     _copy_database(home / name, Path(scratch, name))
                     is_restorable |= _has_state(Path(scratch, name))
                     archive.add(Path(scratch, name), name)
-    except BaseException:
+    except BaseException as error:
         target.unlink()  # a partial backup would be mistaken for a complete one
+        if isinstance(error, sqlite3.Error | OSError) and not getattr(error, "filename", None):
+            raise ConfigError(
+                f"cannot write the backup: {printable(str(error))}",
+                where=str(target),
+                remedy=f"free some space there and in {tempfile.gettempdir()}",
+            ) from error
         raise
     if is_restorable:
         mark_backed_up(home / "keys", records)
@@ -258,6 +265,8 @@ def _check(member: tarfile.TarInfo, count: int, total: int) -> None:
     inside = is_known_folder and {"", ".", ".."}.isdisjoint(member.name.split("/"))
     if not (is_regular_file and inside):
         raise ValueError(f"this is not a keeper backup: it contains {member.name[:80]}")
+    if member.name.count("/") > MAX_FOLDER_DEPTH:
+        raise ValueError(f"its folders are nested more than {MAX_FOLDER_DEPTH} deep")
     if member.size > MAX_FILE_BYTES and not _is_database(member.name):
         raise ValueError(f"{name} is larger than {MAX_FILE_BYTES >> 20} MiB")
     if total > MAX_TOTAL_BYTES or count > MAX_FILE_COUNT:

@@ -17,7 +17,8 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import sentence
 from keeper.web.server import Response, Send, Server, StreamingResponse
 
-_REFUSALS = (ValueError, msgspec.DecodeError, FlowkeeperError)
+_REFUSALS = (ValueError, msgspec.DecodeError, RecursionError, FlowkeeperError)
+"""msgspec raises `RecursionError` for deeply nested JSON."""
 
 
 def _json(value: object, status: int = 200) -> Response:

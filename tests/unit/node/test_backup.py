@@ -157,7 +157,7 @@ def test_an_interruption_leaves_no_partial_backup_or_home(
 
     with monkeypatch.context() as patch:
         patch.setattr(backup, "_copy_database", full)
-        with pytest.raises(OSError, match="No space"):
+        with pytest.raises(ConfigError, match=r"cannot write the backup: .*No space"):
             save(home, file)
     assert not file.exists()
     save(home, file)
@@ -274,8 +274,9 @@ def test_a_backup_packs_known_files_only_and_names_the_others(home, tmp_path):
         ("x" * 100_000, b"", "a header or trailer of more than 64 KiB"),
         ("/absolute", b"", "not a keeper backup"),
         ("policy-versions/a/../../../outside", b"", "not a keeper backup"),
+        ("policy-versions/" + "a/" * 1_500 + "b", b"", "nested more than 64 deep"),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_a_refused_restore_leaves_a_new_volume_as_it_was(tmp_path, monkeypatch, name, content, why):
     monkeypatch.setattr(backup, "MAX_FILE_BYTES", 1_000)
