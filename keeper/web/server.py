@@ -74,8 +74,8 @@ class StreamingResponse:
     content_type: str = "text/event-stream"
 
 
-Route = Callable[[str], Response | StreamingResponse]
-"""A handler that maps the query string to a response. It must not block."""
+Route = Callable[[str], Response | StreamingResponse | Awaitable[Response]]
+"""A handler that maps the query string to a response. Long work must be async, in short steps."""
 Action = Callable[[str, bytes], Response | StreamingResponse]
 """The same for a POST request, which also has a body."""
 
@@ -160,7 +160,8 @@ class Server:
             elif isinstance(event, h11.ConnectionClosed):
                 return None
         takes_body = event.method == b"POST" and self._actions
-        response = self._respond(event, await _body(stream, connection) if takes_body else None)
+        content = await _body(stream, connection) if takes_body else None
+        response = await self._respond(event, content)
         send = partial(_send, stream, connection)
         if isinstance(response, StreamingResponse) and len(self._streams) >= MAX_STREAMS:
             text = f"{MAX_STREAMS} streams are open already; close a dashboard tab\n"
@@ -209,7 +210,9 @@ class Server:
         except* Exception:  # a broken page must not stop the keeper
             log.exception("http_stream_failed")
 
-    def _respond(self, request: h11.Request, body: bytes | None) -> Response | StreamingResponse:
+    async def _respond(
+        self, request: h11.Request, body: bytes | None
+    ) -> Response | StreamingResponse:
         if request.method not in {b"GET", b"HEAD"} and body is None:
             return Response(b'{"error":"only GET"}', 405)
         headers = dict(request.headers)
@@ -234,7 +237,8 @@ class Server:
             text = "this keeper does not accept that host name; add it to names in [http]\n"
             return Response(text.encode(), 421, "text/plain")
         try:
-            return route(parts.query)
+            response = route(parts.query)
+            return await response if isinstance(response, Awaitable) else response
         except Exception:  # a broken page must not stop the keeper
             log.exception("http_route_failed", path=parts.path)
             return Response(b'{"error":"internal error; see the log of the keeper"}', 500)

@@ -13,8 +13,9 @@ committee's threshold key.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Any
 
 from keeper.common.files import parse_json
@@ -34,6 +35,8 @@ MIN_OWNERS = 16
 """The minimum number of owners among the candidates, both to create and to accept a proof."""
 MIN_GROUP = 128
 """The candidates are halved by owner while both halves keep this many owners."""
+ROWS_PER_PART = 1_000
+"""The rows that are encoded in one step of about 4 ms."""
 MAX_INDEX = 256
 """The number of account indices searched per owner. Wallets use the first few."""
 
@@ -73,7 +76,7 @@ class MarginTable:
         sealed: the first row with its Merkle proofs up to the seal; all rows share its header.
         rows: sorted by account ID, in the order of the tree's leaves.
         owners: by account, as reported by the node; verify an entry before using it.
-        leaves: the leaf of each row; a node that serves the table can omit them.
+        leaves: the leaf of each row.
     """
 
     sealed: SealedFact
@@ -98,18 +101,23 @@ def index_of(network: bytes, owner: bytes, account: bytes) -> int | None:
     return next(matches, None)
 
 
-def table_to_json(table: MarginTable) -> str:
-    """Return the JSON that a node serves."""
-    return json.dumps(
-        {
-            "format": FORMAT,
-            "version": VERSION,
-            "sealed": json.loads(dumps(table.sealed)),
-            "rows": [[r.account.hex(), r.equity, r.imr, r.mmr, r.health_ppm] for r in table.rows],
-            "owners": {a.hex(): [o.key.hex(), o.index] for a, o in sorted(table.owners.items())},
-        },
-        separators=(",", ":"),
-    )
+def json_parts(
+    sealed: SealedFact, rows: Iterable[MarginRow], owners: Mapping[bytes, AccountOwner]
+) -> Iterator[str]:
+    """Yield the JSON that a node serves, in parts. It names only the owners of these rows."""
+
+    def members(container: object) -> str:
+        return json.dumps(container, separators=(",", ":"))[1:-1]
+
+    head = {"format": FORMAT, "version": VERSION, "sealed": json.loads(dumps(sealed))}
+    yield "{" + members(head) + ',"rows":['
+    owner_parts = []
+    for number, part in enumerate(batched(rows, ROWS_PER_PART, strict=False)):
+        values = [(it.account.hex(), it.equity, it.imr, it.mmr, it.health_ppm) for it in part]
+        known = ((it.account, owners[it.account]) for it in part if it.account in owners)
+        owner_parts.append(members({a.hex(): (it.key.hex(), it.index) for a, it in known}))
+        yield ("," if number else "") + members(values)
+    yield '],"owners":{' + ",".join(filter(None, owner_parts)) + "}}"
 
 
 def parse_table(text: str) -> MarginTable:

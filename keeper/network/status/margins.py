@@ -2,15 +2,20 @@
 
 The values are those of the latest sealed view. `keeper trade solvency` builds its anonymous proofs
 of solvency from them. A client that requests all accounts does not reveal which one is its own. The
-response is built on demand, once per view.
+response is built on demand in short steps, and a large one is kept for a few seconds.
 """
 
 from collections.abc import Callable
 
-from keeper.flows.standing.margin_table import table_to_json
+import trio
+
+from keeper.flows.standing.margin_table import json_parts
 from keeper.network.status.owner_keys import OwnerKeyStore
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.web.server import Response
+
+KEPT_BYTES_PER_S = 500_000
+"""A response is kept for one second per this size: the table of 20,000 accounts for ten."""
 
 
 class MarginsRoute:
@@ -25,15 +30,25 @@ class MarginsRoute:
         self, owners: OwnerKeyStore, snapshots: Callable[[], SnapshotRoutes | None]
     ) -> None:
         self._owners, self._snapshots = owners, snapshots
-        self._cached: tuple[object, Response] | None = None
+        self._response, self._kept_until = Response(b""), 0.0
+        self._building = trio.Lock()
 
-    def route(self, _: str) -> Response:
+    async def route(self, _: str) -> Response:
         """Return the response."""
+        async with self._building:
+            if trio.current_time() >= self._kept_until:
+                self._response = await self._build()
+                kept_s = len(self._response.body) / KEPT_BYTES_PER_S
+                self._kept_until = trio.current_time() + kept_s
+            return self._response
+
+    async def _build(self) -> Response:
         snapshots = self._snapshots()
-        sealed = None if snapshots is None else snapshots.sealed
-        if self._cached is None or self._cached[0] is not sealed:
-            table = None if snapshots is None else snapshots.margin_table(self._owners.owners)
-            if table is None:
-                return Response(b'{"error": "no view with margins is sealed here yet"}', 404)
-            self._cached = (sealed, Response(table_to_json(table).encode()))
-        return self._cached[1]
+        margins = None if snapshots is None else snapshots.sealed_margins()
+        if margins is None:
+            return Response(b'{"error": "no view with margins is sealed here yet"}', 404)
+        parts = []
+        for part in json_parts(*margins, self._owners.owners):
+            parts.append(part.encode())
+            await trio.lowlevel.checkpoint()
+        return Response(b"".join(parts))

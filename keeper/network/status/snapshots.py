@@ -3,16 +3,16 @@
 A snapshot is sealed once the committee has threshold-signed it, so that others can verify proofs.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from msgspec import UNSET, UnsetType
 
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.flows.standing.margin_table import AccountOwner, MarginRow, MarginTable
+from keeper.flows.standing.margin_table import MarginRow
 from keeper.margin.columns import EQUITY, IMR, MMR
-from keeper.margin.proof import dumps
+from keeper.margin.proof import SealedFact, dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
 from keeper.network.status.quotes import ViewQuotes, ViewWithVotes
@@ -249,8 +249,8 @@ class SnapshotRoutes:
         ]
         return [row.json() for row in sorted(rows, key=lambda row: -row.lock_uusd)[:MAX_CAPACITIES]]
 
-    def margin_table(self, owners: Mapping[bytes, AccountOwner]) -> MarginTable | None:
-        """Return the sealed equity and margin requirements of all accounts, or None if none are."""
+    def sealed_margins(self) -> tuple[SealedFact, Iterator[MarginRow]] | None:
+        """Return the proof of the first sealed margin and all margins, or None without any."""
         sealed = self.sealed
         archived = None if sealed is None else self._archive.get(sealed.header.view)
         if sealed is None or archived is None or archived.seal is None:
@@ -262,11 +262,8 @@ class SnapshotRoutes:
             return None
         columns = (book.exact(row)[covered].tolist() for row in (EQUITY, IMR, MMR))
         healths = book.columns.health[covered].clip(min=0).tolist()
-        rows = tuple(map(MarginRow, accounts, *columns, healths, strict=False))
-        known = {row.account: owners[row.account] for row in rows if row.account in owners}
         first_row_proof = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
-        # The rows' Merkle leaves are left out, because the receiver can compute them.
-        return MarginTable(first_row_proof, rows, known, leaves=())
+        return first_row_proof, map(MarginRow, accounts, *columns, healths, strict=False)
 
     def proof_at(self, at_ms: int) -> list[str]:
         """Return the proof file of the latest view at a time; empty if that view is not sealed."""

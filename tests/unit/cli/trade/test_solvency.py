@@ -12,7 +12,8 @@ from typer.testing import CliRunner
 
 from keeper.cli.trade import solvency as standing
 from keeper.contracts import selector
-from keeper.flows.standing.margin_table import table_to_json
+from keeper.flows.standing import margin_table
+from keeper.flows.standing.margin_table import json_parts
 from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"
@@ -23,7 +24,10 @@ READER = ("--reader", "A Lender")
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standing.config, "load", lambda home: type("Home", (), {"http": HTTP}))
-    monkeypatch.setattr(standing, "ask_keeper", lambda *_: json.loads(table_to_json(sheet(60))))
+    table = sheet(60)
+    monkeypatch.setattr(margin_table, "ROWS_PER_PART", 7)
+    text = "".join(json_parts(table.sealed, table.rows, table.owners))
+    monkeypatch.setattr(standing, "ask_keeper", lambda *_: json.loads(text))
 
 
 class HTTP:

@@ -22,7 +22,7 @@ from keeper.flows.standing.file import (
     prove,
     read_file,
 )
-from keeper.flows.standing.margin_table import AccountOwner, candidates, parse_table, table_to_json
+from keeper.flows.standing.margin_table import AccountOwner, candidates, json_parts, parse_table
 from keeper.flows.standing.statement import SolvencyStatement, typed_data
 from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
@@ -200,7 +200,7 @@ def test_the_candidate_list_does_not_identify_the_signer() -> None:
 
 
 def test_a_margin_table_round_trips_and_a_false_margin_is_rejected() -> None:
-    text = table_to_json(SHEET)
+    text = "".join(json_parts(SHEET.sealed, SHEET.rows, SHEET.owners))
     assert parse_table(text) == SHEET
     body = json.loads(text)
     body["rows"][7][1] += 1
