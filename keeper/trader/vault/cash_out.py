@@ -41,8 +41,11 @@ def withdraw_all(
     """Request what can leave one vault, and with `wait` see it paid.
 
     Raises:
-        RefusedError: positions or unsettled losses need the balance.
+        RefusedError: positions or unsettled losses need the balance, or the losses are unknown
+            and nobody would renew the request.
     """
+    if not wait:
+        _require_known_debts(_read(connection, token))
 
     def request() -> vault.Withdrawal:
         amount, note = withdrawable(connection, chain, token)
@@ -56,6 +59,15 @@ def withdraw_all(
         except vault.BalanceTooLowError as error:
             connection.progress(f"{error.what}; requesting the new balance")
     return wait_for_payment(connection, request()) if wait else request()
+
+
+def _require_known_debts(inputs: Statement) -> None:
+    """A request above the later balance would stay open, and be paid from some later deposit."""
+    if inputs.traded and Missing.DEBTS in inputs.unknown:
+        raise RefusedError(
+            "the account's unsettled losses are unknown, so a request for all may never be paid",
+            remedy="leave out --no-wait, give an amount, or name a keeper with --api",
+        )
 
 
 def withdrawable(connection: Connection, chain: ChainSpec, token: Token) -> tuple[int, str]:
