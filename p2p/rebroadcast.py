@@ -3,13 +3,11 @@
 A notarize vote accepts a block, and a finalize vote follows the block's notarize certificate. Up to
 f members may be Byzantine.
 
-    own messages, replies ──────────────────────────────────────▶ sent at once
-    certificates, others' messages ─┬─ to a distant member ─────▶ sent at once
-                                    └─ to a near one ─ after a delay ─▶ sent if it may lack them
+    own messages, replies ─────────────────────────────▶ sent at once
+    certificates, others' messages ── after a delay ───▶ sent to members that may still lack them
 
-A rebroadcast can overtake a slow link, and reaches members that a Byzantine sender skipped. On fast
-links every member has already received the original, so two thirds of a view's messages would be
-redundant.
+A rebroadcast can overtake a slow link, and reaches members that a Byzantine sender skipped. Usually
+every member has received the original, so two thirds of a view's messages would be redundant.
 
 A member has a certificate if it sent it or cast a vote that requires it, and has a block if it
 voted for it. No member lacks a certificate once q + f members have sent us the same vote, because q
@@ -19,7 +17,7 @@ count below that, so the evidence against them is always forwarded.
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from p2p.consensus.effects import Broadcast, Effect, Send
 from p2p.types import Certificate, Committee, Kind, Message, Proposal, Vote
@@ -27,8 +25,6 @@ from p2p.wire import digest_of
 
 REBROADCAST_DELAY_S = 0.1
 """Shorter than any message delay that consensus allows for, so the recipient votes in time."""
-NEAR_ROUND_TRIP_S = 0.01
-"""Round trip below which a member is near. Only more distant members gain time from a copy."""
 MAX_FACTS = 64
 """Number of (kind, view, block) entries remembered: about ten views."""
 
@@ -42,9 +38,8 @@ class Rebroadcaster:
     `now` can come from any monotonic clock.
     """
 
-    def __init__(self, committee: Committee, me: int, is_near: Callable[[int], bool]) -> None:
-        """Start with no knowledge. `is_near(member)` is called for every rebroadcast."""
-        self._committee, self._me, self._is_near = committee, me, is_near
+    def __init__(self, committee: Committee, me: int) -> None:
+        self._committee, self._me = committee, me
         self._redundancy_threshold = committee.quorum + committee.faults
         self._voters: OrderedDict[Fact, set[int]] = OrderedDict()
         self._holders: OrderedDict[Fact, set[int]] = OrderedDict()
@@ -95,7 +90,7 @@ class Rebroadcaster:
         )
 
     def delay(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:
-        """Delay the rebroadcasts to near members, and return the effects to perform now."""
+        """Delay the rebroadcasts, and return the effects to perform now."""
         at_once: list[Effect] = []
         for effect in effects:
             fact = (
@@ -109,12 +104,7 @@ class Rebroadcaster:
             assert isinstance(effect, Send | Broadcast)
             others = [i for i in range(self._committee.size) if i != self._me]
             members = [effect.member] if isinstance(effect, Send) else others
-            near = [member for member in members if self._is_near(member)]
-            if not near:
-                at_once.append(effect)
-                continue
-            at_once += [Send(far, effect.message) for far in members if far not in near]
-            for member in near:
+            for member in members:
                 send = Send(member, effect.message)
                 if not self._is_known(send, fact):
                     self._delayed.append((now + REBROADCAST_DELAY_S, send, fact))

@@ -11,6 +11,7 @@ shares the members' streams with voting.
 
 import math
 import time
+import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
@@ -31,12 +32,13 @@ from p2p.consensus.effects import (
     Persist,
     Refused,
     Send,
+    ViewEvent,
 )
 from p2p.consensus.wal import VoteLog, needs_fsync
 from p2p.identity import peer_id_text
 from p2p.participation import Participation
 from p2p.port import Inbound, Network, StreamProtocol, Topic
-from p2p.rebroadcast import NEAR_ROUND_TRIP_S, Rebroadcaster
+from p2p.rebroadcast import Rebroadcaster
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.types import (
     Certificate,
@@ -48,7 +50,7 @@ from p2p.types import (
     Sync,
     Vote,
 )
-from p2p.wire import decode, encode
+from p2p.wire import MAX_FRAME, decode, encode
 
 BENIGN_REASONS = frozenset(
     {
@@ -71,6 +73,10 @@ other peers few.
 """
 MAX_BATCH = 32
 """Maximum frames processed before effects are performed and other tasks can run."""
+_ZLIB_LEVEL = 3
+"""It compresses the largest proposal in about 10 ms."""
+LEADERS_AHEAD = 2
+"""An observation goes to the leaders of so many views. Later ones get it if views fail."""
 MAX_FIRST_VOTE_TIMES = 64
 """Number of (view, kind) pairs whose first vote time is kept, to measure the others' delay."""
 
@@ -84,6 +90,10 @@ class Channel(IntEnum):
     """Generation of the committee's key."""
     COINS = 4
     """Signing of Bitcoin payments."""
+    PROPOSAL = 5
+    """A proposal, compressed with zlib. The members' observations in it are almost the same."""
+    CALL = 6
+    """A call to end the committee's rest."""
 
 
 CoreCall = Callable[[], Sequence[Effect]]
@@ -147,10 +157,10 @@ class ConsensusService:
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
-        # It delays relaying to nearby members, and drops the messages that they already have.
-        self._rebroadcaster = Rebroadcaster(
-            core.committee, core.me, lambda member: self._is_near(members[member].peer_id)
-        )
+        self._rebroadcaster = Rebroadcaster(core.committee, core.me)
+        self._observation = b""
+        self._observed_by: set[int] = set()
+        """The members that have this keeper's newest observation."""
         # This records each member's newest vote and reported chain heights.
         self.participation = Participation(core.committee.size, core.me)
         self._first_vote_at: OrderedDict[tuple[int, int], float] = OrderedDict()
@@ -160,14 +170,18 @@ class ConsensusService:
     async def observe(self, observation: SignedObservation) -> None:
         """Send this keeper's observation to the next leaders, and pass it to the core.
 
-        It goes to the leaders of the next f + 1 views, where f is the number of Byzantine members
-        tolerated. The other members read it in the block.
+        The other members read it in the block.
         """
-        core, frame = self._core, _frame(observation)
-        views = range(core.view, core.view + core.committee.faults + 1)
-        for member in sorted({core.leader(view) for view in views} - {core.me}):
-            self._network.send(core.committee.members[member].peer_id, frame)
+        self._observation, self._observed_by = _frame(observation), {self._core.me}
+        self._send_observation()
         await self.call(lambda: self._core.observe(observation, self._clock()))
+
+    def _send_observation(self) -> None:
+        core = self._core
+        leaders = {core.leader(view) for view in range(core.view, core.view + LEADERS_AHEAD)}
+        for member in sorted(leaders - self._observed_by) if self._observation else ():
+            self._network.send(core.committee.members[member].peer_id, self._observation)
+        self._observed_by |= leaders
 
     async def retry(self) -> None:
         """Make the core call its application again, because data that it waited for has arrived."""
@@ -231,12 +245,14 @@ class ConsensusService:
 
     def _on_consensus_frame(self, item: Inbound) -> Sequence[Effect]:
         channel, body = item.frame[:1], item.frame[1:]
-        for other in (Channel.SEALING, Channel.CEREMONY, Channel.COINS):
+        for other in (Channel.SEALING, Channel.CEREMONY, Channel.COINS, Channel.CALL):
             if channel == bytes((other,)):
                 self._network.report(item.peer, self._dispatch(other, item.peer, body))
                 return ()
         peer_name = peer_id_text(item.peer)
-        if channel != bytes((Channel.CONSENSUS,)):
+        if channel == bytes((Channel.PROPOSAL,)):
+            body = _decompressed(body, peer_name)
+        elif channel != bytes((Channel.CONSENSUS,)):
             raise RemoteFault(peer_name, Reason.MALFORMED, "unknown channel")
         message, own_epoch = decode(body, peer_name), self._core.committee.epoch
         sender, epoch = self._core.committee.index_of_peer(item.peer), epoch_of(message)
@@ -293,13 +309,22 @@ class ConsensusService:
                     certificate = encode(effect.certificate)
                     self._network.publish(Topic.CERTIFICATES, certificate, self._peers)
                     self._on_effect(effect)
+                case Noted(event=ViewEvent.NULLIFIED):
+                    self._send_observation()
+                    self._on_effect(effect)
                 case Jumped() | Equivocated() | Noted():
                     self._on_effect(effect)
 
-    def _is_near(self, peer: bytes) -> bool:
-        round_trip_s = self._network.min_round_trip(peer)
-        return round_trip_s is not None and round_trip_s < NEAR_ROUND_TRIP_S
-
 
 def _frame(message: Message) -> bytes:
+    if isinstance(message, Proposal):
+        return bytes((Channel.PROPOSAL,)) + zlib.compress(encode(message), _ZLIB_LEVEL)
     return bytes((Channel.CONSENSUS,)) + encode(message)
+
+
+def _decompressed(body: bytes, peer_name: str) -> bytes:
+    """Return at most one byte more than a message may have, which `decode` then refuses."""
+    try:
+        return zlib.decompressobj().decompress(body, MAX_FRAME + 1)
+    except zlib.error as error:
+        raise RemoteFault(peer_name, Reason.MALFORMED, "not compressed") from error

@@ -47,6 +47,10 @@ class Timing:
     """The leader waits this long instead of `grace_s`, if that is longer, while it lacks the
     observation of a member that is not silent. It is 0 in recordings up to release 0.5.0.
     """
+    rest_ticks: int = 1
+    """While nothing changes, members observe only the ticks that are multiples of this. It is 1 in
+    recordings up to release 0.7.0.
+    """
 
     @property
     def longest_grace_s(self) -> float:

@@ -210,6 +210,8 @@ def on_observation(
         state.observations.prune(current)
         state.observations.add(observation, now, state.committee.quorum)
         state.changed |= state.leader(state.view) == state.me
+        if observation.signer == state.me:
+            state.on_own_observation(observation.tick, now)
 
 
 def _on_heartbeat(state: CoreState, sender: int, received: Heartbeat, now: float) -> None:

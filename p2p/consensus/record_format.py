@@ -118,20 +118,26 @@ def pack_timing(timing: Timing) -> list[float]:
     return [
         timing.genesis, timing.tick_s, timing.bound_s, timing.grace_s, timing.skip_s,
         timing.heartbeat_s, timing.beat_s, timing.max_steps, timing.skips,
-        *([timing.active_grace_s] if timing.active_grace_s else []),
+        *([timing.active_grace_s] if timing.active_grace_s or timing.rest_ticks > 1 else []),
+        *([timing.rest_ticks] if timing.rest_ticks > 1 else []),
     ]  # fmt: skip
 
 
 def _read_timing(values: list[Any]) -> Timing:
     """Return the timing of a header.
 
-    It lacks `max_steps` up to 0.3.0, `skips` up to 0.4.0, and an `active_grace_s` of 0.
+    It lacks `max_steps` up to 0.3.0, `skips` up to 0.4.0, an `active_grace_s` of 0, and
+    a `rest_ticks` of 1.
     """
     seconds, steps = [float(value) for value in values[:7]], values[7:8] or [_OLD_MAX_STEPS]
     if values[8:9] not in ([], [False], [True]) or steps[0] not in range(_MOST_STEPS):
         raise ValueError("not a number of steps")
     timing = Timing(*seconds)  # type: ignore[arg-type]
-    (active_grace_s,) = map(float, values[9:] or [0.0])
+    (active_grace_s,) = map(float, values[9:10] or [0.0])
+    (rest_ticks,) = values[10:] or [1]
+    if type(rest_ticks) is not int or rest_ticks < 1:
+        raise ValueError("not a number of ticks")
+    timing = replace(timing, rest_ticks=rest_ticks)
     skips = any(values[8:9])
     return replace(timing, max_steps=int(steps[0]), skips=skips, active_grace_s=active_grace_s)
 

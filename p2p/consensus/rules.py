@@ -12,7 +12,7 @@ from p2p.consensus.application import NotYet, Valid, Wrong, candidate_of, safe_v
 from p2p.consensus.chain import BlockId
 from p2p.consensus.effects import ViewEvent
 from p2p.consensus.signing import verify_observation
-from p2p.consensus.state import RESEND_BOUNDS, VIEW_BOUNDS, VIEWS_KEPT, CoreState
+from p2p.consensus.state import RESEND_BOUNDS, VIEWS_KEPT, CoreState
 from p2p.consensus.timers import TimerKind
 from p2p.consensus.wal import OpenedLog
 from p2p.types import NO_DIGEST, Kind, Proposal
@@ -80,11 +80,11 @@ def _advance(state: CoreState, now: float) -> None:
         return
     parent = state.chain.parent_for(view)
     tick = state.chain.tick_of(parent) if parent else None
-    starts_at = now if tick is None else max(now, state.timing.start_of(tick + 1))
-    state.view_started_at = starts_at
-    # The grace is how long a leader with a quorum of observations waits for the rest.
-    timeout = state.timing.longest_grace_s + VIEW_BOUNDS * state.timeout.bound_s
-    state.timers.set(TimerKind.DEADLINE, starts_at + timeout)
+    if tick is None:
+        state.start_deadline(now)
+        return
+    every = 1 if state.observed_tick > tick else state.timing.rest_ticks
+    state.start_deadline(max(now, state.timing.start_of((tick // every + 1) * every)))
 
 
 def _prune(state: CoreState, view: int) -> None:

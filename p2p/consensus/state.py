@@ -9,7 +9,7 @@ from p2p.consensus.liveness import OwnVoteCheck, Presence, ReplyRateLimit, SyncR
 from p2p.consensus.observations import Observations
 from p2p.consensus.recovery import LostLog, Skips, is_reserved, is_skip_view
 from p2p.consensus.signing import VoteSigner, vote_hash
-from p2p.consensus.timers import Timers
+from p2p.consensus.timers import TimerKind, Timers
 from p2p.consensus.voting import Evidence, VoteTally, certificate_of, leader_of, may_sign
 from p2p.consensus.wal import Final, Record, VoteLog
 from p2p.types import VERSION, Certificate, Committee, Heartbeat, Kind, Proposal, Vote
@@ -85,6 +85,8 @@ class CoreState:
         self.pending_candidate: Candidate | None = None
         """The candidate that the application is computing for this keeper's proposal."""
         self.view_started_at = 0.0
+        self.observed_tick = -1
+        """The tick of this keeper's last observation."""
         self.to_finalize: dict[int, bytes] = {}
         """View → digest of notarized blocks for which this keeper has not voted F yet."""
         self.changed = False
@@ -124,6 +126,23 @@ class CoreState:
     def bound_s(self) -> float:
         """Return D, the message delay bound, as estimated from recent views."""
         return self.timeout.network_bound_s
+
+    def start_deadline(self, at: float) -> None:
+        """Begin the view's timeout. The grace is a leader's wait for the last observations."""
+        self.view_started_at = at
+        timeout = self.timing.longest_grace_s + VIEW_BOUNDS * self.timeout.bound_s
+        self.timers.set(TimerKind.DEADLINE, at + timeout)
+
+    def on_own_observation(self, tick: int, now: float) -> None:
+        """Begin the timeout of a view that had waited for the end of a rest."""
+        self.observed_tick = tick
+        is_waiting = self.timers.is_set(TimerKind.DEADLINE) and self.view_started_at > now
+        if not is_waiting or self.timing.rest_ticks == 1:
+            return
+        parent = self.chain.parent_for(self.view)
+        parent_tick = self.chain.tick_of(parent) if parent else None
+        if parent_tick is not None and tick > parent_tick:
+            self.start_deadline(now)
 
     def is_reserved(self, view: int) -> bool:
         """Return whether a view may have no block, because a skip could use it."""

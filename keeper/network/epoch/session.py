@@ -33,8 +33,10 @@ from keeper.network.epoch.member_clock import MemberClock
 from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observation_share import ObservationShare
 from keeper.network.epoch.observer import BidSource, ChainObserver
+from keeper.network.epoch.rest import rest_ticks
 from keeper.node.earlier_home import restored_at
 from keeper.snapshot.application import SnapshotApplication
+from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import is_closed
@@ -187,7 +189,7 @@ class ConsensusSession:
             parts.archive,
             parts.p2p,
             lambda: [m.peer_id for m in committee.members if m.address != parts.keys.address],
-            listeners.on_final,
+            partial(self._on_final, listeners.on_final),
             listeners.on_seal,
             on_missing=parts.require_cut,
         )
@@ -202,6 +204,7 @@ class ConsensusSession:
             heartbeat_s=HEARTBEAT_S,
             beat_s=HEARTBEAT_S,
             active_grace_s=min(OBSERVATION_WAIT_S, parts.network.tick_ms / 2000),
+            rest_ticks=rest_ticks(parts.network.tick_ms),
         )
         self.observation_share = ObservationShare(index, timing.tick_at(CLOCK.unix()))
         self._consent = trio.Event()
@@ -228,7 +231,11 @@ class ConsensusSession:
             self._log,
             self._on_effect,
             lambda signed: self.application.check_observation(signed) is None,
-            {**listeners.handlers, Channel.SEALING: self._on_seal_frame},
+            {
+                **listeners.handlers,
+                Channel.SEALING: self._on_seal_frame,
+                Channel.CALL: self._on_call,
+            },
             self._clock,
         )
         self._observer = ChainObserver(
@@ -241,6 +248,7 @@ class ConsensusSession:
             self._on_observation,
             self._clock,
         )
+        self._observer.call_members = partial(parts.p2p.broadcast, bytes((Channel.CALL,)))
         self._observer.reports = listeners.reports
         self._observer.quote_inputs = listeners.quote_inputs
         self._observer.approvals = listeners.approvals
@@ -468,6 +476,18 @@ class ConsensusSession:
         return self.core.set_heads(heads, self._clock())
 
     # observations
+
+    def _on_final(self, listener: Callable[[Snapshot], None], snapshot: Snapshot) -> None:
+        auctions = decode_auctions(snapshot.state.rules["award"])
+        has_work = bool(snapshot.decisions or auctions.tasks or auctions.revealing)
+        self._observer.rest.on_final(snapshot.header.tick, has_work=has_work)
+        listener(snapshot)
+
+    def _on_call(self, peer: bytes, frame: bytes) -> Verdict:
+        if self.committee.index_of_peer(peer) is None:
+            return verdict_of(Reason.OTHER_EPOCH)
+        self._observer.on_call()
+        return ACCEPT
 
     def _on_observation(self, signed: SignedObservation) -> None:
         try:

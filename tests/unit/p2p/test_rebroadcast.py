@@ -1,4 +1,4 @@
-"""Rebroadcasts go to distant members at once, and to near ones only if they may need them."""
+"""Rebroadcasts wait, and then go only to the members that may need them."""
 
 from collections.abc import Sequence
 
@@ -23,8 +23,8 @@ def certificate(kind: Kind) -> Certificate:
     return Certificate(1, kind, 5, DIGEST, 0b111, (SIGNATURE,) * 3)
 
 
-def echoes(far: Sequence[int] = ()) -> Rebroadcaster:
-    return Rebroadcaster(COMMITTEE, ME, lambda member: member not in far)
+def echoes() -> Rebroadcaster:
+    return Rebroadcaster(COMMITTEE, ME)
 
 
 def recipients(effects: Sequence[Effect]) -> list[int]:
@@ -37,18 +37,13 @@ def test_own_messages_and_other_effects_are_never_delayed() -> None:
     assert list(delayed) == effects[:2]
 
 
-def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None:
-    rebroadcaster, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
-    assert recipients(rebroadcaster.delay([effect], 1.0)) == [3]
+def test_a_certificate_reaches_the_others_after_the_delay() -> None:
+    rebroadcaster, effect = echoes(), Broadcast(certificate(Kind.FINALIZE))
+    assert recipients(rebroadcaster.delay([effect], 1.0)) == []
     assert rebroadcaster.deadline == 1.0 + REBROADCAST_DELAY_S
     assert rebroadcaster.due(1.0) == []
-    assert recipients(rebroadcaster.due(1.0 + REBROADCAST_DELAY_S)) == [1, 2]
+    assert recipients(rebroadcaster.due(1.0 + REBROADCAST_DELAY_S)) == [1, 2, 3]
     assert rebroadcaster.due(9.0) == []
-
-
-def test_nothing_is_delayed_if_all_members_are_distant() -> None:
-    effects = [Broadcast(certificate(Kind.NOTARIZE)), Send(2, vote(Kind.FINALIZE, 1))]
-    assert list(echoes(far=(1, 2, 3)).delay(effects, 0.0)) == effects
 
 
 def test_a_certificate_is_not_sent_to_a_member_that_has_it() -> None:

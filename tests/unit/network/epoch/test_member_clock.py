@@ -64,13 +64,21 @@ async def test_after_a_downtime_the_clock_is_followed_from_the_first_new_block(
     assert clock() == START
 
 
-async def test_observations_continue_after_the_clock_is_set_back(autojump_clock, system):
+def observer_of(network, ticks, monkeypatch):
+    monkeypatch.setattr("keeper.network.epoch.observer.sign_observation", lambda *given: given[2])
+    return ChainObserver(
+        network, Mock(), Mock(), {}, lambda _: ((), ()), lambda: None, ticks.append, time.time
+    )
+
+
+async def test_observations_continue_after_the_clock_is_set_back(
+    autojump_clock, system, monkeypatch
+):
     network, ticks = (
         SimpleNamespace(genesis_time_ms=1000 * (START - 2 * JUMP_S), tick_ms=500, all_feeds=tuple),
         [],
     )
-    observer = ChainObserver(network, Mock(), Mock(), {}, Mock(), Mock(), ticks.append, time.time)
-    observer.observe = lambda tick, *_: tick
+    observer = observer_of(network, ticks, monkeypatch)
     with trio.move_on_after(10.1):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(observer.run)
@@ -80,14 +88,13 @@ async def test_observations_continue_after_the_clock_is_set_back(autojump_clock,
 
 
 async def test_observations_begin_when_a_clock_before_the_genesis_is_corrected(
-    autojump_clock, system
+    autojump_clock, system, monkeypatch
 ):
     network, ticks = (
         SimpleNamespace(genesis_time_ms=1000 * START, tick_ms=1_000, all_feeds=tuple),
         [],
     )
-    observer = ChainObserver(network, Mock(), Mock(), {}, Mock(), Mock(), ticks.append, time.time)
-    observer.observe, system.error_s = lambda tick, *_: tick, -JUMP_S
+    observer, system.error_s = observer_of(network, ticks, monkeypatch), -JUMP_S
     with trio.move_on_after(8.1):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(observer.run)

@@ -156,7 +156,7 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
     }
     prices = tuple(SeenPrice(bytes([market]) * 32, 2**40, 2**32) for market in range(20))
     observer = ChainObserver(
-        SimpleNamespace(),
+        SimpleNamespace(tick_ms=1_000),
         committee_of(3),
         EcdsaSigner(seed_of(1)),
         watchers,
@@ -164,7 +164,7 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
         lambda: None,
         lambda _: None,
     )
-    signed = observer.observe(2**32, prices)
+    signed = observer.signed(observer.observe(2**32, prices))
     assert wire.decode(wire.encode(signed)) == signed
     body = decode(signed.body)
     assert body is not None
