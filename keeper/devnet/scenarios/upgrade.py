@@ -233,7 +233,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
 async def _guard(
     cluster: Cluster, spec: ChainSpec, vault: bytes, voters: Sequence[KeeperProcess]
 ) -> None:
-    """Put a new vault under the chain's breaker, by the members' votes."""
+    """Put a new vault under the chain's breaker, by the members' votes or by an older governor."""
     wallet, breaker = cluster.wallets[spec.id], spec.contract("Breaker")
 
     async def now_s() -> int:
@@ -242,8 +242,11 @@ async def _guard(
 
     change = await view(wallet.rpc, "Breaker", breaker, "guard_change", vault, True)
     vote = transaction("Breaker", breaker, "announce", change, gas=500_000)
-    for keys in filter(None, (voter.keys for voter in voters)):
-        await BatchSender(wallet.rpc, spec.id, keys.operator).send(vote)
+    if cluster.spec.contracts_on(spec.id).pauses_expire:
+        for keys in filter(None, (voter.keys for voter in voters)):
+            await BatchSender(wallet.rpc, spec.id, keys.operator).send(vote)
+    else:
+        await wallet.send(vote)
     ready_s = await now_s() + cluster.parameters.breakers.step_delay_s
 
     async def is_ready() -> bool:
