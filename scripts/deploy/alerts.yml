@@ -412,6 +412,18 @@
      }
     },
     {
+     "alert": "KeeperDatabaseReader",
+     "expr": "keeper_trouble{kind=\"database_reader\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A reader of the database fills the disk.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. End that program or its transaction. The log then shrinks by itself. The keeper's dashboard shows the cause."
+     }
+    },
+    {
      "alert": "KeeperUnwritten",
      "expr": "keeper_trouble{kind=\"unwritten\"} > 0",
      "for": "0s",
