@@ -8,7 +8,7 @@ from keeper.contracts import artifact
 
 CURRENT_VERSION = 7
 PROVEN_VERSIONS = (6, CURRENT_VERSION)
-CHANGED_SINCE_6 = frozenset({"Awards", "Bonds", "Breaker", "Perps", "Rounds"})
+CHANGED_SINCE_6 = frozenset({"Awards", "Bonds", "Breaker", "Perps", "Rounds", "Vault"})
 """artifacts/version_6 has the released creation code and the constructor of these contracts."""
 
 

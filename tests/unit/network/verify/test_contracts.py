@@ -39,7 +39,7 @@ def test_older_contracts_are_neither_proven_nor_founded(tmp_path, command, versi
     assert "does not prove their code" in done.output + str(done.exception)
 
 
-UNCHANGED = "Committee Escrow Factory House Insurance Intents Snapshots Standby Vault"
+UNCHANGED = "Committee Escrow Factory House Insurance Intents Snapshots Standby"
 
 
 @pytest.mark.parametrize("name", sorted({*CHANGED_SINCE_6, *UNCHANGED.split()}))
