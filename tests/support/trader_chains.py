@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from functools import partial
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
-from keeper.network.deploy.creation import ORDER_DELAY_6_S, ORDER_DELAY_S
+from keeper.network.deploy.creation import EXIT_6_S, HAND_OVER_6_S, ORDER_DELAY_6_S, ORDER_DELAY_S
 from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
@@ -46,12 +46,14 @@ KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
 @contextmanager
 def deploying_version(version: int) -> Iterator[None]:
     """Let `keeper network deploy` create the contracts of version 6 or a later one."""
-    delay_s = ORDER_DELAY_S if CONTRACT_VERSIONS[version].quotes_orders else ORDER_DELAY_6_S
-    deploy = partial(deploy_chain, version=version)
-    with (
-        patch("keeper.network.deploy.deployment.deploy_chain", deploy),
-        patch("keeper.network.deploy.deployment.ORDER_DELAY_S", delay_s),
-    ):
+
+    async def deploy(*arguments: Any, **terms: Any) -> ChainSpec:
+        if not CONTRACT_VERSIONS[version].quotes_orders:
+            delays = replace(terms["delays"], exit=EXIT_6_S, hand_over_s=HAND_OVER_6_S)
+            terms |= {"delays": delays, "order_delay_s": ORDER_DELAY_6_S}
+        return await deploy_chain(*arguments, **terms, version=version)
+
+    with patch("keeper.network.deploy.deployment.deploy_chain", deploy):
         yield
 
 
