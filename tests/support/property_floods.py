@@ -59,7 +59,7 @@ COSTLY = {
     "each key locks a minimum bond for two weeks": ("Bond", "Peer", "Admin", "Claimable"),
 }
 """Why an outsider cannot create many records of an event, by name or as Contract.Name."""
-KEPT = ("Ordered", "Perps.Filled", "Realised", "Lost", "Deposited")
+KEPT = ("Ordered", "Due", "Perps.Filled", "Realised", "Lost", "Deposited")
 """These hold an account's running counts and totals, so they never finish."""
 _NEED_COLLATERAL = ("Position", "Promised", "CreditSet", "TriggerSet")
 """Only finished records of these events are cheap, as `abandoned_violation` checks."""
