@@ -43,3 +43,5 @@ TESTNETS = frozenset(
     (97, 9746, 10_200, 43_113, 80_002, 84_532, 421_614, 560_048, 11_155_111, 11_155_420)
 )
 """The testnets among them."""
+LOCAL_CHAINS = frozenset({1_337, *range(31_337, 32_000)})
+"""The ids of geth's and anvil's development chains, and of devnets."""

@@ -5,7 +5,7 @@ A test network needs fewer feeds and lower fees, because testnets have few feeds
 
 from collections.abc import Iterator, Mapping
 
-from keeper.common.chain_finality import TESTNETS
+from keeper.common.chain_finality import LOCAL_CHAINS, TESTNETS
 from keeper.common.units import ChainId, symbol_text
 from keeper.margin.feeds import feeds_by_asset
 from keeper.network.deploy import plan_parameters
@@ -28,8 +28,6 @@ MAX_HEARTBEAT_S = 3_600
 """A frozen price counts as fresh for a whole heartbeat."""
 FILL_GAS, RELAY_GAS = 250_000, 110_000
 """The gas of an order's fill, and of the call whose cost is a chain's `transaction_cost`."""
-LOCAL_CHAINS = frozenset({1_337, *range(31_337, 32_000)})
-"""The ids of geth's and anvil's development chains, and of devnets."""
 
 
 def is_test_network(plan: NetworkPlan) -> bool:

@@ -241,6 +241,17 @@ def test_a_withdrawal_from_an_exposed_pool_is_priced_a_finality_period_later(
     assert [request.at for request in serve(scene)[1].committed] == ([NOW] if waits else [])
 
 
+@pytest.mark.parametrize(("age_s", "waits"), [(1, True), (899, True), (900, False)])
+def test_a_public_chain_that_is_final_at_once_prices_shares_after_15_minutes(
+    scene, monkeypatch, age_s, waits
+):
+    monkeypatch.setattr("keeper.snapshot.clearing.lenders.LOCAL_CHAINS", ())
+    scene.position(CAROL, UNIT)
+    scene.request_pool(BOB, part=PPM, age_s=age_s)
+    committed = [request.at for request in serve(scene)[1].committed]
+    assert committed == ([NOW - age_s + 900] if waits else [])
+
+
 @pytest.mark.parametrize("depositor", [ALICE, BOB, CAROL], ids=["alice", "bob", "carol"])
 def test_a_withdrawal_waits_only_behind_its_own_accounts_deposit(scene, depositor):
     scene.request_pool(BOB, part=PPM)
