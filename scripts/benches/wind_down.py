@@ -15,7 +15,7 @@ from scripts.benches.trader import AFTER_FINAL_S
 from tests.support.campaign_equal_lenders import Fault, Story, gains_in, hedge_gain
 
 FINAL_S, LENT_USD = 960, 3_000_000
-HOUR_S, MONTH_S = 3_600, 30 * 86_400
+HOUR_S = 3_600
 POSITION_USD, MOVE = 2_400_000, 0.08
 """Those of the story `retired_feed`."""
 
@@ -73,9 +73,6 @@ def distance(members: int) -> None:
     at_least("round trip of the distant member", seen["round_trip_ms"], "ms", 299)
     at_least("its rewards, against a near member's", 100 * seen["rewards_share"], "%", 95)
     figure("the share of observations that it sees", 100 * seen["observed_share"], "%")
-    figure(
-        "an idle member's messages to peers", seen["sent_bytes_per_s"] * MONTH_S / 1e9, "GB/month"
-    )
 
 
 def stale_token(members: int) -> None:
