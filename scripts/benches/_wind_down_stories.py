@@ -340,23 +340,16 @@ async def distance(net: WindDownNetwork, lent_usd: int) -> Results:
     """One member is far from the others, and the committee's fees are then paid out."""
     await net.give(net.system(SystemAccount.COMMITTEE), FEES_USD)
     await net.found()
-    first = [await member.status() or {} for member in net.members]
     await trio.sleep(OBSERVED_S)
     last = [await member.status() or {} for member in net.members]
     await net.age(DAY_S)
     rewards = [await net.vault_usd(net.account_of(member)) for member in net.members]
-
-    def traffic(status: dict[str, Any]) -> int:
-        return sum(peer["sent"] for peer in status["peers"])
 
     far = last[DISTANT_MEMBER]
     return {
         "round_trip_ms": min(peer["round_trip_ms"] for peer in far["peers"]),
         "rewards_share": rewards[DISTANT_MEMBER] / max(rewards),
         "observed_share": far["observed_ppm"] / 10**6,
-        "sent_bytes_per_s": max(
-            (traffic(new) - traffic(old)) / OBSERVED_S for old, new in zip(first, last, strict=True)
-        ),
     }
 
 

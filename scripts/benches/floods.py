@@ -63,7 +63,7 @@ def hidden(_: _Options) -> None:
 def quotes(_: _Options) -> None:
     """Count the orders with two quotes, in a life with restarts, reorgs and a new epoch."""
     seen = story("quotes", baseline=False)
-    at_least("quoted orders", seen["quoted"], "orders", 50)
+    at_least("quoted orders", seen["quoted"], "orders", 100)
     at_least("epochs that have quoted", seen["epochs"], "epochs", 2)
     at_least("attempts to fetch the state from peers", seen["fetches"], "attempts", 1)
     at_most("orders with two quotes", seen["twice"], "orders", 0)

@@ -82,7 +82,7 @@ class QuotedLife:
         await self._restart(members, 1)
         await self._restart(members[:1], ABSENCE_S)
         await self._seat_newcomer()
-        await trio.sleep(20)
+        await trio.sleep(150)
 
     async def measure(self) -> dict[str, Any]:
         """Return how many orders were quoted, how many twice, and what the life has included."""

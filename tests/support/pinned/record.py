@@ -169,6 +169,7 @@ def pytest_configure(config: pytest.Config) -> None:
         "2-3": clearing_model.SECOND_NETWORK,
         "4": clearing_model.FOURTH_NETWORK,
         "5": clearing_model.FIFTH_NETWORK,
+        "6": clearing_model.SIXTH_NETWORK,
     }
 
     def on_older(env: clearing_model.ClearingEnv) -> None:

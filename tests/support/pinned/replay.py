@@ -24,7 +24,7 @@ from keeper.snapshot.header import HEADER_CODEC
 from keeper.snapshot.rotation import is_closed
 from keeper.snapshot.state import decode_state
 
-CONTRACTS = ("1", "2-3", "4", "5", "6")
+CONTRACTS = ("1", "2-3", "4", "5", "6", "7")
 """The contract versions that keepers serve. No rule can tell version 2 from version 3."""
 FOLDER = Path(__file__).resolve().parents[2] / "vectors" / "views"
 _ADDRESS_BYTES = 20
