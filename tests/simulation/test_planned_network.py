@@ -119,8 +119,17 @@ def results_of_a_fall(*, stops):
 
 def test_a_fall_at_a_stopped_feed_ends_as_at_a_working_one():
     stopped, working = (results_of_a_fall(stops=stops) for stops in (True, False))
-    for who, capital in (("lender", 3_000_000), ("long", SIZE / 4), ("short", SIZE)):
-        assert stopped[who] == pytest.approx(working[who], abs=capital / 1_000)
+    assert stopped == pytest.approx(working, rel=0.001)
+
+
+def test_a_position_that_cannot_be_closed_pays_no_borrowing_fee():
+    net = long_and_short()
+    net.quotes.has_exchanges = False
+    net.stop_feed()
+    net.pass_hours(4)
+    before = net.margin("long").equity
+    net.pass_hours(12, step=4)
+    assert net.margin("long").equity == before
 
 
 @pytest.mark.parametrize("is_readable", [True, False], ids=["stopped", "switched off"])

@@ -54,8 +54,6 @@ class Quotes:
     def reported(self, body: ObservationBody) -> ObservationBody:
         """Return an observation with the due orders and their prices."""
         orders = sorted(self.due()[:MAX_ORDERS])
-        if not orders:
-            return body
         wanted = {(order.chain, order.market) for order in orders}
         marks = sorted(self.run._marks().items()) if self.has_exchanges else ()
         books = [SeenBook(market, price_e8, price_e8) for market, price_e8 in marks]

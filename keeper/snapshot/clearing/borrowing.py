@@ -13,7 +13,7 @@ state holds nothing for a position. As with hourly funding at an exchange, a pos
 whole period if it is open at that moment, and otherwise nothing. Closing and reopening it costs far
 more in trading fees. Time is that of the venue's final block, so a finality delay adds no fee.
 
-A position pays nothing while its venue's feed has stopped, because its close may have to wait.
+A position pays nothing while it cannot be closed: its feed has stopped, and it would get no quote.
 """
 
 from bisect import bisect_right
@@ -32,8 +32,10 @@ from keeper.margin.book import Book
 from keeper.margin.borrowing import RateCurve, borrowing_fee, utilization_ppm
 from keeper.margin.columns import LEG_NOTIONAL, sum_by
 from keeper.margin.positions import Ints
+from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.stopped_feeds import stopped_markets
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.quotes.pricing import ViewPricing
 
 MAX_CHARGED = 128
 """Accounts that one netting charges at a venue. The next view reads and hashes each of them again.
@@ -70,7 +72,7 @@ def charge_borrowing(
         if index.collecting:
             pool = pool_account(context.network, chain)
             accounts = _next_accounts(context.book, chain, index.last_charged)
-            waived = stopped_markets(context, spec)
+            waived = _unclosable_markets(context, spec)
             for account in accounts:
                 fee = borrowing_fee(_notional(context, chain, account, waived), index.collecting)
                 if (equity := context.book.equity(account)) is not None:
@@ -138,6 +140,15 @@ def _next_accounts(book: Book, chain: ChainId, after: bytes) -> list[bytes]:
     first = bisect_right(book.accounts, after)
     owners = book.owners(_positions(book, chain))[first:].nonzero()[0][:MAX_CHARGED]
     return [book.accounts[first + at] for at in owners.tolist()]
+
+
+def _unclosable_markets(context: Context, spec: ChainSpec) -> set[bytes]:
+    pricing, found = ViewPricing(context), set[bytes]()
+    for market in stopped_markets(context, spec):
+        quoted = pricing.market(spec.id, market)
+        if not (quoted and quoted.exchange_price(buys=True) and quoted.exchange_price(buys=False)):
+            found.add(market)
+    return found
 
 
 def _notional(context: Context, chain: ChainId, account: bytes, waived: Container[bytes]) -> int:
