@@ -88,8 +88,9 @@ class MarketPricing:
         return is_expired and self.has_feed_failed and bool(self.exchange_price(buys=terms.buys))
 
     def _is_plausible(self, price_e8: int) -> bool:
+        # `wind_down` may follow at the last price, and an owner must not choose between the two.
         is_near = any(abs(price_e8 - fed) * PPM <= fed * BAND_PPM for fed in self.agreed_e8)
-        return is_near or self.is_stale
+        return is_near and not self.is_stale
 
     def _feed_price(self, terms: OrderTerms, now_s: int) -> int:
         if self.is_stale or self.has_feed_failed or self.is_feed_contradicted or not self.rounds:

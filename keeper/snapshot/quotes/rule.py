@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from statistics import median_low
 from typing import NamedTuple
 
 from keeper.chain.index.observation import SeenOrder
@@ -143,11 +144,9 @@ def _add_quotes(
     if not chosen:
         return []
     now_s, trades = context.now_ms // 1000, RecentTrades(quotes.values())
-    counted = {_place(order): order for order, quote in quotes.items() if quote.traded_uusd}
-    # Of the orders of one block the smallest goes first, so that it pays no impact of the others.
-    in_turn = sorted(chosen.values(), key=lambda one: (one.terms.expiry, abs(one.terms.size)))
-    for order, terms, market in in_turn:
-        if moved := counted.pop(_place(order), None):  # a reorg has given it new terms
+    counted = {_identity(order): order for order, quote in quotes.items() if quote.traded_uusd}
+    for order, terms, market in _in_turn(context, chosen.values()):
+        if moved := counted.pop(_identity(order), None):  # a reorg has given it new terms
             trades.add(quotes[moved], -1)
             quotes[moved] = replace(quotes[moved], traded_uusd=0)
         quote = Quote(order, market.price(terms, now_s))
@@ -158,10 +157,29 @@ def _add_quotes(
             price = with_impact(quote.price_e8, value, traded, depth, buys=terms.buys)
             quote = Quote(order, price, value if terms.allows(price) else 0)
         quotes[order] = quote
-        counted[_place(order)] = order
+        counted[_identity(order)] = order
         trades.add(quote)
     return [quotes[order] for order in chosen]
 
 
-def _place(order: SeenOrder) -> tuple[ChainId, bytes, int]:
+def _in_turn(context: Context, orders: Iterable[_Reported]) -> list[_Reported]:
+    """Return orders in the turn in which each bears the impact of the earlier ones.
+
+    Within a second, that is the chain's order, so that nobody sees an order and then overtakes it.
+    Triggers follow, the smallest first, because their owners have not chosen their places.
+    """
+    places = defaultdict[SeenOrder, list[int]](list)
+    for one in context.observed:
+        for order, place in zip(one.body.orders, one.body.places, strict=False):
+            places[order].append(place)
+
+    def turn(one: _Reported) -> tuple[int, bool, int, int]:
+        is_trigger = one.terms.is_trigger
+        place = 0 if is_trigger else median_low(places[one.order] or [0])
+        return one.terms.expiry, is_trigger, place, abs(one.terms.size)
+
+    return sorted(orders, key=turn)
+
+
+def _identity(order: SeenOrder) -> tuple[ChainId, bytes, int]:
     return order.chain, order.account, order.number

@@ -55,11 +55,20 @@ def test_each_side_gets_the_second_worst_of_four_prices():
     assert bp(map(prices.get, orders)) == [4, -4]
 
 
+def test_an_order_of_the_same_second_cannot_overtake_an_earlier_one():
+    first, later = due_order(1, 2_000_000), due_order(2, 1_500_000)
+    (alone,) = QuoteModel().quote(START + 2, first)
+    model = QuoteModel()
+    honest, liar = (replace(model.body([first, later]), places=at) for at in ((0, 1), (1, 0)))
+    prices = model.view(START + 2, [honest, honest, liar])
+    assert prices[first] == alone < prices[later]
+
+
 @pytest.mark.parametrize(
     ("away_bp", "is_stale", "is_quoted"),
-    [(200, False, True), (201, False, False), (-201, False, False), (3_000, True, True)],
+    [(200, False, True), (201, False, False), (-201, False, False), (0, True, False)],
 )
-def test_exchanges_must_be_near_the_feeds_unless_all_are_stale(away_bp, is_stale, is_quoted):
+def test_exchanges_must_be_near_a_fresh_feed(away_bp, is_stale, is_quoted):
     model = QuoteModel()
     model.agreed = replace(model.agreed, stale=is_stale)
     assert any(model.quote(START + 2, BUY, bid_e8=PRICE_E8 + away_bp * BP)) is is_quoted

@@ -45,6 +45,7 @@ class QuoteInputs(NamedTuple):
     books: tuple[SeenBook, ...] = ()
     orders: tuple[SeenOrder, ...] = ()
     rounds: tuple[SeenRound, ...] = ()
+    places: tuple[int, ...] = ()
 
 
 class QuoteHolder(Protocol):
@@ -104,9 +105,14 @@ class QuoteRequests:
         books = {
             row[0]: book for row in self._exchange_prices() if (book := SeenBook(*row)).is_valid
         }
-        orders, rounds = self._orders(now_s), self._rounds(now_s)
+        orders = sorted(self._orders(now_s))
         return QuoteInputs(
-            tuple(sorted(books.values())[:MAX_BOOKS]), tuple(sorted(orders)), tuple(sorted(rounds))
+            books=tuple(sorted(books.values())[:MAX_BOOKS]),
+            orders=tuple(orders),
+            rounds=tuple(sorted(self._rounds(now_s))),
+            places=tuple(
+                self._head_logs[it.chain].venue.places.get(it.account, 0) for it in orders
+            ),
         )
 
     def pending(self) -> Iterator[PendingWork]:
@@ -187,8 +193,10 @@ def _most_valuable_first(one: _Candidate) -> tuple[int, int, bytes]:
 def _why_unquoted(market: MarketPricing, terms: OrderTerms) -> str:
     if market.exchange_price(buys=terms.buys):
         return "too few members have reported the order in time"
+    if market.is_stale:
+        return "all feeds of its market are stale"
     if market.has_exchanges:
         return "the exchanges' price is too far from the feeds'"
-    if market.has_feed_failed or market.is_feed_contradicted or market.is_stale:
+    if market.has_feed_failed or market.is_feed_contradicted:
         return "too few members have exchange prices, and the venue's feed is stale or in doubt"
     return "too few members have exchange prices, or report the round of the venue's feed"

@@ -43,6 +43,14 @@ async def test_one_member_fills_an_order_in_the_second_block_after_it(autojump_c
         assert (len(life.chain.sent), life.fees) == (1, [FILL_FEE])
 
 
+async def test_orders_of_one_block_bear_the_impact_in_the_chains_order(autojump_clock):
+    async with running() as life:
+        accounts = [life.chain.order(*one) for one in ((2, 90_000), (3, 30_000), (1, 60_000))]
+        await trio.sleep(10)
+        prices = {order.account: min(quoted) for order, quoted in life.chain.quoted.items()}
+        assert sorted(accounts, key=prices.get) == accounts
+
+
 async def test_the_next_member_sends_if_the_first_is_down(autojump_clock):
     async with running() as life:
         for me in range(4):
