@@ -1,6 +1,6 @@
 """Hold one origin's signed messages that wait for delivery, and rank them.
 
-    stored ─▶ signed, unchecked ─▶ its destination says: arrived ─▶ deleted
+    stored ─▶ signed, unchecked ─▶ its destination says: arrived ─▶ checked again ─▶ deleted
                                                          not arrived ─▶ ranked ─▶ served
 
 Only the newest unchecked messages to each chain are signed and in memory. The others wait in the
@@ -10,7 +10,7 @@ database, so a destination's outage costs no memory and no CPU time, however lon
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from itertools import batched, zip_longest
+from itertools import batched, islice, zip_longest
 
 import trio
 
@@ -26,6 +26,8 @@ Flood: anyone can send a transfer for its gas. The largest of each crossing are 
 the second bound, the smallest are dropped until a restart, which the relayer reports. A message
 counts only once its destination has said that it has not arrived.
 """
+CONFIRM_S = 1_800.0
+"""An arrival is read again after this long, because a reorg or a false answer can undo it."""
 STEP = 32
 """The messages or logs that are handled before other tasks may run: at most 5 ms of work."""
 
@@ -65,6 +67,9 @@ class Backlog:
         self._unchecked: dict[ChainId, list[bytes]] = {chain: [] for chain in rows.destinations()}
         """Each chain that may have unchecked messages → the IDs of the signed ones."""
         self._ranked: list[Waiting] | None = None
+        self._arrivals: dict[bytes, tuple[float, ChainId]] = {}
+        """The messages that have arrived once, with the time of their second check."""
+        self._confirming: set[bytes] = set()
 
     @property
     def ranked(self) -> list[Waiting]:
@@ -104,8 +109,20 @@ class Backlog:
 
     async def unchecked(self) -> dict[ChainId, list[Waiting]]:
         """Sign and return the newest unchecked messages to each chain that has any."""
+        self._release_arrivals()
         found = {chain: await self.unchecked_to(chain) for chain in sorted(self._unchecked)}
         return {chain: messages for chain, messages in found.items() if messages}
+
+    def _release_arrivals(self) -> None:
+        """Let the oldest arrivals be checked again."""
+        now, oldest = trio.current_time(), islice(self._arrivals.items(), MAX_SERVED)
+        due = {message_id: chain for message_id, (at, chain) in oldest if at <= now}
+        if due:
+            self._rows.uncheck(due)
+        for message_id, chain in due.items():
+            del self._arrivals[message_id]
+            self._confirming.add(message_id)
+            self._unchecked.setdefault(chain, [])
 
     async def unchecked_to(self, chain: ChainId) -> list[Waiting]:
         """Sign and return the newest unchecked messages to a chain. Older ones leave the memory."""
@@ -127,7 +144,12 @@ class Backlog:
     def record_check(self, arrived: Collection[Waiting], unarrived: Collection[Waiting]) -> None:
         """Apply a destination's answers."""
         new = [one for one in unarrived if not one.is_checked and self.waiting.get(one.id) is one]
-        self._rows.record_check([one.id for one in arrived], [one.id for one in new])
+        first = [one for one in arrived if one.id not in self._confirming]
+        confirmed = [one.id for one in arrived if one.id in self._confirming]
+        self._rows.record_check(confirmed, [one.id for one in (*new, *first)])
+        self._confirming.difference_update(one.id for one in (*arrived, *unarrived))
+        for one in first:
+            self._arrivals.setdefault(one.id, (trio.current_time() + CONFIRM_S, one.destination))
         for one in arrived:
             self._forget(one.id)
         for one in new:
@@ -143,7 +165,7 @@ class Backlog:
         one.failure = cause
 
     def clear(self) -> None:
-        """Forget all messages, because the origin is read again from its start."""
+        """Forget all messages, because the origin has been read again from its start."""
         self._rows.clear()
         for message_id in list(self.waiting):
             self._forget(message_id)

@@ -25,7 +25,7 @@ from keeper.bridges.backlog import STEP, Backlog, Waiting, pause_after_first
 from keeper.bridges.origin import FinalMessage, Origin
 from keeper.bridges.origins import FRAME_SIZES
 from keeper.bridges.port import BridgeCall, Crossing, Stage
-from keeper.chain.port import BlockRef, Chain, Header, Level, Log
+from keeper.chain.port import BlockRef, Chain, Header, Level
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork, pending_read
@@ -46,10 +46,11 @@ DELIVERY_TIMEOUT_S = 60.0
 """The limit on one poll's deliveries to one chain, so that a halted chain does not delay the rest.
 Nothing is mined or expires on a halted chain, so the transaction stays pending after the timeout.
 """
-MAX_MISMATCHES = 30
-"""After this many reads in a row that contradict the stored progress, that progress is dropped."""
+MISMATCH_S = 1_800.0
+"""If reads contradict the progress for this long, it may be false, and all logs are read again."""
 PROGRESS_S = 600.0
-"""The interval at which the progress is stored while no log is found."""
+"""The interval at which the progress is stored while no log is found. Without checks, nothing shows
+that an answer lacks a log, so every block is read a second time after this interval."""
 EXPECTED_S = 900.0
 """The expected time of a final message. A keeper may learn of its arrival only at the next final
 block, which can take 6.4 minutes."""
@@ -83,7 +84,10 @@ class OriginRelayer:
         self.next_block, self._progress = self._rows.progress()
         self.backlog = Backlog(origin, self._rows)
         self.problems: dict[ChainId, str] = {}
-        self._mismatches, self._progress_writes = 0, Schedule()
+        self._mismatch_at: float | None = None
+        self._periods = Schedule()
+        self._period_starts = self.next_block, self.next_block
+        """The first blocks of the previous and of the present `PROGRESS_S`."""
         self._chains, self._broadcast, self._on_delivery = dict(chains), broadcast, on_delivery
         self._send_transaction, self._broadcasts = send_transaction, Schedule()
         self._turns = RoundRobin[bytes](origin.watch.keepers, turn_s, MAX_DOUBLINGS)
@@ -122,42 +126,53 @@ class OriginRelayer:
         final = (await chain.head(Level.FINAL)).ref
         if final.number < self.next_block:
             return
-        last = await self._recent_block(final) if watch.checks else final
-        # The calls come first, because the state may be pruned while a long history is read.
-        answers = [await chain.call(check.to, check.data, last) for check in watch.checks]
-        logs = await chain.history(watch.addresses, self.next_block, last, watch.topics)
-        final_logs = [event for event in logs if event.block.number <= final.number]
-        messages = await self._verified(final_logs, answers, logs[len(final_logs) :])
+        first, progress = self.next_block, self._progress
+        now, is_new_period = trio.current_time(), self._periods.is_due(PROGRESS_S)
+        if starts_over := self._mismatch_at is not None and now >= self._mismatch_at + MISMATCH_S:
+            first, progress, self._mismatch_at = watch.start, b"", now
+        elif is_new_period and not watch.checks:
+            first = self._period_starts[0]
+        messages = await self._read(first, progress, final)
+        if starts_over:
+            self._rows.set_progress(watch.start, b"")
+            self.backlog.clear()
         await self.backlog.add(messages)
         self.next_block, self._progress = BlockNumber(final.number + 1), self.origin.progress
-        if self._progress_writes.start_if_due(PROGRESS_S) or final_logs:
-            self._rows.set_progress(self.next_block, self._progress)
+        if is_new_period:
+            self._periods.start()
+            self._period_starts = self._period_starts[1], self.next_block
+        if is_new_period or (watch.checks and self._progress != progress):
+            stored = self.next_block if watch.checks else self._period_starts[0]
+            self._rows.set_progress(stored, self._progress)
         served = await self.undelivered()
         pending = [(it.block, served[it.id]) for it in messages if it.id in served]
         for _, one in pending:
             self._broadcast(one.signed.frame)
         await self._record_send_times(pending)
 
-    async def _verified(
-        self, logs: Sequence[Log], answers: Sequence[bytes], unfinal: Sequence[Log]
+    async def _read(
+        self, first: BlockNumber, progress: bytes, final: BlockRef
     ) -> list[FinalMessage]:
-        """Return the messages of the next final logs, if the checks show that none is missing."""
+        """Return the messages of final blocks, if the checks show that none is missing."""
+        watch, chain = self.origin.watch, self._chains[self.chain]
+        last = await self._recent_block(final) if watch.checks else final
+        # The calls come first, because the state may be pruned while a long history is read.
+        answers = [await chain.call(check.to, check.data, last) for check in watch.checks]
+        logs = await chain.history(watch.addresses, first, last, watch.topics)
+        final_logs = [event for event in logs if event.block.number <= final.number]
         messages: list[FinalMessage] = []
-        self.origin.resume(self._progress)
+        self.origin.resume(progress)
         try:
-            for number, part in enumerate(batched(logs, STEP, strict=False)):
+            for number, part in enumerate(batched(final_logs, STEP, strict=False)):
                 await pause_after_first(number)
                 messages += self.origin.read(part)
-            self.origin.verify(answers, unfinal)
+            self.origin.verify(answers, logs[len(final_logs) :])
         except ValueError as error:
-            self._mismatches += 1
-            if self._mismatches == MAX_MISMATCHES:  # the stored progress may be the false part
-                self.next_block, self._progress = self.origin.watch.start, b""
-                self._rows.set_progress(self.next_block, self._progress)
-                self.backlog.clear()
+            if self._mismatch_at is None:
+                self._mismatch_at = trio.current_time()
             self.origin.resume(self._progress)
             raise RemoteFault(f"chain {self.chain}", Reason.ENDPOINT_LIED, str(error)) from error
-        self._mismatches = 0
+        self._mismatch_at = None
         return messages
 
     async def _recent_block(self, final: BlockRef) -> BlockRef:

@@ -1,7 +1,7 @@
 """Store how far the relayer has read an origin, and the messages not known to have arrived.
 
 Without them, every start would read and sign a bridge's whole history. A message is *checked* once
-its destination has said that it has not arrived.
+its destination has said whether it has arrived.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -93,6 +93,14 @@ class OriginRows:
             rows.executemany(
                 "UPDATE relayer_message SET is_checked = 1 WHERE origin = ? AND id = ?",
                 ((self._origin, message_id) for message_id in unarrived),
+            )
+
+    def uncheck(self, message_ids: Iterable[bytes]) -> None:
+        """Let these messages be checked again."""
+        with self._store.cached() as rows:
+            rows.executemany(
+                "UPDATE relayer_message SET is_checked = 0 WHERE origin = ? AND id = ?",
+                ((self._origin, message_id) for message_id in message_ids),
             )
 
     def clear(self) -> None:

@@ -39,6 +39,7 @@ from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
+from keeper.snapshot.outstanding import KINDS_NEEDING_VOTES
 from keeper.snapshot.rotation import is_closed
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
@@ -479,7 +480,9 @@ class ConsensusSession:
 
     def _on_final(self, listener: Callable[[Snapshot], None], snapshot: Snapshot) -> None:
         auctions = decode_auctions(snapshot.state.rules["award"])
-        has_work = bool(snapshot.decisions or auctions.tasks or auctions.revealing)
+        has_work = bool(
+            snapshot.decisions or auctions.tasks or auctions.revealing or auctions.awards
+        ) or any(one.kind in KINDS_NEEDING_VOTES for one in snapshot.state.outstanding)
         self._observer.rest.on_final(snapshot.header.tick, has_work=has_work)
         listener(snapshot)
 

@@ -253,7 +253,7 @@ NOT_FILLABLE = {
         "keeper.snapshot.rotation MAX_EXCLUDED",
     ),
     "It counts this keeper's own attempts or acts.": _names(
-        "keeper.bridges.relayer MAX_DOUBLINGS MAX_MISMATCHES",
+        "keeper.bridges.relayer MAX_DOUBLINGS",
         f"{_DUTIES}.used_leaves MAX_QUERIES",
         "keeper.network.epoch.catch_up MAX_ROUNDS",
         "keeper.network.epoch.final_state MAX_POLLS MAX_BACKOFF_FACTOR MAX_FETCHES",

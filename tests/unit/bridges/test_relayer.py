@@ -160,7 +160,7 @@ class Env:
 async def test_checks_use_the_last_block_read_and_lasting_mismatches_reread_all_logs(
     autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr(relayer, "MAX_MISMATCHES", 2)
+    monkeypatch.setattr(relayer, "MISMATCH_S", 2)
     origin = Messages(checks=(CHECK,))
     env, home = Env(origin), Messages().watch
 
@@ -179,10 +179,10 @@ async def test_checks_use_the_last_block_read_and_lasting_mismatches_reread_all_
     env.ports[HOME].number, origin.lies = 5, True
     await env.run(2.5)
     assert asked() == all_of(4, 5) * 2 + all_of(1, 5)
-    assert (len(env.said), origin.held) == (broadcast_count, {})
+    assert (len(env.said), len(origin.held)) == (broadcast_count, 3), "verified ones are kept"
     origin.lies = False
     await env.run(1.5)
-    assert asked() == all_of(1, 5), "and what was read is not read again"
+    assert asked() == all_of(4, 5), "the progress stays until a read from the start is verified"
     assert (len(env.said), origin.held) == (broadcast_count, {}), "all of it has arrived"
 
 
@@ -203,12 +203,12 @@ async def test_a_down_destination_is_tried_once_and_the_others_are_served() -> N
 
 
 async def test_a_restart_reads_and_signs_only_what_has_not_arrived(autojump_clock):
-    store, origin = Store(":memory:"), Messages()
-    env = Env(Messages(), refused=True, store=store)
+    store, origin = Store(":memory:"), Messages(checks=(CHECK,))
+    env = Env(Messages(checks=(CHECK,)), refused=True, store=store)
     env.ports[HOME].number = 100
     env.ports[AWAY].answer = b"arrived"
     env.ports[FAR].arrived = {bytes([at]) for at in range(99)}
-    await env.run(5)
+    await env.run(backlog.CONFIRM_S + 30)
     env = Env(origin, store=store)
     env.ports[HOME].down = True
     await env.run(1.5)
@@ -217,6 +217,42 @@ async def test_a_restart_reads_and_signs_only_what_has_not_arrived(autojump_cloc
     env.ports[HOME].down, env.ports[HOME].number = False, 101
     await env.run(1.5)
     assert origin.progress == bytes(range(1, 102))
+
+
+async def test_a_delivery_that_a_reorg_removes_is_repeated(autojump_clock, monkeypatch):
+    monkeypatch.setattr(backlog, "CONFIRM_S", 100)
+    store = Store(":memory:")
+    env = Env(Messages(start=2, checks=(CHECK,)), store=store)
+    env.ports[HOME].number = 2
+    await env.run(60)
+    env.ports[AWAY].answer = b""
+    await env.run(300)
+    assert [send.data for _, send in env.brought] == [b"\2"] * 2
+    assert not store.read("SELECT id FROM relayer_message")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_logs_that_one_unchecked_answer_lacks_are_found_later(
+    autojump_clock, monkeypatch, restarts
+):
+    async def nothing(*_):
+        return []
+
+    monkeypatch.setattr(relayer, "PROGRESS_S", 20)
+    env = Env(Messages(start=2), store=(store := Store(":memory:")))
+    with monkeypatch.context() as patch:
+        patch.setattr(env.ports[HOME], "history", nothing)
+        await env.run(10)
+    assert not env.brought
+    env = Env(Messages(start=2), store=store) if restarts else env
+    for _ in range(4):
+        await env.run(10)
+        env.ports[HOME].number += 1
+    assert any(request[:2] == (BOX, b"\2") for request in calls_of(env.ports[AWAY]))
+
+
+def calls_of(port):
+    return [request for request in port.asked if isinstance(request, tuple)]
 
 
 async def test_changed_settings_read_the_history_again(autojump_clock):
