@@ -3,6 +3,8 @@
 import pytest
 
 from keeper.common.units import PPM
+from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.clearing.write_off import MAX_WAIT_S
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.competition.turns import MAX_PRICE_AGE_S
@@ -19,7 +21,7 @@ from tests.support.campaign_powerful import (
     StalledChainRun,
     founded,
 )
-from tests.support.contracts import USD
+from tests.support.contracts import ETHER, USD
 
 pytestmark = pytest.mark.slow
 SIZE = 4_000_000
@@ -98,6 +100,50 @@ def test_a_chain_that_stays_stalled_delays_a_write_off_by_a_day_and_by_its_depos
     net.let_pass(MAX_WAIT_S)
     net.wait()
     assert net.margin("long").equity == pytest.approx(-1_000 * USD, abs=USD)
+
+
+def test_a_debt_too_small_to_collect_does_not_shorten_a_later_wait():
+    net = founded()
+    net.lend(SMALL, "other lender", 10_000)
+    net.put("long", 200)
+    net.wait(4)
+    net.start(("long", 20), at=SMALL)
+    net.price *= 1.0108  # the gain nearly pays the fees
+    net.let_pass(10)
+    net.close_all("long")
+    net.settle()
+    assert -0.01 * USD < net.read(SMALL, "realised", net.id("long")) < 0
+    net.start(("long", 800))
+    net.settle()
+    net.price *= 0.7
+    net.let_pass(10)
+    net.close_all("long")
+    net.stalled = {SMALL: net.now}
+    net.wait(3)
+    assert net.id("long") in decode(net.snapshot.state.rules[LEDGER_STATE]).closed_by
+    net.stalled = {}
+    net.settle()
+    net.put("long", 1_000)
+    net.wait(2)
+    assert not decode(net.snapshot.state.rules[LEDGER_STATE]).closed_by
+
+
+# --- open interest
+
+
+class MinimumBonds(PlannedEconomy):
+    founder_bond = ETHER
+
+
+def test_filling_the_bonds_limit_costs_a_full_pools_rate():
+    net = MinimumBonds(pool=5_000_000)
+    for who in ("long", "short"):
+        net.put(who, 1_600_000)
+    net.wait()
+    net.start(("long", 5_300_000), ("short", -5_300_000))
+    net.pass_hours(8, step=4)
+    ledger = decode(net.snapshot.state.rules[LEDGER_STATE])
+    assert ledger.borrowing[net.chains[LARGE].spec.id].target_ppm > 500_000
 
 
 # --- stopped feeds

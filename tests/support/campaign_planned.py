@@ -1,6 +1,6 @@
 """An `Economy` with the plan that `keeper network new` writes for Ethereum, Arbitrum and Base.
 
-It has that plan's parameters, venue terms and tokens, four founders with the minimum bond, and
+It has that plan's parameters, venue terms and tokens, four founders with bonds of 4 ETH, and
 finality in steps. Ether has three feeds. No endpoint is contacted.
 """
 

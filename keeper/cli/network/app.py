@@ -47,7 +47,7 @@ from keeper.network.verify.plan import (
     check_plan,
     plan_rows,
 )
-from keeper.network.verify.risks import plan_risks
+from keeper.network.verify.risks import founding_risks, plan_risks
 from keeper.network.verify.terms import terms_rows
 from keeper.settings import network as descriptor
 from keeper.transactions.session import Session
@@ -140,6 +140,7 @@ async def verify(
     rows |= terms_rows(plan, timings, parameters, deployed)
     rows |= plan_capacity.describe(plan, timings, parameters)
     risks = await plan_risks(session, plan, timings, parameters)
+    risks += () if deployed else founding_risks(plan, parameters)
     risks += [
         f"the pin of chain {ledger.spec.id} is not checked: give that chain an rpc"
         for ledger in plan.ledgers
@@ -210,7 +211,8 @@ async def deploy(
             remedy="remove the chain, or accept this risk with --quorum-can-take-bitcoin",
         )
     timings, parameters, _ = await check_plan(session, plan)
-    if risks := await plan_risks(session, plan, timings, parameters):
+    risks = await plan_risks(session, plan, timings, parameters)
+    if risks := [*risks, *founding_risks(plan, parameters)]:
         raise ConfigError(f"this plan can lose funds: {'; '.join(risks)}", where=str(path))
     typer.echo(f"members: {members_text(parameters)}", err=True)
     typer.echo("insurance: a deposit into the fund is a gift, which nothing returns", err=True)

@@ -137,7 +137,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     if as_json:
         print_json([{"subject": it.subject, "text": it.text, "until": it.until} for it in own])
         return
-    rows = [(one.text, format_expiry(one.until) if one.until else "withdrawn") for one in own]
+    rows = [(one.text, format_expiry(one.until) if one.until else "you withdraw it") for one in own]
     print_table(("approved", "until"), rows)
 
 

@@ -53,7 +53,10 @@ def show(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show each chain's governor and nominee, its pause, and its cursed actions."""
+    """Show each chain's governor, its nominee and its pause, and the cursed actions.
+
+    `keeper status` shows a quorum's pause.
+    """
     connection = connect(network, home, rpc, None, api)
     chains = [chain.id for chain in connection.spec.chains]
     results, errors = run_async(_on_chains, connection, chains, lambda _, role: role.status())
@@ -70,7 +73,7 @@ def show(
             )
             for chain, status in results.items()
         ]
-        print_table(("chain", "governor", "nominee", "paused", "cursed"), rows)
+        print_table(("chain", "governor", "nominee", "paused by it", "cursed"), rows)
     _raise_errors(errors)
 
 

@@ -85,6 +85,12 @@ def stated_risks(
     yield from filter(None, warnings)
 
 
+def founding_risks(plan: NetworkPlan, parameters: Parameters) -> Iterator[str]:
+    """Yield the risks that end once the first committee is registered."""
+    if not is_test_network(plan) and not parameters.rotation.admitted:
+        yield "four refundable bonds could take the first ceremony: list the operators as members"
+
+
 def _weak_feeds(plan: NetworkPlan, parameters: Parameters) -> Iterator[str]:
     listed = [
         (chain.id, feed)

@@ -6,7 +6,7 @@ because no outsider has to bid. A crash liquidates one side of each market, on a
 so the venues share the limit in proportion to their pools.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.contracts.records import perps
@@ -25,8 +25,13 @@ def liquidatable_value(parameters: Parameters, bonds_wei: Iterable[int]) -> int:
     return sum(bonds_wei) // rules.bond_per_unit * PPM // lock_ppm
 
 
-def within_bonds(context: Context, chain: ChainId, free: int) -> int:
-    """Return the part of a pool's free value that may back positions, µUSD."""
+def within_bonds(
+    context: Context, chain: ChainId, free: int, granted: Mapping[ChainId, int]
+) -> int:
+    """Return the part of a pool's free value that may back positions, µUSD.
+
+    `granted` has the pools' credits that are in force. Other venues can still use theirs.
+    """
     hub = context.network.chain(context.network.hub)
     if hub.contract("Bonds") is None or hub.id not in context.tables:
         return free
@@ -41,7 +46,8 @@ def within_bonds(context: Context, chain: ChainId, free: int) -> int:
         if spec.id != chain and spec.contract("Perps") is not None:
             gap, cover = _least_gap_ppm(context, spec), context.covers.get(spec.id)
             backed_elsewhere += max(0, cover.value) * PPM // gap if cover else 0
-            open_elsewhere += perps.at_risk(spec, records) * PPM // gap
+            risk = max(perps.at_risk(spec, records), granted.get(spec.id, 0))
+            open_elsewhere += risk * PPM // gap
     share = total * backed // max(1, backed + backed_elsewhere)
     allowed = max(0, min(share, total - open_elsewhere))
     return free if backed <= allowed else allowed * own_gap_ppm // PPM

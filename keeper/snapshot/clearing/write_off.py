@@ -39,7 +39,7 @@ class LastCloses:
             account: ledger.closed_by[account]
             for spec, records in venues
             for account, amount in unsettled(spec, records, ledger, ledger.closed_by).items()
-            if amount < 0
+            if amount < 0 and _is_still_bankrupt(context, account)
         }
         newest = max((context.cut[spec.id].timestamp for spec, _ in venues), default=0)
         self._closed_by = min(newest, context.now_ms // 1000)
@@ -58,6 +58,12 @@ class LastCloses:
         if self._context.now_ms // 1000 < closed_by + MAX_WAIT_S:
             return debt
         return min(debt, _reported_deposits(self._context, account))
+
+
+def _is_still_bankrupt(context: Context, account: bytes) -> bool:
+    """Return whether a wait goes on. A debt too small to collect must not keep its time."""
+    equity = context.book.equity(account)
+    return (equity is None or equity < 0) and not has_positions(context, account)
 
 
 def _reported_deposits(context: Context, account: bytes) -> int:

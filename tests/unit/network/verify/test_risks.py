@@ -1,13 +1,14 @@
 """A plan that can lose funds is refused, and the plan of `keeper network new` is not."""
 
 import re
+from dataclasses import replace
 
 import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.network.deploy import network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
-from keeper.network.verify.risks import stated_risks
+from keeper.network.verify.risks import founding_risks, stated_risks
 from tests.support.shared_data import ROOT
 
 MAIN = 1, 8453, 42_161
@@ -32,6 +33,17 @@ def test_the_plan_of_the_deployment_guide_needs_no_edit(tmp_path):
     examples = dict(re.findall(r"\| `(\w+)` \| `(\d+)=", guide))
     chains = tuple(int(examples[name]) for name in re.findall(r"--chain \$(\w+)", guide))
     assert (chains, risks(tmp_path, template(*chains))) == (MAIN, [])
+
+
+def test_a_main_network_is_founded_only_by_listed_members(tmp_path):
+    def found(chains, members):
+        risks(tmp_path, template(*chains))
+        plan = replace(network_plan.read(tmp_path / "mine.toml"), members=members)
+        timings = {chain: BlockTiming(2_000, 960) for chain in chains}
+        return len(list(founding_risks(plan, plan_parameters.parameters(plan, timings))))
+
+    members = tuple(bytes([number]) * 20 for number in range(1, 5))
+    assert [found(MAIN, ()), found(MAIN, members), found(TESTNETS, ())] == [1, 0, 0]
 
 
 def test_a_main_network_needs_three_feeds_of_each_asset(tmp_path):

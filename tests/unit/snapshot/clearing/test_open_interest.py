@@ -31,14 +31,18 @@ def test_the_limit_is_the_value_whose_awards_lock_all_bonds():
     ids=["small pool", "large pool", "outsider", "leaving member", "no bond"],
 )
 def test_only_the_members_active_bonds_count(logs, free, allowed):
-    assert within_bonds(context(*logs), B, free * USD) == allowed * USD
+    assert within_bonds(context(*logs), B, free * USD, {}) == allowed * USD
 
 
 def test_venues_share_the_limit_in_proportion_to_their_pools():
     view = context(*BONDS, covers={A: PoolCover(10_000_000 * USD, 0)})
-    assert within_bonds(view, B, 20_000_000 * USD) == 2_000_000 * USD
+    assert within_bonds(view, B, 20_000_000 * USD, {}) == 2_000_000 * USD
 
 
 def test_a_new_pool_gets_only_what_the_other_venues_positions_leave():
     view = context(*BONDS, log(A, "Perps", [AT_RISK_TOPIC], 2_500_000 * USD))
-    assert within_bonds(view, B, 20_000_000 * USD) == 500_000 * USD
+    assert within_bonds(view, B, 20_000_000 * USD, {}) == 500_000 * USD
+
+
+def test_a_new_pool_gets_only_what_the_other_venues_credits_leave():
+    assert within_bonds(context(*BONDS), B, 20_000_000 * USD, {A: 2_700_000 * USD}) == 300_000 * USD
