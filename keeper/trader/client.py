@@ -223,11 +223,14 @@ class Client:
         stop: Amount | None = None,
         take: Amount | None = None,
         force: bool = False,
+        worst: Amount | None = None,
     ) -> OrderPreview:
         """Return an order's expected price, costs, wait and liquidation price. Nothing is sent."""
         listed, units = self._order_terms(market, size, chain, short, close)
         prices = arguments.trigger_prices(stop, take)
         order = DirectOrder(self.connection, listed, units, close, prices, force)
+        if worst is not None or prices.sets_any:
+            order.check_price(_limit(listed, units, worst, close=close))
         statement = read_statement(self.connection)
         preview = preview_order(self.connection, listed, units, close=close, statement=statement)
         return replace(preview, trigger_notes=tuple(order.review(statement).lines()))
@@ -265,13 +268,11 @@ class Client:
         With `preview`, an opening first reports its price and costs to `progress`.
         """
         listed, units = self._order_terms(market, size, chain, short, close)
-        if worst is None:
-            limit = 0 if close else listed.worst_price(default_slippage_ppm(listed), buys=units > 0)
-        else:
-            price = arguments.usd(worst)
-            limit = arguments.units(price, PRICE_DECIMALS, "--worst", allow_zero=True)
+        limit = _limit(listed, units, worst, close=close)
         prices = arguments.trigger_prices(stop, take)
         order = DirectOrder(self.connection, listed, units, close, prices, force)
+        if self._check:
+            order.check_price(limit)
         statement = None
         if preview and not close:
             statement = report_opening(self.connection, listed, units, check=self._check)
@@ -536,3 +537,10 @@ class Client:
         return IntentExecution(
             connection, self._store, intent, self._check, self.state_dir, bridges=self._bridges
         )
+
+
+def _limit(market: Market, size: int, worst: Amount | None, *, close: bool) -> int:
+    """Return an order's worst price, or 0 for any."""
+    if worst is not None:
+        return arguments.units(arguments.usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True)
+    return 0 if close else market.worst_price(default_slippage_ppm(market), buys=size > 0)

@@ -48,6 +48,17 @@ def asking(net, answers, monkeypatch):
     return client
 
 
+def test_an_opening_that_the_exchanges_price_would_end_is_not_sent(asking, answers):
+    answers["second"] = served(asking, bid_e8=2_900 * ETH, ask_e8=2_901 * ETH)
+    with pytest.raises(RefusedError, match="has already reached"):
+        asking.order("ETH-USD", 1, chain=VENUE, stop=2_950)
+    with pytest.raises(RefusedError, match=r"beyond the limit of \$2,940"):
+        asking.order("ETH-USD", 1, chain=VENUE, short=True)
+    with pytest.raises(RefusedError, match="too tight"):
+        asking.preview("ETH-USD", 1, chain=VENUE, worst=2_950)
+    assert not asking.show().pending
+
+
 def test_a_preview_has_the_exchanges_price_its_impact_and_their_wait(asking, answers, folder):
     asking.credit(1_000, chain=VENUE)
     at_feed = asking.preview("ETH-USD", 2, chain=VENUE)

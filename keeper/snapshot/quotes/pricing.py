@@ -24,8 +24,9 @@ newer than the order, and members keep 15 s to send the quote."""
 OBSERVED_AGE_S, UNCHANGED_AGE_S = 30, 70
 """Without exchanges, an order takes a round that was observed after the first age. At the second,
 it takes the last round, worsened by the feed's threshold."""
-BAND_PPM = 20_000
-"""The most by which the exchanges' price may differ from the feeds' agreed one."""
+BAND_PPM, GAIN_BAND_PPM = 50_000, 20_000
+"""The most by which the exchanges' price may differ from the feeds' agreed one, and by which a
+quote may be better for its order. In a crash, the feeds lag by more than the second bound."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +63,11 @@ class MarketPricing:
     def exchange_price(self, *, buys: bool) -> int:
         """Return the exchanges' price for one side; 0 if too few have one, or if it is far off."""
         price = self.ask_e8 if buys else self.bid_e8
-        return price if self.has_exchanges and self._is_plausible(price) else 0
+        if not (self.has_exchanges and self._is_plausible(price)):
+            return 0
+        if buys:
+            return max(price, ppm_ceil(min(self.agreed_e8), PPM - GAIN_BAND_PPM))
+        return min(price, max(self.agreed_e8) * (PPM + GAIN_BAND_PPM) // PPM)
 
     def price(self, terms: OrderTerms, now_s: int) -> int:
         """Return an order's price before its impact, or 0 if it gets none now."""
@@ -76,7 +81,7 @@ class MarketPricing:
             return fed
         # These prices are too few to rule out a liar's better one, so they can only worsen it.
         worse = _worst((fed, exchanges), terms)
-        return worse if worse == fed or self._is_plausible(worse) else 0
+        return worse if worse == fed or self._is_plausible(worse, GAIN_BAND_PPM) else 0
 
     def renews(self, terms: OrderTerms, now_s: int) -> bool:
         """Return whether an order whose quotes have expired becomes due again.
@@ -87,9 +92,9 @@ class MarketPricing:
         is_expired = now_s > terms.expiry
         return is_expired and self.has_feed_failed and bool(self.exchange_price(buys=terms.buys))
 
-    def _is_plausible(self, price_e8: int) -> bool:
+    def _is_plausible(self, price_e8: int, band_ppm: int = BAND_PPM) -> bool:
         # `wind_down` may follow at the last price, and an owner must not choose between the two.
-        is_near = any(abs(price_e8 - fed) * PPM <= fed * BAND_PPM for fed in self.agreed_e8)
+        is_near = any(abs(price_e8 - fed) * PPM <= fed * band_ppm for fed in self.agreed_e8)
         return is_near and not self.is_stale
 
     def _feed_price(self, terms: OrderTerms, now_s: int) -> int:

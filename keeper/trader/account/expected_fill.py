@@ -32,6 +32,7 @@ class ExpectedFill:
         impact_uusd: what the impact costs.
         spread_uusd: what it costs in addition if the feed publishes no new price in time.
         note: why it may get no quote, or why no keeper has said so; or no text.
+        is_unquoted: keepers give no quote now, so that its price is unknown.
     """
 
     source: PriceSource
@@ -40,6 +41,7 @@ class ExpectedFill:
     impact_uusd: int = 0
     spread_uusd: int = 0
     note: str = ""
+    is_unquoted: bool = False
 
 
 def expected_fill(connection: Connection, market: Market, change: int) -> ExpectedFill:
@@ -54,8 +56,10 @@ def expected_fill(connection: Connection, market: Market, change: int) -> Expect
     if quoting.is_suspended:
         note = (
             f"KEEPERS GIVE NO QUOTE NOW: {quoting.cause}. Without one, the order waits for the"
-            f" feed's first round after {QUOTE_S} s, and gets the worst price until then"
+            f" feed's first round after {QUOTE_S} s, and gets the worst price until then,"
+            " which can be far from the feed's present one"
         )
+        return ExpectedFill("feed", market.price_e8, wait_s, note=note, is_unquoted=True)
     spread_uusd = ppm_ceil(market.notional(change), market.threshold_ppm)
     return ExpectedFill("feed", market.price_e8, wait_s, spread_uusd=spread_uusd, note=note)
 

@@ -4,15 +4,17 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 
+from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import symbol
 from keeper.trader.account.closing import close_risk
+from keeper.trader.account.expected_fill import expected_fill
 from keeper.trader.account.markets import Market
 from keeper.trader.account.newest import pending_orders, read_venue
 from keeper.trader.account.statement import Statement, read_statement
-from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices
+from keeper.trader.account.triggers import NO_TRIGGERS, TriggerPrices, refuse_reached
 from keeper.trader.account.unsent import announced
-from keeper.trader.connection.errors import refusal
+from keeper.trader.connection.errors import RefusedError, refusal
 from keeper.trader.connection.session import Connection
 from keeper.trader.venue import perps
 from keeper.trader.venue.credit import release_after_close
@@ -51,6 +53,31 @@ class DirectOrder:
         return review_trades(
             self.connection, trades, self.triggers, force=self.force, statement=statement
         )
+
+    def check_price(self, worst_e8: int) -> None:
+        """Compare the limit and the triggers with the price that the order would get now.
+
+        Raises:
+            RefusedError: the venue would refuse or cancel the order, or a new trigger is reached.
+        """
+        market = self.market
+        if not market.is_quoted or (self.close and not (held := self._held())):
+            return
+        change = self.size * (-1 if self.close and held > 0 else 1)
+        refuse_tight_limit(market, worst_e8, buys=change > 0)
+        fill = expected_fill(self.connection, market, change)
+        if fill.is_unquoted and self.close:  # an opening's preview says so
+            self.connection.progress(f"warning: {fill.note}")
+        if fill.source != "exchanges":
+            return
+        refuse_reached(self.triggers, market.chain.id, change, fill.price_e8)
+        if worst_e8 and (fill.price_e8 - worst_e8) * change > 0:
+            raise RefusedError(
+                f"the expected price of {dollars(fill.price_e8 // 100)} is beyond the limit of"
+                f" {dollars(worst_e8 // 100)}, so the order would be cancelled and pay its fee",
+                where=f"chain {market.chain.id}",
+                remedy="give a --worst that accepts this price",
+            )
 
     def send(
         self, worst_e8: int, *, check: bool, wait: bool, statement: Statement | None = None

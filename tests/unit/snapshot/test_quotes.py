@@ -66,12 +66,18 @@ def test_an_order_of_the_same_second_cannot_overtake_an_earlier_one():
 
 @pytest.mark.parametrize(
     ("away_bp", "is_stale", "is_quoted"),
-    [(200, False, True), (201, False, False), (-201, False, False), (0, True, False)],
+    [(500, False, True), (501, False, False), (-501, False, False), (0, True, False)],
 )
 def test_exchanges_must_be_near_a_fresh_feed(away_bp, is_stale, is_quoted):
     model = QuoteModel()
     model.agreed = replace(model.agreed, stale=is_stale)
     assert any(model.quote(START + 2, BUY, bid_e8=PRICE_E8 + away_bp * BP)) is is_quoted
+
+
+@pytest.mark.parametrize(("away_bp", "buy_bp", "sell_bp"), [(-400, -200, -400), (400, 400, 200)])
+def test_lagging_feeds_delay_no_order_and_cost_the_pool_at_most_2_percent(away_bp, buy_bp, sell_bp):
+    prices = QuoteModel().quote(START + 2, BUY, SELL, bid_e8=PRICE_E8 + away_bp * BP)
+    assert bp(prices) == pytest.approx([buy_bp + 1, sell_bp - 1], abs=0.1)
 
 
 def test_the_impact_counts_one_side_for_a_minute_and_is_limited():

@@ -154,7 +154,15 @@ def order(
     )
     if dry:
         preview = client.preview(
-            market, size, chain=chain, short=short, close=close, stop=stop, take=take, force=force
+            market,
+            size,
+            chain=chain,
+            short=short,
+            close=close,
+            stop=stop,
+            take=take,
+            force=force,
+            worst=worst,
         )
         lines = map(printable, (preview.with_rates(), *preview.trigger_notes))
         print_json(asdict(preview)) if as_json else typer.echo("\n".join(lines))
