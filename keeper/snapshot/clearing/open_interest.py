@@ -6,9 +6,10 @@ because no outsider has to bid. A crash liquidates one side of each market, on a
 so the venues share the limit in proportion to their pools.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from keeper.common.units import PPM, ChainId, ppm_ceil
+from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.bonds import bonds
 from keeper.settings.network import ChainSpec
@@ -32,25 +33,53 @@ def within_bonds(
 
     `granted` has the pools' credits that are in force. Other venues can still use theirs.
     """
+    if (total := _total(context)) is None:
+        return free
+    own_gap_ppm = _least_gap_ppm(context, context.network.chain(chain))
+    backed, backed_elsewhere = free * PPM // own_gap_ppm, 0
+    for spec, _ in _other_venues(context, chain):
+        if cover := context.covers.get(spec.id):
+            backed_elsewhere += max(0, cover.value) * PPM // _least_gap_ppm(context, spec)
+    share = total * backed // max(1, backed + backed_elsewhere)
+    allowed = max(0, min(share, total - _open_elsewhere(context, chain, granted)))
+    return free if backed <= allowed else allowed * own_gap_ppm // PPM
+
+
+def usable_within_bonds(context: Context, chain: ChainId, free: int) -> int:
+    """Return the part of a pool's free value that the other venues' positions leave, µUSD.
+
+    It sets the borrowing rate, which an idle loan to another pool must not raise.
+    """
+    if (total := _total(context)) is None:
+        return free
+    left = max(0, total - _open_elsewhere(context, chain, {}))
+    return min(free, left * _least_gap_ppm(context, context.network.chain(chain)) // PPM)
+
+
+def _total(context: Context) -> int | None:
+    """Return the limit for all venues, or None if the network has no bonds."""
     hub = context.network.chain(context.network.hub)
     if hub.contract("Bonds") is None or hub.id not in context.tables:
-        return free
+        return None
     posted = bonds(hub, context.tables[hub.id])
     own = (posted[member] for member in context.members if member in posted)
-    amounts = (bond.amount for bond in own if bond.status.can_compete)
-    total = liquidatable_value(context.parameters, amounts)
-    own_gap_ppm = _least_gap_ppm(context, context.network.chain(chain))
-    backed = free * PPM // own_gap_ppm
-    backed_elsewhere = open_elsewhere = 0
+    return liquidatable_value(
+        context.parameters, (it.amount for it in own if it.status.can_compete)
+    )
+
+
+def _other_venues(context: Context, chain: ChainId) -> Iterator[tuple[ChainSpec, Records]]:
     for spec, records in context.chains_at_cut():
         if spec.id != chain and spec.contract("Perps") is not None:
-            gap, cover = _least_gap_ppm(context, spec), context.covers.get(spec.id)
-            backed_elsewhere += max(0, cover.value) * PPM // gap if cover else 0
-            risk = max(perps.at_risk(spec, records), granted.get(spec.id, 0))
-            open_elsewhere += risk * PPM // gap
-    share = total * backed // max(1, backed + backed_elsewhere)
-    allowed = max(0, min(share, total - open_elsewhere))
-    return free if backed <= allowed else allowed * own_gap_ppm // PPM
+            yield spec, records
+
+
+def _open_elsewhere(context: Context, chain: ChainId, granted: Mapping[ChainId, int]) -> int:
+    total = 0
+    for spec, records in _other_venues(context, chain):
+        risk = max(perps.at_risk(spec, records), granted.get(spec.id, 0))
+        total += risk * PPM // _least_gap_ppm(context, spec)
+    return total
 
 
 def _least_gap_ppm(context: Context, spec: ChainSpec) -> int:

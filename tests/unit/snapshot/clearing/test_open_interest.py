@@ -5,7 +5,11 @@ import pytest
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.perps import AT_RISK_TOPIC
 from keeper.margin.cover import PoolCover
-from keeper.snapshot.clearing.open_interest import liquidatable_value, within_bonds
+from keeper.snapshot.clearing.open_interest import (
+    liquidatable_value,
+    usable_within_bonds,
+    within_bonds,
+)
 from keeper.snapshot.competition.task import bond_lock
 from tests.support.clearing_model import USD, A, B
 from tests.support.logged_context import MEMBERS, PARAMETERS, WEI, bond, context, log
@@ -37,6 +41,7 @@ def test_only_the_members_active_bonds_count(logs, free, allowed):
 def test_venues_share_the_limit_in_proportion_to_their_pools():
     view = context(*BONDS, covers={A: PoolCover(10_000_000 * USD, 0)})
     assert within_bonds(view, B, 20_000_000 * USD, {}) == 2_000_000 * USD
+    assert usable_within_bonds(view, B, 20_000_000 * USD) == 3_000_000 * USD, "the rate ignores it"
 
 
 def test_a_new_pool_gets_only_what_the_other_venues_positions_leave():
