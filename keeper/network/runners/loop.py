@@ -8,6 +8,7 @@ A runner calls one kind of policy, and checks and executes its decisions. A dele
 reduces the keeper's own positions.
 """
 
+import math
 from abc import ABC, abstractmethod
 from typing import Protocol
 
@@ -49,6 +50,8 @@ class PolicyLoop(ABC):
 
     def __init__(self, policy: Decider, pause_s: float = 0.0) -> None:
         self._policy, self._pause_s = policy, pause_s
+        self._poll_after_s = math.inf
+        """A runner that does not always poll does so after this long without a snapshot."""
         self._newest: Snapshot | None = None
         self._arrived, self._decided = trio.Event(), trio.Event()
 
@@ -69,7 +72,8 @@ class PolicyLoop(ABC):
             nursery.start_soon(self._policy.run)
             while True:
                 if not self.POLLS:
-                    await self._arrived.wait()
+                    with trio.move_on_after(self._poll_after_s):
+                        await self._arrived.wait()
                 await self.step(nursery)
                 await trio.sleep(self._pause_s)
 

@@ -80,6 +80,9 @@ Flood: anyone can open orders, whose input is locked meanwhile. The policy's las
 another round.
 """
 
+MAX_VIEW_AGE_S = 10
+"""The prices of an older view do not value an early order, because consensus has stalled."""
+
 
 class Filler(PolicyLoop):
     """One keeper's bids for orders, and its deliveries, in one epoch."""
@@ -138,6 +141,9 @@ class Filler(PolicyLoop):
         self._skips = RepeatedSkips("bid for an order")
         self.expired = ExpiredOrders()
         self.deliveries = Deliveries(executor, watchers, account, metrics)
+        self._final_at = 0.0
+        if self.early_limit:
+            self._poll_after_s = network.tick_ms / 1000
         executor.reservations.register(TokenUse.ORDER_FILL, self._reservations)
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
         """Returns the bridge routes that the routing policy may use."""
@@ -172,6 +178,7 @@ class Filler(PolicyLoop):
         self._auctions = decode(state).orders if state else NO_ORDERS
         own = (award for award in self._auctions.awards if award.keeper == self._bidder.address)
         self.deliveries.set_awards({award.task.order: award for award in own})
+        self._final_at = trio.current_time()
         super().on_final(snapshot)
 
     def take_bids(self) -> list[DesiredBid]:
@@ -192,6 +199,12 @@ class Filler(PolicyLoop):
         return funded
 
     # --- deciding
+
+    async def _poll(self, nursery: trio.Nursery) -> None:
+        """Look for early orders between the views of a resting network, which they do not wake."""
+        is_current = trio.current_time() < self._final_at + MAX_VIEW_AGE_S
+        if self._early and self._newest and is_current and await self._early.update(self._newest):
+            await self._round(self._newest, nursery)
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         try:
