@@ -21,6 +21,7 @@ from keeper.chain.concurrent import gather
 from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
+from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.devnet.batch_sender import BatchSender, send_together
 from keeper.devnet.cluster import Cluster, scaled_timeout
@@ -284,7 +285,10 @@ class TraderActions:
             self.cluster.price_requested = True  # the devnet then publishes its prices at once
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
-        with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):
+        timeout_s = (
+            FILL_TIMEOUT_S + QUOTE_S
+        )  # orders of a crowd that get no quote wait for the feed
+        with trio.move_on_after(scaled_timeout(timeout_s)):
             while True:
                 polled, left = left[:ACCOUNTS_PER_POLL], left[ACCOUNTS_PER_POLL:]
                 answers = await self._call_view("waiting", polled)
@@ -293,7 +297,7 @@ class TraderActions:
                 if not left:
                     return int(await rpc.call("eth_blockNumber"), 16)
                 await trio.sleep(0.5 if waiting else 0)
-        raise LocalError(f"keepers did not fill {len(traders)} orders in {FILL_TIMEOUT_S} s")
+        raise LocalError(f"keepers did not fill {len(traders)} orders in {timeout_s} s")
 
     async def _wait_for_order_delay(self) -> None:
         """Wait until the next block's price would count for every order at an older venue."""

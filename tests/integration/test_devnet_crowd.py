@@ -8,9 +8,10 @@ from coincurve import PrivateKey
 
 from keeper.common.hashing import keccak
 from keeper.common.merkle import MerkleTree
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.leaves import CREDIT_LEAF, seal_message
+from keeper.contracts.quotes import QUOTE_S
 from keeper.contracts.records.positions import accounts, pool_account
 from keeper.devnet import launch, results
 from keeper.devnet.batch_sender import BatchSender
@@ -20,7 +21,7 @@ from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.scenarios.liquidation import MARKET, Options, take_positions
 from keeper.devnet.sizing import KEYED_TRADERS, DevnetSize, pool_funds
 from keeper.devnet.traders import USD, TraderActions, make_trader
-from keeper.network.deploy.contract_calls import view
+from keeper.network.deploy.contract_calls import bulk_view, transaction, view
 from keeper.network.deploy.contracts import install_committee
 from keeper.transactions.calls import BatchCall
 from tests.support.anvil import anvil_binary  # noqa: F401
@@ -63,6 +64,23 @@ async def grant_credits(cluster, actions):
         if not group.start:
             assert not await has_asked(actions.traders[-1]), "its credit could expire unused"
             await send_for_crowd(wallet, [pool_call])
+        await fill_at_the_feed(cluster, actions, wallet, actions.traders[group])
+
+
+async def fill_at_the_feed(cluster, actions, wallet, traders):
+    """Fill orders that have got no quote, by letting their delay pass."""
+    venue, accounts = actions.venue, [trader.account for trader in traders]
+    perps, feed = (
+        venue.contract("Perps"),
+        next(it for it in venue.feeds if it.market == symbol(MARKET)),
+    )
+    while not all(await bulk_view(wallet.rpc, "Perps", perps, "waiting", accounts)):  # noqa: ASYNC110
+        await trio.sleep(0.5)
+    await wallet.rpc.call("evm_increaseTime", [QUOTE_S + 1])
+    publish = transaction("DevFeed", feed.address, "set_answer", FIRST_PRICES[MARKET], gas=200_000)
+    fills = [BatchCall(perps, encode_call("Perps", "fill", at, at)) for at in accounts]
+    await cluster.wallets[venue.id].send(publish)
+    await send_for_crowd(wallet, fills)
 
 
 async def test_a_crowd_takes_its_positions_without_waiting_for_finality(

@@ -101,4 +101,7 @@ class SoloCommittee:
         """Return the seal and Merkle proof of a decision in the newest view."""
         header, leaves = self.snapshot.header, self.snapshot.leaves(self.setting)
         proof = merkle_proof(leaves, leaves.index(decision.leaf))
-        return (header.epoch, header.view, self.snapshot.root, *SIGNATURE), tuple(proof)
+        # An award with a price needs votes instead of a signature, and the fork accepts empty ones.
+        has_votes = self.setting.network.contracts_on(decision.chain).award_names_price
+        signature = (0, 0, 0) if has_votes else SIGNATURE
+        return (header.epoch, header.view, self.snapshot.root, *signature), tuple(proof)
