@@ -105,7 +105,7 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         rich = await look()
         assert (rich["bond"], rich[f"chain_{A}_gas"]) == (Grade.OK, Grade.OK)
         assert Grade.FAILURE not in rich.values()
-        assert "the 1 largest bonds, 100 and" in messages["seats"][0]
+        assert messages["seats"] == ["no committee is registered yet"]
         accounts = {text.split()[0] for text in messages[f"chain_{A}_gas"]}
         assert accounts == {"operator", "settlement", "housekeeping"}
         await wallet.send(BatchCall(bonds, encode_call("Bonds", "leave", opened.address)))

@@ -658,7 +658,7 @@ def test_an_endpoint_without_the_final_state_gives_the_same_figures(net, folder,
     compare()
     finalize(client, HUB, VENUE)
     prune(monkeypatch)
-    assert sum(balance.amount for balance in client.show().balances) == 2_100 * USD
+    assert sum(balance.deposited for balance in client.show().balances) == 2_100 * USD
     with pytest.raises(RefusedError, match="unsettled losses are unknown"):
         client.withdraw("all", chain=HUB, wait=False)
 
