@@ -21,7 +21,7 @@ _FIRST_SPECIAL_LIMIT = 2**59 - 4
 """The limits from here on mark the orders of triggers and flows, which take any price."""
 
 
-class OrderTerms(NamedTuple):
+class DueTerms(NamedTuple):
     """The terms of a due order.
 
     Args:
@@ -71,17 +71,17 @@ class OrderTerms(NamedTuple):
         return price_e8 <= self.limit_e8 if self.buys else price_e8 >= self.limit_e8
 
 
-class DueOrder(NamedTuple):
+class LoggedDue(NamedTuple):
     """An order that has become its account's oldest. `word` is its terms as they were logged."""
 
     number: int
     word: bytes
-    terms: OrderTerms
+    terms: DueTerms
 
     @classmethod
     def logged(cls, data: bytes) -> Self:
         """Return the order in the data of a `Due` log."""
-        return cls(int.from_bytes(data[:32]), data[32:64], OrderTerms.decode(data[32:64]))
+        return cls(int.from_bytes(data[:32]), data[32:64], DueTerms.decode(data[32:64]))
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,7 +46,7 @@ def _levels(price_e8: int) -> tuple[list[str], list[str]]:
     return [_text(price_e8 - step) for step in steps], [_text(price_e8 + step) for step in steps]
 
 
-class Exchange:
+class BookStandIn:
     """One connection, as its exchange sees it. `steps` counts its age in `STEP_S`."""
 
     def __init__(self, prices: Prices) -> None:
@@ -71,7 +71,7 @@ class Exchange:
         raise NotImplementedError
 
 
-class _Coinbase(Exchange):
+class _Coinbase(BookStandIn):
     """Sends a snapshot and then changes. It drops a client that has not subscribed within 5 s."""
 
     def __init__(self, prices: Prices) -> None:
@@ -122,7 +122,7 @@ class _Coinbase(Exchange):
         return messages
 
 
-class _Kraken(Exchange):
+class _Kraken(BookStandIn):
     """Sends only changes of the best prices, and otherwise a heartbeat without a time."""
 
     _shown_e8 = 0
@@ -154,7 +154,7 @@ class _Kraken(Exchange):
         return [{"channel": "heartbeat"}] if self.age_s % 1 == 0 else []
 
 
-class _Bitstamp(Exchange):
+class _Bitstamp(BookStandIn):
     """Accepts any channel's name. Before maintenance it asks for a new connection, and closes."""
 
     MAINTENANCE_S = 3_600
@@ -177,7 +177,7 @@ class _Bitstamp(Exchange):
         return [{"data": book, "channel": self._channel, "event": "data"}]
 
 
-class _CryptoCom(Exchange):
+class _CryptoCom(BookStandIn):
     """Repeats a halted book with its old time, and drops a client that ignores a heartbeat."""
 
     HEARTBEAT_S, ANSWER_S = 30, 5
@@ -217,7 +217,7 @@ class _CryptoCom(Exchange):
         return messages
 
 
-EXCHANGES: Mapping[str, Callable[[Prices], Exchange]] = {
+EXCHANGES: Mapping[str, Callable[[Prices], BookStandIn]] = {
     "coinbase": _Coinbase,
     "kraken": _Kraken,
     "bitstamp": _Bitstamp,
@@ -225,7 +225,7 @@ EXCHANGES: Mapping[str, Callable[[Prices], Exchange]] = {
 }
 
 
-async def serve_connection(exchange: Exchange, socket: MessageSocket) -> None:
+async def serve_connection(exchange: BookStandIn, socket: MessageSocket) -> None:
     """Serve one client until either side closes the connection."""
     step_at = trio.current_time() + STEP_S
     try:

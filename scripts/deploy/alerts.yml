@@ -419,7 +419,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A reader of the database fills the disk.",
+      "summary": "A reader fills the disk.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. End that program or its transaction. The log then shrinks by itself. The keeper's dashboard shows the cause."
      }
     },

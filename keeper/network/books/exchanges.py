@@ -1,8 +1,8 @@
 """Decode the keyless order book channels of four exchanges, without I/O.
 
-A `Channel` stands for one connection, which carries one coin's dollar book. A coin that an exchange
-does not list therefore disturbs no other. An exchange's heartbeats and our own arrival times say
-nothing about a book's age, so a `Top` has only the time that the exchange gives for its book.
+A `BookChannel` stands for one connection, which carries one coin's dollar book. A coin that an
+exchange does not list therefore disturbs no other. An exchange's heartbeats and our own arrival
+times say nothing about a book's age, so a `Top` has only the exchange's time for its book.
 
 Sources: Coinbase's "Advanced Trade WebSocket Channels", Kraken's "Spot WebSocket v2: Ticker",
 Bitstamp's "WebSocket API v2", and Crypto.com's "Exchange API v1: book.{instrument_name}.{depth}".
@@ -67,7 +67,7 @@ def _refusal(cause: object) -> ChannelError:
     return ChannelError(f"it refuses the subscription: {printable(str(cause)[:200])}")
 
 
-class Channel:
+class BookChannel:
     """One connection's view of one coin's book."""
 
     url: ClassVar[str]
@@ -116,7 +116,7 @@ class _CoinbaseMessage(Struct):
     message: str = ""
 
 
-class Coinbase(Channel):
+class Coinbase(BookChannel):
     """The whole book, and then its changes. The channel `ticker` would follow only trades."""
 
     url = "wss://advanced-trade-ws.coinbase.com"
@@ -179,7 +179,7 @@ class _KrakenMessage(Struct):
     error: str = ""
 
 
-class Kraken(Channel):
+class Kraken(BookChannel):
     """The best prices at each change. The channel is silent while they stay."""
 
     url = "wss://ws.kraken.com/v2"
@@ -209,7 +209,7 @@ class _BitstampMessage(Struct):
     data: Raw = Raw(b"{}")
 
 
-class Bitstamp(Channel):
+class Bitstamp(BookChannel):
     """The best 100 levels at each change."""
 
     url = "wss://ws.bitstamp.net"
@@ -250,7 +250,7 @@ class _CryptoComMessage(Struct):
     result: _CryptoComResult | None = None
 
 
-class CryptoCom(Channel):
+class CryptoCom(BookChannel):
     """The best ten levels, twice a second, also if they have not changed."""
 
     url = "wss://stream.crypto.com/exchange/v1/market"
@@ -273,7 +273,7 @@ class CryptoCom(Channel):
         return None
 
 
-CHANNELS: Mapping[str, type[Channel]] = {
+CHANNELS: Mapping[str, type[BookChannel]] = {
     "coinbase": Coinbase,
     "kraken": Kraken,
     "bitstamp": Bitstamp,

@@ -12,7 +12,13 @@ from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.text import printable
-from keeper.network.books.exchanges import CHANNELS, Channel, ChannelError, ReconnectRequest, Top
+from keeper.network.books.exchanges import (
+    CHANNELS,
+    BookChannel,
+    ChannelError,
+    ReconnectRequest,
+    Top,
+)
 
 MAX_AGE_S = 2.0
 """An order is quoted only at this age, so every book that prices it is younger than the order."""
@@ -38,7 +44,7 @@ class BookReader:
         """`url` replaces the exchange's own address."""
         self.exchange, self._coin, self._kind = exchange, coin, CHANNELS[exchange]
         self._url = endpoint_url.parse(url or self._kind.url, ("ws", "wss"))
-        self._channel: Channel | None = None
+        self._channel: BookChannel | None = None
         self._attempts = Schedule(_RECONNECT)
 
     def newest(self) -> Top | None:

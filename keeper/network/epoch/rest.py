@@ -28,7 +28,7 @@ def rest_ticks(tick_ms: int) -> int:
     return max(1, min(MAX_REST_TICKS, REST_MS // tick_ms))
 
 
-class Step(NamedTuple):
+class RestStep(NamedTuple):
     """Whether to send a tick's observation, and whether to call the other members."""
 
     observes: bool
@@ -60,7 +60,7 @@ class Rest:
         """Stay awake, because a member has called in this tick."""
         self._awake_until = tick + AWAKE_TICKS
 
-    def step(self, body: ObservationBody) -> Step:
+    def step(self, body: ObservationBody) -> RestStep:
         """Return what to do in the tick of this observation."""
         tick, news = body.tick, _news(body)
         # A due order is priced only at a certain age, so it needs views although nothing changes.
@@ -68,12 +68,12 @@ class Rest:
         self._news = news
         if self._is_overdue(tick):
             self._awake_until = tick + AWAKE_TICKS  # all members see that, so none calls
-            return Step(observes=True, calls=False)
+            return RestStep(observes=True, calls=False)
         calls = has_changed and not tick + CALL_TICKS <= self._awake_until <= tick + AWAKE_TICKS
         if calls:
             self.on_call(tick)
         is_awake = tick < self._awake_until <= tick + AWAKE_TICKS  # the clock may have gone back
-        return Step(is_awake or tick % self._period == 0, calls and self._period > 1)
+        return RestStep(is_awake or tick % self._period == 0, calls and self._period > 1)
 
     def _is_overdue(self, tick: int) -> bool:
         """Return whether the last view that a resting network makes is over a tick late."""

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId, symbol_text
-from keeper.contracts.quotes import OrderTerms
+from keeper.contracts.quotes import DueTerms
 from keeper.network.duties.quotes.stakes import quoted_chains
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.derive import Snapshot
@@ -12,7 +12,7 @@ from keeper.snapshot.objects import AccountQuote, NetworkQuotes, QuotedMarket
 from keeper.snapshot.quotes.pricing import ViewPricing
 from keeper.snapshot.quotes.rule import (
     STATE_KEY,
-    Quote,
+    AgreedQuote,
     RecentTrades,
     quote_decision,
     quotes_in,
@@ -34,7 +34,7 @@ class ViewQuotes:
         quotes = quotes_in(snapshot.state.rules.get(STATE_KEY, b""))
         self._newest = {(quote.order.chain, quote.order.account): quote for quote in quotes}
         self._markets = _markets(context, RecentTrades(quotes))
-        self._voted: dict[Quote, Json[AccountQuote] | None] = {}
+        self._voted: dict[AgreedQuote, Json[AccountQuote] | None] = {}
 
     def answer(self, chain: ChainId | None, account: bytes | None) -> Json[NetworkQuotes]:
         """Return the markets, and an account's newest quote at a chain's venue."""
@@ -48,7 +48,7 @@ class ViewQuotes:
             quote=None if quote is None else self._voted[quote],
         ).json()
 
-    def _with_votes(self, quote: Quote) -> Json[AccountQuote] | None:
+    def _with_votes(self, quote: AgreedQuote) -> Json[AccountQuote] | None:
         leaf = quote_decision(self._network, quote, self._now_s).leaf
         if (view := self._view_with_votes(leaf)) is None:
             return None
@@ -58,7 +58,7 @@ class ViewQuotes:
             number=voted.number,
             terms="0x" + voted.terms.hex(),
             price_e8=voted.price_e8,
-            expiry=OrderTerms.decode(voted.terms).expiry,
+            expiry=DueTerms.decode(voted.terms).expiry,
             epoch=voted.epoch,
             view=voted.view,
             proof=["0x" + node.hex() for node in voted.proof],

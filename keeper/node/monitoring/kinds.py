@@ -232,7 +232,7 @@ _EVERY_KEEPER = {
         "Free some space. Old files in `records` serve only backtests and replays.",
     ),
     "database_reader": AlertKind(
-        SOON, NOTE, "database_reader", "A reader of the database fills the disk.",
+        SOON, NOTE, "database_reader", "A reader fills the disk.",
         "The database's write-ahead log is small again",
         "A database's write-ahead log exceeds 128 MiB, because another program's open read"
         " transaction blocks its checkpoint.",

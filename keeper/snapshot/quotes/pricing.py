@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from keeper.chain.index.observation import SeenRound
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
-from keeper.contracts.quotes import OrderTerms
+from keeper.contracts.quotes import DueTerms
 from keeper.settings.network import Feed
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.feed_prices import median_round
@@ -69,7 +69,7 @@ class MarketPricing:
             return max(price, ppm_ceil(min(self.agreed_e8), PPM - GAIN_BAND_PPM))
         return min(price, max(self.agreed_e8) * (PPM + GAIN_BAND_PPM) // PPM)
 
-    def price(self, terms: OrderTerms, now_s: int) -> int:
+    def price(self, terms: DueTerms, now_s: int) -> int:
         """Return an order's price before its impact, or 0 if it gets none now."""
         if now_s - terms.due_at not in QUOTED_AGES_S:
             return 0
@@ -83,7 +83,7 @@ class MarketPricing:
         worse = _worst((fed, exchanges), terms)
         return worse if worse == fed or self._is_plausible(worse, GAIN_BAND_PPM) else 0
 
-    def renews(self, terms: OrderTerms, now_s: int) -> bool:
+    def renews(self, terms: DueTerms, now_s: int) -> bool:
         """Return whether an order whose quotes have expired becomes due again.
 
         It would otherwise wait for a feed that has failed. At a working feed, a renewal would give
@@ -97,7 +97,7 @@ class MarketPricing:
         is_near = any(abs(price_e8 - fed) * PPM <= fed * band_ppm for fed in self.agreed_e8)
         return is_near and not self.is_stale
 
-    def _feed_price(self, terms: OrderTerms, now_s: int) -> int:
+    def _feed_price(self, terms: DueTerms, now_s: int) -> int:
         if self.is_stale or self.has_feed_failed or self.is_feed_contradicted or not self.rounds:
             return 0
         unknown_from = terms.due_at + OBSERVED_AGE_S
@@ -124,7 +124,7 @@ class ViewPricing:
         return self._markets[chain, market]
 
 
-def _worst(prices: Sequence[int], terms: OrderTerms) -> int:
+def _worst(prices: Sequence[int], terms: DueTerms) -> int:
     return max(prices) if terms.buys else min(prices)
 
 

@@ -18,7 +18,7 @@ from keeper.chain.index.observation import SeenOrder
 from keeper.common.codec import BigInt, CacheItems, Codec
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import quote_leaf
-from keeper.contracts.quotes import QUOTE_S, OrderTerms
+from keeper.contracts.quotes import QUOTE_S, DueTerms
 from keeper.margin.impact import IMPACT_S, with_impact
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -38,7 +38,7 @@ Side = tuple[ChainId, bytes, bool]
 
 
 @dataclass(frozen=True, slots=True)
-class Quote:
+class AgreedQuote:
     """An order's price, and the value that it adds to the impact of later orders."""
 
     order: SeenOrder
@@ -50,15 +50,15 @@ class _Reported(NamedTuple):
     """An order that f + 1 members report, and that has no quote."""
 
     order: SeenOrder
-    terms: OrderTerms
+    terms: DueTerms
     market: MarketPricing
 
 
-_CODEC = Codec[CacheItems[tuple[Quote, ...]]](CacheItems[tuple[Quote, ...]], blank=())
+_CODEC = Codec[CacheItems[tuple[AgreedQuote, ...]]](CacheItems[tuple[AgreedQuote, ...]], blank=())
 
 
 @lru_cache(maxsize=4)
-def quotes_in(state: bytes) -> tuple[Quote, ...]:
+def quotes_in(state: bytes) -> tuple[AgreedQuote, ...]:
     """Return the quotes of the rule's state, the oldest first."""
     return _CODEC.decode(state)
 
@@ -66,15 +66,15 @@ def quotes_in(state: bytes) -> tuple[Quote, ...]:
 class RecentTrades:
     """The value that quotes have traded on each side, by the time at which they were due."""
 
-    def __init__(self, quotes: Iterable[Quote]) -> None:
+    def __init__(self, quotes: Iterable[AgreedQuote]) -> None:
         self._values = defaultdict[Side, Counter[int]](Counter)
         for quote in quotes:
             self.add(quote)
 
-    def add(self, quote: Quote, times: int = 1) -> None:
+    def add(self, quote: AgreedQuote, times: int = 1) -> None:
         """Count a quote, or take it back with `times` of -1."""
         if quote.traded_uusd:
-            order, terms = quote.order, OrderTerms.decode(quote.order.terms)
+            order, terms = quote.order, DueTerms.decode(quote.order.terms)
             values = self._values[order.chain, order.market, terms.buys]
             values[terms.due_at] += times * quote.traded_uusd
 
@@ -97,7 +97,7 @@ class QuoteRule(DecisionRule):
         quotes = {
             quote.order: quote
             for quote in quotes_in(state)
-            if OrderTerms.decode(quote.order.terms).expiry >= now_s
+            if DueTerms.decode(quote.order.terms).expiry >= now_s
         }
         # A member reports an order until it holds the votes of a view with its quote.
         asked = [order for order, _ in reporters.most_common() if order in quotes]
@@ -105,31 +105,33 @@ class QuoteRule(DecisionRule):
         unquoted = sorted(_unquoted(context, reporters, quotes), key=_largest_first)
         priced = [one for one in unquoted if one.market.price(one.terms, now_s)]
         new = _add_quotes(context, quotes, priced[:MAX_PER_VIEW])
-        renewals = [Quote(one.order, 0) for one in unquoted if one.market.renews(one.terms, now_s)]
+        renewals = [
+            AgreedQuote(one.order, 0) for one in unquoted if one.market.renews(one.terms, now_s)
+        ]
         leaves = (*new, *repeats, *renewals[:MAX_PER_VIEW])
         decisions = tuple(quote_decision(context.network, quote, now_s) for quote in leaves)
         return _CODEC.encode(tuple(quotes.values())) if quotes else b"", decisions
 
 
-def quote_decision(network: NetworkSpec, quote: Quote, now_s: int) -> Decision:
+def quote_decision(network: NetworkSpec, quote: AgreedQuote, now_s: int) -> Decision:
     """Return a quote's leaf. Members send a renewal for as long as they send a quote."""
     order = quote.order
     venue = network.chain(order.chain).contract("Perps") or b""
     fields = order.account, order.number, order.terms, quote.price_e8
     leaf = quote_leaf(order.chain, venue, *fields)
-    expiry = OrderTerms.decode(order.terms).expiry if quote.price_e8 else now_s + QUOTE_S
+    expiry = DueTerms.decode(order.terms).expiry if quote.price_e8 else now_s + QUOTE_S
     return Decision(QUOTE_KIND, order.chain, venue, leaf, leaf, fields, expiry)
 
 
 def _unquoted(
-    context: Context, reporters: Mapping[SeenOrder, int], quotes: Mapping[SeenOrder, Quote]
+    context: Context, reporters: Mapping[SeenOrder, int], quotes: Mapping[SeenOrder, AgreedQuote]
 ) -> Iterator[_Reported]:
     pricing = ViewPricing(context)
     for order, members in reporters.items():
         if members <= context.faults or order in quotes:
             continue
         if market := pricing.market(order.chain, order.market):
-            yield _Reported(order, OrderTerms.decode(order.terms), market)
+            yield _Reported(order, DueTerms.decode(order.terms), market)
 
 
 def _largest_first(one: _Reported) -> tuple[int, SeenOrder]:
@@ -137,8 +139,8 @@ def _largest_first(one: _Reported) -> tuple[int, SeenOrder]:
 
 
 def _add_quotes(
-    context: Context, quotes: dict[SeenOrder, Quote], largest_first: Iterable[_Reported]
-) -> list[Quote]:
+    context: Context, quotes: dict[SeenOrder, AgreedQuote], largest_first: Iterable[_Reported]
+) -> list[AgreedQuote]:
     """Price orders, add them to `quotes`, and return the new quotes in the given order."""
     chosen = {one.order: one for one in largest_first}
     if not chosen:
@@ -149,13 +151,13 @@ def _add_quotes(
         if moved := counted.pop(_identity(order), None):  # a reorg has given it new terms
             trades.add(quotes[moved], -1)
             quotes[moved] = replace(quotes[moved], traded_uusd=0)
-        quote = Quote(order, market.price(terms, now_s))
+        quote = AgreedQuote(order, market.price(terms, now_s))
         if market.has_exchanges:
             value = market.value_uusd(terms.size, quote.price_e8)
             traded = trades.before((order.chain, order.market, terms.buys), terms.due_at)
             depth = context.parameters.clearing.depth_uusd(order.chain, order.market)
             price = with_impact(quote.price_e8, value, traded, depth, buys=terms.buys)
-            quote = Quote(order, price, value if terms.allows(price) else 0)
+            quote = AgreedQuote(order, price, value if terms.allows(price) else 0)
         quotes[order] = quote
         counted[_identity(order)] = order
         trades.add(quote)

@@ -18,7 +18,7 @@ from keeper.common.merkle import verify_proof
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import selector
 from keeper.contracts.leaves import quote_leaf
-from keeper.contracts.quotes import OrderTerms, VotedQuote
+from keeper.contracts.quotes import DueTerms, VotedQuote
 from keeper.margin.impact import with_impact
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.keeper_answers import NO_KEEPER, RETRY_S, distinct_keepers
@@ -58,7 +58,7 @@ class ExchangePrice(msgspec.Struct, frozen=True):
         return price_e8, with_impact(price_e8, value_uusd, traded_uusd, self.depth_uusd, buys=buys)
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _QuotesAnswer(msgspec.Struct, frozen=True):
     """A keeper's `/quotes`; see `NetworkQuotes`."""
 
     network: str
@@ -100,10 +100,10 @@ class Quoting:
 
 
 @dataclass
-class _KeeperMemory:
+class _QuotesMemory:
     """The last answers, the time until which they are reused, and when keepers timed out."""
 
-    answers: Sequence[_Answer | str] = ()
+    answers: Sequence[_QuotesAnswer | str] = ()
     reused_until: float = 0
     timed_out_at: dict[str, float] = field(default_factory=dict)
 
@@ -112,7 +112,7 @@ def read_quoting(connection: Connection, chain: ChainSpec, market: str = "") -> 
     """Return the first fresh statement of a keeper on a market, or on the venue's first one."""
     if not connection.spec.contracts_on(chain.id).quotes_orders:
         return Quoting()
-    memory = connection.memory(_KeeperMemory)
+    memory = connection.memory(_QuotesMemory)
     if CLOCK.unix() >= memory.reused_until:
         memory.answers = _ask_all(connection, {})
         memory.reused_until = CLOCK.unix() + REUSE_S
@@ -133,7 +133,7 @@ def read_quoting(connection: Connection, chain: ChainSpec, market: str = "") -> 
     return Quoting(cause="; ".join(dict.fromkeys(errors)) or NO_KEEPER)
 
 
-def _quoting(answer: _Answer, chain: ChainId, market: str) -> Quoting:
+def _quoting(answer: _QuotesAnswer, chain: ChainId, market: str) -> Quoting:
     for row in answer.markets:
         if row.get("chain") != chain or market not in ("", row.get("market")):
             continue
@@ -157,7 +157,7 @@ def own_quote(connection: Connection, chain: ChainSpec) -> OwnQuote | None:
     return None
 
 
-def _offered(answers: list[_Answer | str]) -> Iterator[VotedQuote]:
+def _offered(answers: list[_QuotesAnswer | str]) -> Iterator[VotedQuote]:
     for answer in answers:
         if not isinstance(answer, str) and answer.quote:
             with suppress(ValueError):
@@ -169,7 +169,7 @@ def _checked(connection: Connection, chain: ChainSpec, quote: VotedQuote) -> Own
     account, venue = connection.account, connection.address(chain, "Perps")
     _, expiry, _ = read_venue(connection, chain, "pending_order", account, 0)
     left_s = expiry - connection.clock(chain.id)
-    is_due = (quote.account, OrderTerms.decode(quote.terms).expiry) == (account, expiry)
+    is_due = (quote.account, DueTerms.decode(quote.terms).expiry) == (account, expiry)
     if not is_due or left_s <= 0:
         return None
     leaf = quote_leaf(chain.id, venue, account, quote.number, quote.terms, quote.price_e8)
@@ -195,14 +195,14 @@ def _are_votes_for(quote: VotedQuote, leaf: bytes) -> bool:
     return quote.votes.startswith(view) and verify_proof(root, leaf, quote.proof)
 
 
-def _ask_all(connection: Connection, params: Mapping[str, str]) -> list[_Answer | str]:
+def _ask_all(connection: Connection, params: Mapping[str, str]) -> list[_QuotesAnswer | str]:
     """Return each listed keeper's answer, or why it has given none.
 
     A keeper that has timed out is left out for a while, unless a quote needs it as the last one.
     """
     urls, began = distinct_keepers(connection.api), CLOCK.unix()
-    timed_out_at = connection.memory(_KeeperMemory).timed_out_at
-    answers: dict[str, _Answer | str] = dict.fromkeys(urls, "a keeper has timed out")
+    timed_out_at = connection.memory(_QuotesMemory).timed_out_at
+    answers: dict[str, _QuotesAnswer | str] = dict.fromkeys(urls, "a keeper has timed out")
     asked = [url for url in urls if not 0 <= began - timed_out_at.get(url, 0) < RETRY_S]
     asked = asked or (urls if params else [])
 
@@ -221,7 +221,7 @@ def _ask_all(connection: Connection, params: Mapping[str, str]) -> list[_Answer 
     return list(answers.values())
 
 
-async def _ask(url: str, params: Mapping[str, str], network: bytes) -> _Answer | str:
+async def _ask(url: str, params: Mapping[str, str], network: bytes) -> _QuotesAnswer | str:
     try:
         response = await request(
             "GET",
@@ -236,7 +236,7 @@ async def _ask(url: str, params: Mapping[str, str], network: bytes) -> _Answer |
     if response.status != 200:
         return f"{response.origin} reports no quotes (HTTP {response.status})"
     try:
-        answer = msgspec.json.decode(response.body, type=_Answer)
+        answer = msgspec.json.decode(response.body, type=_QuotesAnswer)
     except (msgspec.DecodeError, RecursionError) as error:
         return f"the answer of {response.origin} is unusable: {error}"
     if answer.network != hex_of(network):

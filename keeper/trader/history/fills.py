@@ -24,7 +24,7 @@ from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.formatting import utc_time
 from keeper.common.text import printable
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ppm_ceil
-from keeper.contracts.quotes import OrderTerms
+from keeper.contracts.quotes import DueTerms
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import (
     DUE_TOPIC,
@@ -232,7 +232,7 @@ def _quote_deadlines(run: Sequence[Log]) -> dict[Log, int]:
     for log in run:
         # The words of a `Due` event are: number, terms. A renewal logs another one.
         if log.topics[0] == DUE_TOPIC:
-            due[unsigned(log.data, 0)] = OrderTerms.decode(log.data[32:64]).expiry
+            due[unsigned(log.data, 0)] = DueTerms.decode(log.data[32:64]).expiry
         elif log.topics[0] == FILLED_TOPIC and unsigned(log.data, 0) in due:
             deadlines[log] = due.pop(unsigned(log.data, 0))
     return deadlines

@@ -22,7 +22,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.condition import Remedy
 from keeper.common.pending_work import PendingWork
 from keeper.common.units import ChainId
-from keeper.contracts.quotes import OrderTerms
+from keeper.contracts.quotes import DueTerms
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.duties.quotes.stakes import quoted_chains, stake_price, stake_uusd
@@ -55,7 +55,7 @@ class QuoteHolder(Protocol):
         """Return whether it has a quote for an order, with the votes."""
         ...
 
-    def could_send(self, chain: ChainId, terms: OrderTerms, stake_uusd: int) -> bool:
+    def could_send(self, chain: ChainId, terms: DueTerms, stake_uusd: int) -> bool:
         """Return whether it would pay for an order's fill at the present fees."""
         ...
 
@@ -63,7 +63,7 @@ class QuoteHolder(Protocol):
 class _Candidate(NamedTuple):
     stake_uusd: int
     order: SeenOrder
-    terms: OrderTerms
+    terms: DueTerms
 
 
 class _Ranking(NamedTuple):
@@ -190,7 +190,7 @@ def _most_valuable_first(one: _Candidate) -> tuple[int, int, bytes]:
     return -one.stake_uusd, one.terms.expiry, one.order.account
 
 
-def _why_unquoted(market: MarketPricing, terms: OrderTerms) -> str:
+def _why_unquoted(market: MarketPricing, terms: DueTerms) -> str:
     if market.exchange_price(buys=terms.buys):
         return "too few members have reported the order in time"
     if market.is_stale:

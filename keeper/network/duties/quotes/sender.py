@@ -27,7 +27,7 @@ from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.quotes import DueOrder, OrderTerms, VotedQuote
+from keeper.contracts.quotes import DueTerms, LoggedDue, VotedQuote
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.batches import MAX_CALLS
 from keeper.network.duties.due_calls.call import GasCap
@@ -65,7 +65,7 @@ class VotedViews(Protocol):
 @dataclass(slots=True, eq=False)
 class _HeldQuote:
     order: SeenOrder
-    due: DueOrder
+    due: LoggedDue
     quote: VotedQuote
     expiry: int
     stake_uusd: int = 0
@@ -134,7 +134,7 @@ class QuoteSender:
             chain, logs = self._chains.get(decision.chain), self._head_logs.get(decision.chain)
             if chain is None or logs is None:
                 continue
-            due = DueOrder(quote.number, quote.terms, OrderTerms.decode(quote.terms))
+            due = LoggedDue(quote.number, quote.terms, DueTerms.decode(quote.terms))
             market = logs.venue.markets[due.terms.market_index]
             order = SeenOrder(decision.chain, quote.account, quote.number, quote.terms, market)
             known = chain.held.get(order)
@@ -146,7 +146,7 @@ class QuoteSender:
         """Return whether this member has an unexpired quote for an order, with the votes."""
         return order in self._chains[order.chain].held
 
-    def could_send(self, chain: ChainId, terms: OrderTerms, stake_uusd: int) -> bool:
+    def could_send(self, chain: ChainId, terms: DueTerms, stake_uusd: int) -> bool:
         """Return whether this member would pay for an order's fill at the last known fees."""
         quotes = self._chains[chain]
         quotes.wants_fees = True
@@ -237,7 +237,7 @@ class QuoteSender:
                 yield dict(part)
 
     def _cap(
-        self, chain: ChainId, terms: OrderTerms, stake_uusd: int, shares_votes_with: int
+        self, chain: ChainId, terms: DueTerms, stake_uusd: int, shares_votes_with: int
     ) -> GasCap:
         gas = FILL_GAS + (VOTES_GAS + VOTE_GAS * self._size) // shares_votes_with
         fee = self._head_logs[chain].fee or 0

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from keeper.chain.index.observation import SeenOrder
-from keeper.contracts.quotes import QUOTE_S, OrderTerms
+from keeper.contracts.quotes import QUOTE_S, DueTerms
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.venue_head import VenueHead
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -38,7 +38,7 @@ def stake_price(market: MarketPricing) -> int:
 
 def stake_uusd(pricing: ViewPricing, venue: VenueHead, order: SeenOrder) -> int:
     """Return the value of a due order and of the orders that wait behind it."""
-    sizes = [(order.market, OrderTerms.decode(order.terms).size)]
+    sizes = [(order.market, DueTerms.decode(order.terms).size)]
     if venue.waiting(order.account) > 1:
         sizes += [(one.market, one.size) for one in venue.queue(order.account)[1:] if one]
     markets = ((pricing.market(order.chain, market), size) for market, size in sizes)

@@ -80,7 +80,7 @@ Flood: anyone can open orders, whose input is locked meanwhile. The policy's las
 another round.
 """
 
-MAX_VIEW_AGE_S = 10
+CURRENT_VIEW_S = 10
 """The prices of an older view do not value an early order, because consensus has stalled."""
 
 
@@ -202,7 +202,7 @@ class Filler(PolicyLoop):
 
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Look for early orders between the views of a resting network, which they do not wake."""
-        is_current = trio.current_time() < self._final_at + MAX_VIEW_AGE_S
+        is_current = trio.current_time() < self._final_at + CURRENT_VIEW_S
         if self._early and self._newest and is_current and await self._early.update(self._newest):
             await self._round(self._newest, nursery)
 
