@@ -24,10 +24,11 @@ from keeper.cli.devnet.app import CACHE
 from keeper.devnet import previous_release
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
-from scripts.benches import _loop_holds
 from scripts.benches._baseline import ROOT, checkout
+from scripts.benches._crowd import Crowd
 from scripts.benches._figure import at_most, figure
 from scripts.benches._resource_usage import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
+from tests.support import loop_holds
 
 DAY_S, MONTH_S = 86_400, 30 * 86_400
 
@@ -73,10 +74,12 @@ def waits() -> None:
 
 def holds() -> None:
     """Print the longest steps of the event loop that grow with age or with accounts."""
-    start_s, restart_s = _loop_holds.relayer_s(30_000)
+    start_s, restart_s = loop_holds.relayer_s(30_000)
     at_most("network.hold.relayer.first_start", 1_000 * start_s, "ms", 20)
     at_most("network.hold.relayer.restart", 1_000 * restart_s, "ms", 20)
-    at_most("network.hold.margins", 1_000 * _loop_holds.margins_s(20_000), "ms", 20)
+    crowd = Crowd(20_000)
+    crowd.step()
+    at_most("network.hold.margins", 1_000 * loop_holds.margins_s(crowd, 20_000), "ms", 20)
 
 
 def sizes() -> None:

@@ -4,6 +4,7 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
+from keeper.snapshot.clearing.lenders import PRICE_WAIT_S
 from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_chains import Terms
 from tests.support.campaign_economy import (
@@ -28,6 +29,7 @@ def funded(small: int, final_s: int = FAST_S, terms: Terms = DEPLOYED) -> Econom
     net.lend(LARGE, "first", 500_000)
     net.lend(LARGE, "last", 500_000)
     net.lend(SMALL, "own", small)
+    net.let_pass(PRICE_WAIT_S)
     net.wait(5)
     return net
 

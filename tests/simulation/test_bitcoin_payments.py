@@ -70,6 +70,8 @@ def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(
     env.close(ALICE)
     for chain in list(env.chains.values())[:2]:
         chain.elapse(130)  # her credit has expired
+    while env.coins.timestamp < env.chains[B].timestamp:  # a write-off waits for every chain
+        env.coins.mine()
     for _ in range(30):
         env.bring_all([one for one in env.views(1) if one.kind in ("Transfer", "Credit")])
     assert 0 < env.balance_of(ALICE) < 100_000
@@ -364,15 +366,14 @@ def with_stranded_coins():
     return env
 
 
-def test_coins_under_a_retired_key_postpone_a_write_off_because_their_move_may_be_mined():
+def test_a_debt_that_only_coins_under_a_retired_key_secure_is_written_off():
     env = with_stranded_coins()
     env.deposit(INSURANCE, B, 1_000 * USD)
     env.chains[B].add_realised(ALICE, -72 * USD)
     env.chains[B].add_realised(HOUSE, 72 * USD)
     for _ in range(3):
         env.view(skip=4)
-    assert "Transfer" not in {one.kind for one in env.sealed}
-    assert sum(leg.quote for leg in env.snapshot.legs[ALICE]) == -72 * USD
+    assert {one.fields[0] for one in env.sealed if one.kind == "Transfer"} == {INSURANCE}
 
 
 @pytest.mark.parametrize("kind", ["Credit", "Release", "Transfer"])
@@ -384,6 +385,8 @@ def test_coins_under_a_retired_key_back_no_new_decision(kind):
         env.coins.asked.append(WithdrawalRequest(ALICE, COIN, PAYEE, 1))
     else:
         env.chains[B].add_realised(ALICE, -72 * USD)
+        # Without a position, the debt would be written off.
+        env.chains[B].set_position(ALICE, ETH, E8, -2_000 * USD)
 
     def is_decided():
         env.view(skip=4)

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from keeper.common.errors import StoreError
-from p2p.consensus import rules
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Finalized
 from p2p.consensus.history import answer_sync
@@ -82,7 +81,7 @@ def test_every_record_replays_bit_by_bit(flown: Cluster) -> None:
 def test_replay_detects_a_changed_consensus_core(
     flown: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rules, "VIEW_BOUNDS", 4)
+    monkeypatch.setattr("p2p.consensus.state.VIEW_BOUNDS", 4)
     longest = max(records(flown), key=len)
     with pytest.raises(ReplayMismatch):
         list(replay(io.BytesIO(longest), scheme=SCHEME))

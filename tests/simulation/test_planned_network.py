@@ -181,6 +181,7 @@ def test_a_position_that_cannot_be_closed_pays_no_borrowing_fee():
 @pytest.mark.parametrize("is_readable", [True, False], ids=["stopped", "switched off"])
 def test_keepers_close_a_silent_market_after_a_day_and_its_winners_keep_their_gains(is_readable):
     net = long_and_short()
+    net.quotes.has_exchanges = False  # the positions then pay no borrowing fee
     net.stop_feed()
     net.unreadable = set() if is_readable else {LARGE}
     net.pass_hours(22, 0.1, step=5.5)

@@ -13,7 +13,7 @@ from keeper.chain.index.observation import (
     SeenOrder,
     SeenRound,
 )
-from keeper.contracts.quotes import QUOTE_S, OrderTerms
+from keeper.contracts.quotes import QUOTE_S, DueTerms
 from keeper.contracts.records.perps import DUE_TOPIC
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.quotes.rule import QUOTE_KIND
@@ -47,9 +47,9 @@ class Quotes:
                 data = chain.table.get(chain.env.at["Perps"], DUE_TOPIC, account) or b""
                 number, terms = int.from_bytes(data[:32]), data[32:]
                 markets = chain.env.call("Perps", "markets").values[0]
-                market = markets[OrderTerms.decode(terms).market_index]
+                market = markets[DueTerms.decode(terms).market_index]
                 orders.append(SeenOrder(chain.spec.id, account, number, terms, market))
-        return sorted(orders, key=lambda order: -abs(OrderTerms.decode(order.terms).size))
+        return sorted(orders, key=lambda order: -abs(DueTerms.decode(order.terms).size))
 
     def reported(self, body: ObservationBody) -> ObservationBody:
         """Return an observation with the due orders and their prices."""

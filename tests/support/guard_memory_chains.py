@@ -292,7 +292,7 @@ class MemoryBridge:
         return "proof"
 
     def proven(self, transfer: Transfer, answer: Any) -> Transfer | None:
-        return replace(transfer, payload=b"attested")
+        return replace(transfer, payload=b"attested" + b" again" * answer.get("renewals", 0))
 
     def delivery_call(self, transfer: Transfer) -> BridgeCall:
         return BridgeCall(HOME, BRIDGE, b"M" + word(transfer.amount) + transfer.id)
@@ -407,6 +407,7 @@ class GuardEnv:
         self.price, self.helper = 2_000, helper
         self.service_status, self.disk_full, self.mints_nothing = 200, False, False
         self.expired_proofs = self.refunds = False
+        self._renewals = 0
         self.ledger_blind_until, self.clock = 0.0, TrioClock(EPOCH)
         self.dashboard_clock = TrioClock(EPOCH)
         self.liquidated: list[bytes] = []
@@ -494,8 +495,11 @@ class GuardEnv:
     async def _fetch(self, method: str, url: str) -> ServiceAnswer:
         await self.step()
         self.expired_proofs &= url != "renew"
+        self._renewals += url == "renew"
         status = self.service_status
-        return ServiceAnswer({}, "" if status == 200 else f"HTTP {status}", status)
+        return ServiceAnswer(
+            {"renewals": self._renewals}, "" if status == 200 else f"HTTP {status}", status
+        )
 
     async def _write(self, write: Callable[[], None]) -> None:
         await self.step()

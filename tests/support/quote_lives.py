@@ -19,7 +19,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
-from keeper.contracts.quotes import DueOrder
+from keeper.contracts.quotes import LoggedDue
 from keeper.contracts.records import perps
 from keeper.network.duties.due_calls.ledger import CallLedger
 from keeper.network.duties.due_calls.unpaid_budget import UnpaidBudget
@@ -54,7 +54,7 @@ class _Block:
     time: int
     logs: list[Log] = field(default_factory=list)
     placed: list[tuple[bytes, int, bool]] = field(default_factory=list)
-    filled: list[tuple[bytes, DueOrder]] = field(default_factory=list)
+    filled: list[tuple[bytes, LoggedDue]] = field(default_factory=list)
 
 
 class VenueChain:
@@ -67,7 +67,7 @@ class VenueChain:
         self.quoted = defaultdict[SeenOrder, set[int]](set)
         """Every price that a view has given each order."""
         self.blocks = [_Block(BlockRef(CHAIN, BlockNumber(0), b""), START)]
-        self.due: dict[bytes, DueOrder] = {}
+        self.due: dict[bytes, LoggedDue] = {}
         self.fills: dict[bytes, tuple[int, int]] = {}
         """An account → the time from its order to its fill, and the price."""
         self.sent: list[TransactionRequest] = []
@@ -116,7 +116,7 @@ class VenueChain:
 
     def _place(self, account: bytes, dollars: int, closes: bool) -> None:
         terms = terms_of(dollars, self.now, closes=closes)
-        due = self.due[account] = DueOrder.logged((1).to_bytes(32) + terms)
+        due = self.due[account] = LoggedDue.logged((1).to_bytes(32) + terms)
         size = due.terms.size.to_bytes(32, signed=True)
         self._log(perps.ORDERED_TOPIC, account, ETH_USD + size + closes.to_bytes(32) + bytes(32))
         self._log(perps.DUE_TOPIC, account, terms)

@@ -63,7 +63,7 @@ COMPETITION = AwardState(
     ),
     recent=(address(1),),
     missed=(MissedTurns(address(1), 2), MissedTurns(address(2), 1, 1_700_000_000, BIG)),
-    windows=((CHAIN, word(3), 9, BIG),),
+    unused_windows=((CHAIN, word(3), 9, BIG),),
     charges=(CHARGE,),
     in_flight=(SealedCharge(CHARGE, word(8), 99),),
     nonce=6,

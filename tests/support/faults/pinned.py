@@ -227,6 +227,6 @@ PINNED: dict[str, tuple[str, ...]] = {
     "deleverage": ("slow@venue@*@20.96+0 kill-before@venue@eth_call:70a08231@22.19+6",),
     "uniswap-v4-orders": ("alternating-nodes@base@eth_call:many-c320@0+60",),
     "local-rescue": ("fee-spike-extreme@base@eth_call:many-ba18@31.92+56",),
-    "hedging": ("kill-before@venue@eth_sendRawTransaction:a54fdd1b@23.14+0",),
+    "hedging": ("kill-before@venue@eth_sendRawTransaction:a54fdd1b@10+0",),
 }
 """By story. Spaces separate the faults of one case."""

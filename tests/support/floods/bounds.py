@@ -259,6 +259,7 @@ NOT_FILLABLE = {
         "keeper.network.epoch.final_state MAX_POLLS MAX_BACKOFF_FACTOR MAX_FETCHES",
         "keeper.network.epoch.manager MAX_RECORD_ATTEMPTS",
         "keeper.network.epoch.next_committee MAX_SEARCHES",
+        "keeper.network.epoch.rest MAX_REST_TICKS",
         "keeper.network.epoch.state_transfer MAX_REFUSALS",
         f"{_RUNNERS}.auction.bidder MAX_ROUNDS",
         f"{_RUNNERS}.auction.predictions MAX_REMEMBERED",

@@ -31,6 +31,7 @@ NOT_ADVISED = {
     r"devnet up: keeper.trader": "A scenario gives its own clients their arguments.",
     r"(devnet \w+|init): keeper.settings.config.load": "It loads a home that Flowkeeper created.",
     r"guard rehearse: keeper.guard.setup.(page|requests|text)": "It signs without showing a page.",
+    r"network approve lift: .*Governor.send": "A member sends its own vote.",
     r"guard remove: .* --signature": "It asks only for transactions.",
     r"trade (account triggers|intent open): .*confirm_and_run": "It asks for no confirmation.",
     r"trade intent hold: .*refuse_beside_flow": "It sets no trigger.",

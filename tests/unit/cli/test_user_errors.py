@@ -293,6 +293,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     monkeypatch.setattr(join.config, "load", lambda _: SimpleNamespace(http=http, policies={}))
     monkeypatch.setattr(join, "has_bond", AsyncMock(side_effect=bonded))
     monkeypatch.setattr(join, "load", lambda *_: keys)
+    monkeypatch.setattr(join.control.Control, "homes", lambda _: [])
     monkeypatch.setattr(join, "fund_newcomer", AsyncMock())
     monkeypatch.setattr(join, "join_bond", AsyncMock(side_effect=bond))
     monkeypatch.setattr(join, "run", lambda **_: did.append("run"))

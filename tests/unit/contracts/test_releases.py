@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from keeper.contracts import artifact
-from keeper.contracts.releases import CURRENT_VERSION, is_released
+from keeper.contracts.releases import is_released
 from keeper.network.deploy.creation import (
     Arguments,
     Delays,
@@ -13,7 +13,7 @@ from keeper.network.deploy.creation import (
 )
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import Parameters
-from tests.support.released_contracts import released_creation, sample_code
+from tests.support.released_contracts import COMMITS, released_creation, sample_code
 
 
 def test_immutables_do_not_matter_but_every_byte_of_code_does():
@@ -27,7 +27,7 @@ def test_immutables_do_not_matter_but_every_byte_of_code_does():
 
 
 def test_a_chain_and_its_next_vault_have_the_released_creation_code():
-    version = CURRENT_VERSION
+    version = max(COMMITS)
     arguments = Arguments(b"\1" * 20, Delays(), True, (), {}, wrapped=b"\2" * 20).publish()
     chain = ChainSpec(1, (), (), (), version=version, arguments=arguments)
     made = chain_creations(bytes(32), Parameters.devnet([1]), chain, hub=True)

@@ -6,6 +6,7 @@ def _of(group: str, names: str) -> tuple[str, ...]:
 
 
 MOVES_NO_MONEY = {
+    "It sends one vote, which has no terms.": ("network approve lift",),
     "It only reads, and prints what it has read.": (
         *_of("", "status doctor portfolio top mcp"),
         *_of("wallet", "balances income"),
@@ -19,6 +20,7 @@ MOVES_NO_MONEY = {
         *_of("network committee", "status"),
         *_of("network parameters", "show"),
         *_of("network governor", "show"),
+        *_of("network approve", "list"),
         *_of("network vault", "show"),
         *_of("network auction", "list show"),
         *_of("network hedge", "show plan explain"),
@@ -101,10 +103,18 @@ TESTED = {
         *_of("backup", "create restore"),
         "network committee resume",
     ),
-    "integration/test_governor_cli.py::test_a_key_pauses_resumes_lifts_and_hands_over": _of(
-        "network governor", "pause resume lift hand-over accept"
+    "integration/test_governor_cli.py::test_a_key_pauses_resumes_and_hands_over": _of(
+        "network governor", "pause resume hand-over accept"
     ),
-    "integration/test_governor_cli.py::test_the_governor_excludes_any_feed_but_an_assets_last": _of(
+    "integration/test_governor_cli.py::test_the_governor_lifts_a_curse_in_version_6": (
+        "network governor lift",
+    ),
+    "unit/cli/network/test_approve.py"
+    "::test_a_running_member_sees_each_approval_and_its_withdrawal": (
+        _of("network approve", "proposal member removal pause exclusion")
+    ),
+    "integration/test_governor_cli.py"
+    "::test_the_governor_excludes_any_feed_but_an_assets_last_in_version_6": _of(
         "network governor", "exclude-feed include-feed"
     ),
     "integration/test_governor_cli.py::test_a_safe_and_a_timelock_execute_the_printed_calls": (

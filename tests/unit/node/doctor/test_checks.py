@@ -445,10 +445,10 @@ def with_vault(spec):
     return replace(spec, chains=(replace(chain, contracts=(*chain.contracts, *more)),))
 
 
-async def test_the_cost_of_a_third_of_the_seats_is_reported(folder, with_vault):
+async def test_the_members_bonds_are_reported(folder, with_vault):
     by_check = await worst_findings(folder, with_vault, lambda _: None)
     assert by_check["seats"].grade is FINE
-    assert "costs an outsider 10 in bonds" in by_check["seats"].message
+    assert "the 4 members have 40 in active bonds" in by_check["seats"].message
 
 
 @pytest.mark.parametrize("version", [0, 4, 5])

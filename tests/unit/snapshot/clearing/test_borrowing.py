@@ -58,6 +58,7 @@ def skip_the_rise(env):
 def fully_used(parameters=BASE):
     """Return a fully used pool whose rate has already risen to the highest."""
     env = ClearingEnv(parameters=parameters)
+    env.bond_members()
     env.deposit(HOUSE, A, 10_000 * USD)
     hold(env, ALICE)  # it reserves half of its value
     run(env)
@@ -164,6 +165,7 @@ def test_the_parameters_need_possible_values(name, value):
 
 def test_the_rate_rises_four_points_an_hour_with_a_warning_and_falls_at_once():
     env = ClearingEnv()
+    env.bond_members()
     env.deposit(HOUSE, A, 10_000 * USD)
     run(env)
     hold(env, ALICE)

@@ -375,7 +375,7 @@ async def test_an_order_gets_a_bid_only_once_the_account_has_gas(tmp_path, autoj
 
 @pytest.mark.parametrize(
     ("mode", "wei", "bids"),
-    [(Mode.LIVE, 10**18, 3), (Mode.LIVE, 7 * 10**14, 2), (Mode.LIVE, 0, 0), (Mode.DRY, 10**18, 0)],
+    [(Mode.LIVE, 10**18, 3), (Mode.LIVE, 9 * 10**14, 2), (Mode.LIVE, 0, 0), (Mode.DRY, 10**18, 0)],
 )
 async def test_a_keeper_bids_only_for_liquidations_that_it_can_send(tmp_path, mode, wei, bids):
     node = Node(mode)

@@ -38,8 +38,7 @@ from keeper.network.status.margins import MarginsRoute
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import ArchivedView
-from scripts.benches._crowd import Crowd
-from tests.support.clearing_model import trader
+from tests.support.clearing_model import ClearingEnv, trader
 
 KEY = keccak(b"validator")
 MAILBOX, HOOK, ROUTER, TOKEN = (bytes([number]) * 20 for number in range(1, 5))
@@ -118,10 +117,8 @@ def relayer_s(transfers: int) -> tuple[float, float]:
         return _longest_step_s(serve), _longest_step_s(serve)
 
 
-def margins_s(accounts: int) -> float:
+def margins_s(crowd: ClearingEnv, accounts: int) -> float:
     """Return the longest step of an answer of `/margins`, in which every owner is known."""
-    crowd = Crowd(accounts)
-    crowd.step()
     view = crowd.snapshot
     archived = ArchivedView(b"", view.header, view.decisions, bytes(32), (1, 1, 1), 0, 0)
     snapshots = SnapshotRoutes(crowd.setting, Mock(get=lambda _: archived), 1, Mock())
