@@ -6,7 +6,7 @@ from contextlib import suppress
 import structlog
 
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.addresses import AddressRecord, pack_records, unpack_records
 
 log = structlog.get_logger(__name__)

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.scoring import PeerScore
 
 _TABLE = """CREATE TABLE peer_score (

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from policies.backtest.notebook import Results, run
     from policies.backtest.routing.flow import RoutingOptions
     from policies.backtest.routing.runs import backtest_routing
-    from policies.backtest.sweep import sweep
+    from policies.backtest.sweeps.search import sweep
 
 __all__ = ["Results", "RoutingOptions", "backtest_routing", "compare", "run", "sweep"]
 _MODULES = {
@@ -32,7 +32,7 @@ _MODULES = {
     "backtest_routing": "routing.runs",
     "compare": "compare",
     "run": "notebook",
-    "sweep": "sweep",
+    "sweep": "sweeps.search",
 }
 
 

@@ -21,7 +21,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.amounts import dollars, format_units
-from keeper.common.standby import RENEWAL_S, fill_fee, request_amount
+from keeper.common.formulas.standby import RENEWAL_S, fill_fee, request_amount
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from policies.interface.decisions import Act, Decision, Skip
 from policies.interface.policy import Kind, Manifest

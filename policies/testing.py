@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from keeper.common.files import read_json
+from keeper.common.storage.files import read_json
 from keeper.common.units import symbol
 from policies import api
 from policies.api import Decision, Duty, Gas, Holding, MarketView, Order, Price, Task, Term, Wide

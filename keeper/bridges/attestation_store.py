@@ -7,7 +7,7 @@ delivered transfer stays in flight.
 from dataclasses import replace
 
 from keeper.bridges.port import Transfer
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 
 _TABLE = """CREATE TABLE attestation (
     number INTEGER PRIMARY KEY, transfer BLOB NOT NULL UNIQUE, payload BLOB NOT NULL)"""

@@ -5,8 +5,8 @@
     ready ─▶ arrived already? ─▶ my turn? ─▶ deliver (a transaction on the destination)
 
 A frame is a gossip message with one keeper's signature. Each kind of bridge defines its signing and
-delivery (`origin.py`), and `keeper/common/round_robin.py` defines the order in which keepers try.
-A delivery that the destination rejects is simulated again with backoff, which costs no gas. An
+delivery (`origin.py`), and `keeper/common/timing/round_robin.py` defines the order in which keepers
+try. A delivery that the destination rejects is simulated again with backoff, which costs no gas. An
 `Origin` is this keeper's signing state for the messages that leave one chain.
 
 An origin's `watch` holds its log filter, its frame format and its `checks`: contract calls which
@@ -30,9 +30,9 @@ from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork, pending_read
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import RoundRobin
 from keeper.common.schedule import Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.round_robin import RoundRobin
 from keeper.common.units import BlockNumber, ChainId
 
 log = structlog.get_logger(__name__)

@@ -7,7 +7,7 @@ its destination has said whether it has arrived.
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from keeper.bridges.origin import FinalMessage
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 
 _TABLES = (

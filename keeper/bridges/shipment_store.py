@@ -18,7 +18,7 @@ import msgpack
 from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.port import Crossing, Transfer
 from keeper.bridges.shipments import Shipment, ShipmentState
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 
 _VERSION = 1

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 
 from keeper.bridges.port import Bridge, Crossing, LaneTerms, build_lane
 from keeper.bridges.shipments import Shipment
-from keeper.common.clock import CLOCK, Clock
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import PPM, ceil_div
 from keeper.route.congestion import (
     RETAINED_DELIVERIES,

@@ -25,7 +25,7 @@ from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
 from keeper.chain.rpc import LONGEST_PAUSE_S, HttpStatusError, Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Schedule
-from keeper.common.timeouts import AdaptiveTimeout
+from keeper.common.timing.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId
 from keeper.web.pause import Pause
 

@@ -10,7 +10,7 @@ A gas schedule is that of Ethereum's Osaka hard fork, or of its successor Amster
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum, auto
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId, ppm_ceil
 
 MARGIN_PPM = 1_250_000

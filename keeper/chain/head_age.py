@@ -17,7 +17,7 @@ it first appears shows lag there. Every chain without `ChainTraits` is treated i
 import math
 from dataclasses import dataclass
 
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.formatting import chain_name
 
 STALE_S = 15

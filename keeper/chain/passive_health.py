@@ -12,9 +12,9 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.follower import MAX_FINALITY_LAG_S, UNANSWERED_S
 from keeper.chain.port import BlockRef, Level
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
+from keeper.common.timing.clock import CLOCK
 
 IDLE_S = 1200.0
 """A chain that nothing else reads is checked this often."""

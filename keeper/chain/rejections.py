@@ -8,7 +8,7 @@ import re
 from decimal import Decimal
 from enum import Enum, auto
 
-from keeper.common.chain_facts import ENDPOINT_FEE_CAP
+from keeper.common.chains.facts import ENDPOINT_FEE_CAP
 
 
 class Rejection(Enum):

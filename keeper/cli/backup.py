@@ -7,7 +7,7 @@ import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_value
 from keeper.cli.common.passwords import ask_password
-from keeper.common.files import read_password
+from keeper.common.storage.files import read_password
 from keeper.node.backup import not_backed_up, save, state_note
 from keeper.node.backup import restore as restore_home
 from keeper.settings.config import configured_password

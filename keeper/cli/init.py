@@ -22,9 +22,9 @@ from keeper.cli.common.onchain import new_session, read_secret
 from keeper.cli.common.output import MODE_HELP, JsonFlag, print_json, print_rows
 from keeper.cli.common.passwords import ask_password
 from keeper.common import endpoint_url
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_password
+from keeper.common.storage.files import read_password
 from keeper.common.units import ChainId
 from keeper.guard.chain_names import chain_id, chain_names
 from keeper.node.earlier_home import mark_imported
@@ -32,9 +32,9 @@ from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.config import configured_password
 from keeper.settings.encryption_key import remember_public_key
-from keeper.transactions.addresses import remember_addresses
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.addresses import remember_addresses
+from keeper.transactions.signing.key_derivation import role_address
 from p2p.identity import peer_id_text
 
 app = typer.Typer()

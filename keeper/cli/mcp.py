@@ -16,13 +16,13 @@ from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.output import Home
 from keeper.cli.portfolio import home_sections
 from keeper.common.errors import ConfigError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.portfolio import read_portfolio
 from keeper.node.dashboard import liquidation_history
 from keeper.settings import config
 from keeper.settings.config import Config
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.summary import summary
+from keeper.snapshot.queries.summary import summary
 
 if TYPE_CHECKING:
     from mcp.server import MCPServer

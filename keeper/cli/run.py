@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from keeper.cli.common.plain_log import plain_renderer
 from keeper.cli.main import GC_THRESHOLD
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import short
 from keeper.node import supervisor
@@ -34,7 +34,7 @@ from keeper.settings import config, keys, network
 from keeper.settings.api_keys import encrypt_api_keys
 from keeper.settings.encryption_key import remember_public_key
 from keeper.settings.home import check_addresses
-from keeper.transactions.addresses import remember_addresses
+from keeper.transactions.signing.addresses import remember_addresses
 
 if TYPE_CHECKING:
     from keeper.network.node import Node

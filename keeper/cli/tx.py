@@ -19,7 +19,7 @@ import typer
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import long, short
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.settings import config
 from keeper.transactions.ledger import Attempt, Event, LedgerTask, TransactionLedger
 from keeper.transactions.request import Status, TaskState

@@ -11,10 +11,10 @@ from contextlib import contextmanager
 
 import trio
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import READ_S, PendingWork
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import ChainId
 
 REPEAT_S = 900.0

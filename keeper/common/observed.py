@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import trio
 
-from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.schedule import ROUTINE, Backoff, Schedule
+from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 
 _FAILURES = (RemoteFault, UnreachableError, trio.TooSlowError)
 

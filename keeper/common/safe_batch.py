@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 
 
 def safe_batch(

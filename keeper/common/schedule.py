@@ -7,8 +7,8 @@ from typing import NoReturn
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.errors import FlowkeeperError
+from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 
 log = structlog.get_logger(__name__)
 

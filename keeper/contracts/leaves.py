@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import abi_hash, keccak, leaf_hash, type_hash
-from keeper.common.merkle import merkle_root
 
 HEADER_LEAF_TYPE = "Header(bytes32 network,uint32 epoch,uint64 view,bytes32 headerHash)"
 FLOW_LEG = (

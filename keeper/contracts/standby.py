@@ -11,8 +11,8 @@ from dataclasses import astuple, dataclass
 from struct import Struct
 from typing import Any
 
+from keeper.common.formulas.standby import fill_fee
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.standby import fill_fee
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts import selector
 from keeper.contracts.records.events import WORD_BYTES, address_at, unsigned

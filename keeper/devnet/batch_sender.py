@@ -26,7 +26,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall, MinedCall
 from keeper.transactions.fees import FeeOffer, gas_limit
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 
 if TYPE_CHECKING:
     from web3.eth import AsyncEth

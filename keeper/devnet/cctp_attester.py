@@ -28,7 +28,7 @@ from keeper.bridges.cctp.message import (
     decode,
 )
 from keeper.common.abi import decode_output
-from keeper.common.ecdsa import sign
+from keeper.common.crypto.ecdsa import sign
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div

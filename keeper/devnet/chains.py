@@ -42,9 +42,9 @@ from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 
 from keeper.chain.http import HttpRpc
 from keeper.chain.port import RECENT_STATES
-from keeper.common.chain_facts import FACTS, ChainTraits
-from keeper.common.clock import CLOCK
+from keeper.common.chains.facts import FACTS, ChainTraits
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.devnet.npm_registry import fetch_archive
 from keeper.devnet.port_claims import claim_port

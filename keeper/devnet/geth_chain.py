@@ -18,8 +18,8 @@ import trio
 from keeper.chain import rpc
 from keeper.chain.http import HttpRpc
 from keeper.chain.socket_rpc import IpcLink
-from keeper.common.clock import CLOCK
 from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.timing.clock import CLOCK
 from keeper.devnet import geth
 from keeper.devnet.chains import Anvil, AnvilSpec, free_port, mined_here
 from keeper.devnet.reaper import RegisterChild, stop_process

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.common.background import background_tasks
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import symbol
 from keeper.devnet import control
 from keeper.devnet.launch import PASSWORD

@@ -8,8 +8,8 @@ from keeper.devnet.gas_faucet import give_gas
 from keeper.devnet.launch import BOND_FILE, BOND_WEI, KEEPER_FUNDS_WEI, SENDER_FUNDS_WEI
 from keeper.settings import network
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 
 FUNDER = 1
 """Index of the devnet account that funds joining keepers. Account 0 is busy publishing prices."""

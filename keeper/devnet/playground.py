@@ -34,8 +34,8 @@ from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.calls import BatchCall, contract_address
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 
 BRIDGES = "bridges.toml"
 """The bridge's settings in the devnet's directory, which `keeper network join` copies."""

@@ -20,9 +20,9 @@ import trio
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table, initial_table
 from keeper.common.errors import RemoteFault
-from keeper.common.quantile import P50, P99, quantile
+from keeper.common.formulas.quantile import P50, P99, quantile
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import topic
 from keeper.devnet.cluster import Cluster, KeeperProcess

@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, run_anvil

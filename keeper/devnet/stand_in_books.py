@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from keeper.chain.socket_rpc import MessageSocket
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PRICE_DECIMALS
 
 STEP_S = 0.5

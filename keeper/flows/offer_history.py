@@ -26,7 +26,7 @@ from keeper.flows.offers import MakerOffer
 from keeper.route.congestion import ObservedDelivery
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 LOOKBACK_BLOCKS = 10 * LOG_SPAN
 """Blocks before the cut whose logs are read: a week of 12-second blocks, in ten calls."""

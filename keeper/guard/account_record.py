@@ -5,9 +5,9 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from keeper.common.clock import NEVER, Clock, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import NEVER, Clock, Instant
 from keeper.guard.history import MAX_LATE_S, RouteHealth, Usage
 from keeper.guard.permits import HeldOrders
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from keeper.common.clock import Clock
+from keeper.common.timing.clock import Clock
 from keeper.guard.account_record import AccountRecord
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.carry import CarryMonitor

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from keeper.bridges.port import REFUND_S
-from keeper.common.quantile import P95, quantile
+from keeper.common.formulas.quantile import P95, quantile
 from keeper.common.schedule import ROUTINE
 from keeper.guard.formatting import USD, duration
 from keeper.guard.port import FundingSource, Phase, RescueProgress

@@ -14,7 +14,7 @@ from keeper.bridges.settings import bridges_of_home
 from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.directory import AllVenues
@@ -26,7 +26,7 @@ from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 RECEIPT_TIMEOUT_S = 5.0
 """Bounds the wait for a transfer's origin, so that the position is still read if it is down."""

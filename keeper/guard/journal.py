@@ -8,10 +8,10 @@ from functools import partial
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.errors import StoreBlockedError
 from keeper.common.schedule import URGENT, Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.guard.history import DAY_S
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueState

@@ -12,7 +12,7 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
 from keeper.chain.reads import read
 from keeper.guard.position import Position, TokenPosition
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 
 class LendingMarket(Protocol):

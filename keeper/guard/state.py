@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Protocol
 
-from keeper.common.clock import Clock, Instant
+from keeper.common.timing.clock import Clock, Instant
 from keeper.common.units import PPM
 from keeper.guard.account_record import AccountRecord, VenueFeed
 from keeper.guard.history import paused_sources, route_health, usage_of

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.known_loan import KnownLoan
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState

@@ -1,6 +1,6 @@
 """Give a rescue's stored time an age, although the system clock can be wrong or can step."""
 
-from keeper.common.clock import Clock
+from keeper.common.timing.clock import Clock
 
 
 class StoredTime:

@@ -11,7 +11,7 @@ from keeper.bridges.settings import bridges_of_home
 from keeper.chain.port import Chain
 from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.loans.protocols import lending_protocol

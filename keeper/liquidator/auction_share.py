@@ -11,7 +11,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import RemoteFault
 from keeper.liquidator.indexer import POSITIONS_PER_BATCH
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 
 SAMPLE_QUERIES, SAMPLE_S = 10, 10.0
 """The search for recent borrowers ends after this many log queries, or this time."""

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from keeper.chain.port import Chain
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 
 MAX_SHARING_MS = 500
 """The longest block time that is used to place blocks within their second."""

@@ -9,7 +9,7 @@ The `desk_*` tables belong to the liquidator.
 
 from collections.abc import Collection, Iterable, Iterator
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.venues.port import Near
 
 ROTATION_SIZE = 250

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 
 from keeper.common.formatting import truncated_dollars
 from keeper.common.schedule import Backoff
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM
-from keeper.venues.position_book import TotalDebt
+from keeper.venues.lending.position_book import TotalDebt
 
 TOLERANCE_USD = 10
 """A gap that changes by less is ignored."""

@@ -40,7 +40,7 @@ from keeper.liquidator.services import NOT_SENT, RunnerServices
 from keeper.liquidator.speed import Haste, Hastener
 from keeper.liquidator.unsent import UnsentActs
 from keeper.transactions.request import Mode, SenderRole, Status, TransactionRequest
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import Venue, outputs
 from keeper.venues.reverts import HEALTHY
 from keeper.venues.settings import Speed

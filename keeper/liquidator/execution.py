@@ -37,7 +37,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Plan, Step, StepKind, check_plan
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, Wei, ceil_div
 from keeper.contracts.port import Call
 from keeper.liquidator.speed import Haste
@@ -46,7 +46,7 @@ from keeper.transactions.profiles import LIQUIDATION_PROFILE
 from keeper.transactions.profit import NATIVE, Coin, profit
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome, TransactionRequest
 from keeper.venues import close_contract
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import Venue, Whole, urgent_price
 from keeper.venues.reverts import HEALTHY, explain_revert
 from policies import api

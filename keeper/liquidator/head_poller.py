@@ -10,7 +10,7 @@ import trio
 
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain, Header
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 
 MAX_BLOCK_S = 12.0
 """Longer gaps between blocks are pauses of the chain, and are not waited for."""

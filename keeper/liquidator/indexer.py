@@ -32,7 +32,7 @@ from keeper.liquidator.borrowers import BorrowerSet
 from keeper.liquidator.coverage import Coverage, Rescan
 from keeper.liquidator.position_store import PositionStore
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import Venue
 
 log = structlog.get_logger(__name__)

@@ -17,7 +17,7 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Backoff
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator.objects import UnopenedVenue, VenueRow
 from keeper.liquidator.services import KIND, RunnerServices
@@ -28,10 +28,10 @@ from keeper.settings.keys import read_secret
 from keeper.transactions.bundles import BidStore
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode, SenderRole
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 from keeper.venues.aave_v3.section import AaveSpec
+from keeper.venues.lending.price_auction import Auction
 from keeper.venues.port import Venue
-from keeper.venues.price_auction import Auction
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 from policies.records.format import Entry
 

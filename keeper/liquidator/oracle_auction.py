@@ -40,10 +40,10 @@ from keeper.transactions.executor import FEE_SCHEDULES, Executor
 from keeper.transactions.modes import Account, KeySource, capabilities_for
 from keeper.transactions.profit import profit
 from keeper.transactions.request import SenderRole
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from keeper.venues.aave_v3.venue import AaveVenue
+from keeper.venues.lending.price_auction import Auction, PriceUpdate, decode_price_update
 from keeper.venues.port import Whole
-from keeper.venues.price_auction import Auction, PriceUpdate, decode_price_update
 from policies.records.format import ReceiptEntry
 
 log = structlog.get_logger(__name__)

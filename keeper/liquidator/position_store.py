@@ -6,8 +6,8 @@ back.
 
 import trio
 
-from keeper.common.store import Store
-from keeper.venues.position_book import PositionBook
+from keeper.common.storage.store import Store
+from keeper.venues.lending.position_book import PositionBook
 
 _PAGE = 10_000
 """Rows loaded between two turns of the event loop."""

@@ -23,8 +23,8 @@ from keeper.chain.socket_rpc import SocketRpc
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import ROUTINE, Backoff
 from keeper.common.units import ChainId
-from keeper.venues.indexed import IndexedVenue
-from keeper.venues.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, OracleFeed
+from keeper.venues.lending.indexed import IndexedVenue
+from keeper.venues.lending.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, OracleFeed
 
 FEEDS_S = 3600.0
 """How often the feeds behind the prices are looked up."""

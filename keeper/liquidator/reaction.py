@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any
 
 from keeper.chain.port import Chain
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.liquidator.head_poller import HeadPoller
 from keeper.liquidator.price_pushes import sockets_of
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS

@@ -49,8 +49,8 @@ from keeper.transactions.request import Mode, SenderRole
 from keeper.venues import close_contract
 from keeper.venues.block_reader import VIEW_GAS
 from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
-from keeper.venues.indexed import IndexedVenue
-from keeper.venues.observed_liquidations import valued_liquidations
+from keeper.venues.lending.indexed import IndexedVenue
+from keeper.venues.lending.observed_liquidations import valued_liquidations
 from keeper.venues.port import Venue
 from keeper.venues.settings import Speed
 from policies.api import MarketView

@@ -24,12 +24,12 @@ from keeper.liquidator.scores import (
     Verdict,
 )
 from keeper.liquidator.unsent import UnsentActs
-from keeper.venues.indexed import IndexedVenue
-from keeper.venues.observed_liquidations import ObservedLiquidation
+from keeper.venues.lending.indexed import IndexedVenue
+from keeper.venues.lending.observed_liquidations import ObservedLiquidation
 
 DECISION_S = 120
 """A decision expires when its account has not been liquidatable for this long. That is six times
-`keeper.venues.candidates.REVIEW_S`."""
+`keeper.venues.lending.candidates.REVIEW_S`."""
 SAVE_S = 60
 """How often the observed time and the RPC rate are stored. A longer gap counts as downtime."""
 LOST_RACE = "it lost the race: another liquidator's transaction was mined first"

@@ -10,7 +10,7 @@ from typing import Any
 
 from keeper.common.errors import StoreError
 from keeper.common.json_object import Json
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ceil_div
 from keeper.liquidator.objects import ScoreboardTotals
 

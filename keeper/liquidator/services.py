@@ -7,7 +7,7 @@ from pathlib import Path
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Status
 from policies.records.format import Entry

@@ -10,9 +10,9 @@ import trio
 
 from keeper.chain.port import Fees, Header, Simulation
 from keeper.chain.preflight import Preflight
-from keeper.common.clock import CLOCK
 from keeper.common.schedule import Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD
 from keeper.transactions.preparation import PreparedTransaction
 from keeper.venues.close_contract import GAS_REFUND_PPM

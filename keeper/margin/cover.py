@@ -16,8 +16,8 @@ from enum import StrEnum
 
 import numpy as np
 
-from keeper.common.codec import BigInt
 from keeper.common.legs import LegKind
+from keeper.common.storage.codec import BigInt
 from keeper.common.units import PPM, ChainId, ppm_ceil
 from keeper.margin import numpy_engine
 from keeper.margin.book import Book

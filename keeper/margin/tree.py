@@ -8,14 +8,14 @@ A watch leaf holds an account's equity, margin requirements and health factor.
 `Tree` is the state tree. Its capacity is a power of two and doubles when it is full, and missing
 leaves are 32 zero bytes. A change rehashes only its own path. Sorted pairs lose the position, so a
 state leaf carries its index. Decisions and watch leaves are in trees of any size
-(keeper/common/merkle.py), whose `verify_proof` serves both kinds. Leaves are double hashed, so no
-inner node can pass as one. There are no proofs of absence.
+(keeper/common/crypto/merkle.py), whose `verify_proof` serves both kinds. Leaves are double hashed,
+so no inner node can pass as one. There are no proofs of absence.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from keeper.common.crypto.merkle import hash_pair
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.merkle import hash_pair
 
 ZERO = bytes(32)
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from keeper.common.second_price import scaled_bid
+from keeper.common.formulas.second_price import scaled_bid
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.application import decode_payload
 from keeper.snapshot.competition.award import auction_parameters

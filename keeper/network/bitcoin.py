@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.port import Chain
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network.components import NodeComponents
 from keeper.network.duties.bitcoin_payments import BitcoinPayer, Seat

@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 from keeper.chain.index.watcher import Watcher
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network.books.service import Books
 from keeper.network.duties.due_calls.payouts import DecidedFlows

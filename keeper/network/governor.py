@@ -26,10 +26,10 @@ from keeper.margin.feeds import exclusion_scope, feeds_by_asset
 from keeper.settings.network import Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
-from keeper.snapshot.clearing import pool_credit
+from keeper.snapshot.clearing.pools import pool_credit
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.session import Session
-from keeper.transactions.signer import Sender
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.signer import Sender
 
 NOBODY = bytes(20)
 PAUSE_S, PAUSE_PERIOD_S = 6 * 3_600, 7 * 86_400

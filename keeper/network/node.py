@@ -17,13 +17,13 @@ from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Chain
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.chain_facts import ASSUMED_DOLLARS
+from keeper.common.chains.facts import ASSUMED_DOLLARS
 from keeper.common.condition import Reporter
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import CHAINS
 from keeper.common.json_object import Json
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import PRICE_DECIMALS, ChainId, symbol
 from keeper.network.books.service import Books, quoted_markets
 from keeper.network.components import NodeComponents
@@ -64,10 +64,10 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
-from keeper.transactions.accounts import account_of, senders
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.signing.accounts import account_of, senders
 from keeper.web.server import Route, Server
 from p2p.address_store import StoredAddresses
 from p2p.consensus.voting import Evidence

@@ -6,7 +6,7 @@ from keeper.common.json_object import ApiObject, Json
 from keeper.guard.status import GuardRow
 from keeper.node.api.objects import VenueRows
 from keeper.node.monitoring.alerts import Urgency
-from keeper.snapshot.objects import OrderAuctionRow
+from keeper.snapshot.queries.objects import OrderAuctionRow
 from p2p.port import Role
 from p2p.scoring import PeerStanding
 

@@ -4,7 +4,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from keeper.common.amounts import dollars
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM

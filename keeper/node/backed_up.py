@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 
 BACKED_UP_FILE = "backed-up"
 """File in `keys` with the SHA-256 hash of each record in the last backup, one on a line."""

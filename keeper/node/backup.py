@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import IO, cast
 
 from keeper.common.errors import ConfigError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.text import printable
 from keeper.node import backup_file
 from keeper.node.backed_up import mark_backed_up, records_in

@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, cast
 
-from keeper.common.encrypted_file import decrypt
-from keeper.common.encrypted_stream import decrypting, encrypting
+from keeper.common.crypto.encrypted_file import decrypt
+from keeper.common.crypto.encrypted_stream import decrypting, encrypting
 from keeper.common.errors import KeyFileError
-from keeper.common.files import read_file
+from keeper.common.storage.files import read_file
 from keeper.settings.config import Config
 from keeper.settings.encryption_key import private_key, public_key
 from keeper.settings.keys import OPERATOR_KEY_FILE

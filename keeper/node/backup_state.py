@@ -8,8 +8,8 @@ bytes are opaque here. `keeper.network.sync.newest_state` verifies them.
 
 import sqlite3
 
-from keeper.common.chunk_store import read_chunks
-from keeper.common.store import Store
+from keeper.common.storage.chunk_store import read_chunks
+from keeper.common.storage.store import Store
 
 SCHEMA, _VERSION = "backup_state", 1
 _CREATE = (

@@ -13,7 +13,7 @@ from keeper.common.condition import Condition, Reporter, unknown
 from keeper.common.errors import LocalError
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.background import TICK_S
 from keeper.guard.status import GuardRow
@@ -40,9 +40,9 @@ from keeper.node.monitoring.restarts import Restarter
 from keeper.policy_runtime.recorder import Recorder
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
-from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of
 
 if TYPE_CHECKING:
     from keeper.chain.light_client.service import LightClientService

@@ -11,7 +11,7 @@ A member with `keys/restored` casts no vote that could conflict with one of the 
 import os
 from pathlib import Path
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.transactions.bitcoin_lock import SIGNED_MARKER_FILE
 
 RESTORED_FILE = "restored"

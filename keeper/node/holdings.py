@@ -21,10 +21,10 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Fees
 from keeper.common.abi import balance_of, calldata, decode_output
-from keeper.common.chain_facts import FACTS, crash_fee
+from keeper.common.chains.facts import FACTS, crash_fee
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.hex_input import read_address
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.formatting import approx_dollars, round_up
@@ -40,9 +40,9 @@ from keeper.liquidator.scores import stored_gas_wei
 from keeper.node.monitoring import gas_balance
 from keeper.settings import network
 from keeper.settings.config import Config
-from keeper.transactions.accounts import ACCOUNT_NAMES
 from keeper.transactions.ledger import TransactionLedger, stored_gas_estimates
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.accounts import ACCOUNT_NAMES
 from keeper.venues.kinds import kind_of
 from keeper.venues.port import outputs
 

@@ -11,7 +11,7 @@ from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Address, SignerSection
 from keeper.transactions.request import SenderRole
-from keeper.transactions.signer import Sender, UnsignedTransaction, with_signature
+from keeper.transactions.signing.signer import Sender, UnsignedTransaction, with_signature
 
 _NO_SIGNATURE = bytes(64) + bytes([27])
 """r and s are zero, which ECDSA forbids. No real chain accepts such a transaction."""

@@ -20,10 +20,10 @@ import trio
 from keeper.chain.batching import register_call_metrics
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
-from keeper.common.clock import CLOCK, Instant
 from keeper.common.condition import Condition, Remedy, Reporter, State, check, unknown
 from keeper.common.errors import ConfigError
 from keeper.common.json_object import Json
+from keeper.common.timing.clock import CLOCK, Instant
 from keeper.common.units import ChainId
 from keeper.guard.wiring import liquidator_chains
 from keeper.liquidator.manager import VenueManager, venue_condition
@@ -39,11 +39,11 @@ from keeper.node.startup import wait_for_endpoints
 from keeper.policy_runtime.recorder import Recorder
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
-from keeper.transactions.accounts import account_of, senders
 from keeper.transactions.executor import FEE_SCHEDULES, Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
-from keeper.transactions.signer import Sender
+from keeper.transactions.signing.accounts import account_of, senders
+from keeper.transactions.signing.signer import Sender
 from keeper.web.server import Server
 
 log = structlog.get_logger(__name__)

@@ -19,9 +19,9 @@ from typing import Protocol
 import structlog
 import trio
 
-from keeper.common import disk_reserve
 from keeper.common.errors import ConfigError, StoreBlockedError, first_error
-from keeper.common.store import Store
+from keeper.common.storage import disk_reserve
+from keeper.common.storage.store import Store
 from keeper.node.monitoring.conditions import Alert, readiness
 from keeper.node.monitoring.storage_outage import StorageOutage
 from keeper.settings.config import Config

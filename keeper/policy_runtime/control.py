@@ -18,9 +18,9 @@ import msgspec
 import structlog
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import ConfigError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.policy_runtime.home_paths import absolute_target
 from keeper.policy_runtime.reload import refusal_of, settings_stamp
 from keeper.policy_runtime.swap import ShadowRun, SwapAnswer, SwapRequest, run_shadows

@@ -14,11 +14,11 @@ import msgspec
 import structlog
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.policy_runtime.control import POLL_S, control_of
 from keeper.policy_runtime.home_paths import moved_target, stored_target
 from keeper.policy_runtime.price_store import PriceStore

@@ -5,7 +5,7 @@ from contextlib import suppress
 import msgspec
 
 from keeper.common.errors import StoreBlockedError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from policies.views import Sample
 
 _decode = msgspec.msgpack.Decoder(tuple[tuple[bytes, int], ...]).decode

@@ -14,8 +14,8 @@ from pathlib import Path
 import structlog
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.metrics import Metrics
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from policies.records.folder import RecordFolder
 from policies.records.format import (
     Entry,

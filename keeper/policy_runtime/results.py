@@ -12,7 +12,7 @@ import structlog
 
 from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from policies.api import Act, Kind
 from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
 from policies.records.bid_steps import BidSteps

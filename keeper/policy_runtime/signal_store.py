@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from keeper.common.files import read_file, replace_file
+from keeper.common.storage.files import read_file, replace_file
 from policies.api import Signal
 from policies.signals import DatedValue, check_signal, signal_name
 

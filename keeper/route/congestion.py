@@ -9,7 +9,7 @@ keepers with the same observations have the same estimates.
 
 from dataclasses import dataclass, replace
 
-from keeper.common.quantile import P50, P95, quantile
+from keeper.common.formulas.quantile import P50, P95, quantile
 from keeper.common.units import ceil_div
 from keeper.route.graph import Lane
 

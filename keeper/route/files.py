@@ -19,8 +19,8 @@ from typing import Any
 
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.errors import ConfigError
-from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hex_input import read_bytes
+from keeper.common.storage.files import finite_number, parse_json, read_text
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.route.graph import Graph, Lane, Place, SwapPool, TickSwap
 from keeper.route.ticks import TickState

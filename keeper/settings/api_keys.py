@@ -11,9 +11,9 @@ import structlog
 from nacl.exceptions import CryptoError
 from nacl.public import SealedBox
 
-from keeper.common.encrypted_file import read_private
+from keeper.common.crypto.encrypted_file import read_private
 from keeper.common.errors import KeyFileError
-from keeper.common.files import decode_text, parse_toml, replace_file
+from keeper.common.storage.files import decode_text, parse_toml, replace_file
 from keeper.settings import config, keys
 from keeper.settings.encryption_key import private_key
 

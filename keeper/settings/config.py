@@ -24,9 +24,9 @@ from typing import Annotated, Any
 import msgspec
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import parse_toml, read_password, read_text
 from keeper.common.sections import convert
 from keeper.common.sections import readable_error as readable_error
+from keeper.common.storage.files import parse_toml, read_password, read_text
 from keeper.common.units import ChainId, symbol
 from keeper.settings.sections import (
     MODES,

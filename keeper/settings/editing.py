@@ -16,7 +16,7 @@ from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import InlineTable, Table
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_text
+from keeper.common.storage.files import read_text
 from keeper.settings import config
 from keeper.settings.home import write_settings
 from keeper.settings.template import value_text

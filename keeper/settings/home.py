@@ -13,9 +13,9 @@ from pathlib import Path
 
 import msgspec
 
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.files import read_text
+from keeper.common.storage.files import read_text
 from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
 from keeper.settings.keys import Keys

@@ -18,7 +18,7 @@ from typing import Any
 
 from coincurve import PrivateKey
 
-from keeper.common.encrypted_file import (
+from keeper.common.crypto.encrypted_file import (
     PRODUCTION_KDF_COST,
     KdfCost,
     decrypt,
@@ -27,8 +27,8 @@ from keeper.common.encrypted_file import (
     write_new,
 )
 from keeper.common.errors import KeyFileError
-from keeper.common.files import read_json, read_text
 from keeper.common.hashing import keccak
+from keeper.common.storage.files import read_json, read_text
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
 from p2p.identity import peer_id_of

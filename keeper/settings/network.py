@@ -24,9 +24,9 @@ from typing import Any
 import structlog
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.hex_input import read_bytes
+from keeper.common.storage.files import finite_number, parse_json, read_text
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.settings.contract_versions import CONTRACT_VERSIONS, CONTRACTS_1, CONTRACTS_2, Contracts
 

@@ -23,10 +23,11 @@ from typing import Protocol
 
 from keeper.chain.index import observation
 from keeper.chain.index.observation import ObservationBody
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
     EpochSetting,
@@ -39,7 +40,6 @@ from keeper.snapshot.derive import (
     payload_bytes,
 )
 from keeper.snapshot.header import PAYLOAD_CODEC, Payload, SnapshotHeader
-from keeper.snapshot.rule_sets import MemberRuleSets
 from keeper.snapshot.state import decode_state, has_hash
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation

@@ -17,8 +17,8 @@ import sqlite3
 from dataclasses import dataclass
 from typing import Any
 
-from keeper.common.chunk_store import ChunkWriter, read_chunks
-from keeper.common.store import Store
+from keeper.common.storage.chunk_store import ChunkWriter, read_chunks
+from keeper.common.storage.store import Store
 from keeper.snapshot.archive_schema import SELECT_ROOTS, index_leaves, open_tables
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot

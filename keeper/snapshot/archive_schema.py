@@ -16,10 +16,10 @@ import sqlite3
 from collections.abc import Sequence
 from dataclasses import replace
 
-from keeper.common.chunk_store import CREATE_CHUNKS, ChunkWriter
-from keeper.common.chunks import Chunked, split
-from keeper.common.codec import Codec
-from keeper.common.store import Store
+from keeper.common.storage.chunk_store import CREATE_CHUNKS, ChunkWriter
+from keeper.common.storage.chunks import Chunked, split
+from keeper.common.storage.codec import Codec
+from keeper.common.storage.store import Store
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.competition.state import decode as decode_auctions

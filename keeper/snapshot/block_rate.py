@@ -11,7 +11,7 @@ only agreed blocks and their timestamps, so every keeper gets the same result.
 from collections.abc import Mapping
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Inline
+from keeper.common.storage.codec import Codec, Inline
 from keeper.common.units import ChainId, ceil_div
 from keeper.snapshot.decisions import Context, CutBlock
 

@@ -35,7 +35,7 @@ from keeper.margin.breaker import (
 from keeper.margin.engine import Engine
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds
 from keeper.snapshot.clearing.outstanding import Limits, free_collateral, without_gain
-from keeper.snapshot.clearing.pool_value import is_insolvent
+from keeper.snapshot.clearing.pools.pool_value import is_insolvent
 from keeper.snapshot.decision_fields import BreakerChangeFields, fields_of
 from keeper.snapshot.decisions import Context, Decision
 

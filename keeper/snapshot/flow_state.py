@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from keeper.common.codec import BigInt, Codec, OmitDefault
+from keeper.common.storage.codec import BigInt, Codec, OmitDefault
 from keeper.common.units import ChainId
 
 FLOW_STATE = "flow"

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from keeper.chain.index.table import Table
-from keeper.common.codec import BigInt, Codec
+from keeper.common.storage.codec import BigInt, Codec
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import GIVEN_TOPIC, WORD_BYTES, address_at, unsigned
 from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED_TOPIC

@@ -17,8 +17,8 @@ header, and `parameters` a hash that identifies the network's parameters in forc
 from dataclasses import dataclass
 from typing import Annotated
 
-from keeper.common.codec import BigInt, Codec, Grouped, Inline
 from keeper.common.hashing import abi_hash, keccak, type_hash
+from keeper.common.storage.codec import BigInt, Codec, Grouped, Inline
 from keeper.snapshot.decisions import CutBlock, Decision
 
 VERSION = 1

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg
-from keeper.common.rows import Row, Rows
+from keeper.common.storage.rows import Row, Rows
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps, vault
 from keeper.contracts.records.ledger import LossLedger, decode

@@ -8,7 +8,8 @@ legs of this view ─┬─ unchanged ───▶ the same entry, nothing is ha
                    ├─ new account ─▶ next index, in id order
                    └─ none left ───▶ the last entry takes over its index
 
-Versions of the registry share their unchanged pieces (keeper/common/rows.py), each encoded once.
+Versions of the registry share their unchanged pieces (keeper/common/storage/rows.py), each encoded
+once.
 """
 
 from collections.abc import Collection, ItemsView, Iterator, Mapping, Sequence
@@ -18,9 +19,9 @@ from itertools import pairwise
 
 import msgspec
 
-from keeper.common.codec import list_header
 from keeper.common.legs import legs_hash
-from keeper.common.rows import PIECE, Rows, Topics
+from keeper.common.storage.codec import list_header
+from keeper.common.storage.rows import PIECE, Rows, Topics
 from keeper.contracts.records.request_index import per_piece
 from keeper.margin.positions import Legs
 from keeper.margin.tree import Tree, state_leaf

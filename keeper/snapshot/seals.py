@@ -9,11 +9,11 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from keeper.common.merkle import MerkleTree
+from keeper.common.crypto.merkle import MerkleTree
 from keeper.contracts import encode_call
 from keeper.contracts.leaves import seal_message
 from keeper.contracts.quotes import VotedQuote
-from keeper.margin.proof import SealedFact
+from keeper.margin.audit.proof import SealedFact
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.decision_fields import QuoteFields, fields_of
 from keeper.snapshot.decisions import Decision

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from keeper.common.crypto.merkle import MerkleTree
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.merkle import MerkleTree
 from keeper.margin.book import Book
 from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR
 from keeper.margin.engine import HEALTH_LIMIT

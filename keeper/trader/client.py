@@ -22,7 +22,7 @@ from keeper.contracts import artifact
 from keeper.settings import keys
 from keeper.settings import network as descriptor
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.objects import PoolStatus
+from keeper.snapshot.queries.objects import PoolStatus
 from keeper.trader.account import arguments, rates
 from keeper.trader.account.arguments import Amount, Chain, Duration
 from keeper.trader.account.logs import AccountLogs
@@ -59,7 +59,7 @@ from keeper.trader.venue.credit import Credit, set_credit
 from keeper.trader.venue.orders import DirectOrder
 from keeper.trader.venue.price_exits import exits_for
 from keeper.trader.venue.price_limits import default_slippage_ppm
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 
 if TYPE_CHECKING:
     from web3 import Web3

@@ -21,7 +21,7 @@ from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.final_state import FinalValues
-from keeper.trader.account.keepers_view import first_liquidation_price
+from keeper.trader.account.keepers.view import first_liquidation_price
 from keeper.trader.account.newest import token_balance
 from keeper.trader.account.order_queue import read_queue
 from keeper.trader.account.state import (

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from keeper.chain.port import Fees, Header, Simulation
 from keeper.chain.preflight import Preflight
 from keeper.chain.rejections import Rejection, rejection_of
-from keeper.common.chain_facts import ENDPOINT_FEE_CAP, GWEI
+from keeper.common.chains.facts import ENDPOINT_FEE_CAP, GWEI
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name
 from keeper.common.reasons import Reason

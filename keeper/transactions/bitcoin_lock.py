@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 
 SIGNED_MARKER_FILE = "coins.signed"
 """A file beside the keys. It records that they have signed payments, even if the database is lost.

@@ -23,7 +23,7 @@ from keeper.transactions.ledger import (
 from keeper.transactions.preparation import PreparedTransaction
 from keeper.transactions.progress import SenderProgress
 from keeper.transactions.request import TaskState, TransactionRequest
-from keeper.transactions.signer import Sender, UnsignedTransaction
+from keeper.transactions.signing.signer import Sender, UnsignedTransaction
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
-from keeper.transactions.signer import Signer
+from keeper.common.storage.store import Store
+from keeper.transactions.signing.signer import Signer
 
 BID_VALID_BLOCKS = 2
 """A bid is valid for the next two blocks, because the price update may miss the first."""

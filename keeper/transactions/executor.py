@@ -16,10 +16,10 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain, Fees, Receipt, Simulation
 from keeper.chain.preflight import Preflight
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
 from keeper.transactions.broadcaster import Hints
 from keeper.transactions.fees import FeeSchedule, dependent_gas
@@ -38,7 +38,7 @@ from keeper.transactions.request import (
     TransactionRequest,
 )
 from keeper.transactions.reservations import Reservations
-from keeper.transactions.signer import Sender
+from keeper.transactions.signing.signer import Sender
 from keeper.transactions.worker import SenderWorker
 
 log = structlog.get_logger(__name__)

@@ -6,7 +6,7 @@ A label names a kind of call. The gas that it recently used is the basis of its 
 import sqlite3
 
 from keeper.chain.gas_estimates import Receipts
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 
 RECENT = 8

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import LocalError
+from keeper.common.timing.clock import CLOCK
 from keeper.transactions.ledger import (
     LOOKUP_INTERVAL_S,
     Change,

@@ -29,7 +29,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Receipt
 from keeper.common.errors import LocalError, StoreError
 from keeper.common.reasons import Reason
-from keeper.common.store import Migrations, Store
+from keeper.common.storage.store import Migrations, Store
 from keeper.common.units import ChainId, Wei
 from keeper.transactions import gas_history
 from keeper.transactions.fees import FeeOffer

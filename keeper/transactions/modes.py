@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.transactions.request import Mode, SenderRole
-from keeper.transactions.signer import Sender, sender_of
+from keeper.transactions.signing.signer import Sender, sender_of
 
 Account = tuple[ChainId, SenderRole]
 KeySource = Callable[[], bytes | Sender]

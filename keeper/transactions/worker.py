@@ -30,7 +30,7 @@ from keeper.transactions.preparation import Preparer
 from keeper.transactions.progress import ROUND_BACKOFF, SenderMetrics, SenderProgress
 from keeper.transactions.request import MIN_TIMESTAMP, SenderRole, TaskState
 from keeper.transactions.signed_tasks import SignedTasks
-from keeper.transactions.signer import Sender
+from keeper.transactions.signing.signer import Sender
 
 _MAX_POLL_S, _MAX_FINALITY_POLL_S = 2.0, 60.0
 """Polling slows down while nothing changes. The first limit applies while a transaction is

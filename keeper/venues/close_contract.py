@@ -23,7 +23,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
 from keeper.contracts.port import Call
 from keeper.venues.routes.port import Swap
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 NAME = "Close"
 CREATE2_DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")

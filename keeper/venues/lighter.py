@@ -10,10 +10,10 @@ from typing import Any
 import trio
 from eth_utils.address import to_checksum_address
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
+from keeper.common.timing.clock import CLOCK
 from keeper.venues.exchanges.client import parsing
 from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding, decimal_of
 from keeper.venues.public_api import PublicApi

@@ -7,11 +7,11 @@ from keeper.chain.port import BlockRef, Chain
 from keeper.chain.port import Call as Read
 from keeper.common.abi import calldata
 from keeper.common.units import PPM
-from keeper.venues import uniswap_v3
 from keeper.venues.port import outputs
+from keeper.venues.swaps import uniswap_v3
+from keeper.venues.swaps.uniswap_pools import read_factory, read_pools
+from keeper.venues.swaps.uniswap_v3 import Dex
 from keeper.venues.tokens import price_read
-from keeper.venues.uniswap_pools import read_factory, read_pools
-from keeper.venues.uniswap_v3 import Dex
 
 MAX_PRICE = 10**16
 """In 10**-8 USD. No token costs $100 million, and policies and records hold 64-bit prices."""

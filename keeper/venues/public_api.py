@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import trio
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.venues.answer_dates import AnswerDates
 from keeper.web.remote import Remote, Service
 from keeper.web.transport import HttpResponse

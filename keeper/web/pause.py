@@ -8,10 +8,10 @@ from email.utils import parsedate_to_datetime
 
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import Backoff
+from keeper.common.timing.clock import CLOCK
 
 RATE_LIMITED = "its rate limit was reached"
 LONGEST_OUTAGE_S = 60.0

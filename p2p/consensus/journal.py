@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import msgpack
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.consensus.effects import Noted
 from p2p.types import Committee, Member
 

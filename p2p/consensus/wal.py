@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keeper.common.errors import RemoteFault, StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.consensus.voting import Evidence
 from p2p.types import Certificate, Kind, Message, Proposal, Vote
 from p2p.wire import decode, digest_of, encode

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgpack
 
-from keeper.common.encrypted_file import (
+from keeper.common.crypto.encrypted_file import (
     PRODUCTION_KDF_COST,
     TEST_KDF_COST,
     KdfCost,

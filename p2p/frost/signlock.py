@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Protocol, cast
 
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 
 LOCKS_KEPT = 1024
 """Locks kept below the highest; far more views than a signer works on at once."""

@@ -33,10 +33,10 @@ from libp2p.abc import INetStream
 from libp2p.pubsub.pb import rpc_pb2
 from nacl.signing import SigningKey
 
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import Instant
 from p2p.gater import MIN_WAIT_S, Gate
 from p2p.identity import is_peer_id, is_signed_by, peer_id_text

@@ -34,10 +34,10 @@ from libp2p.security.noise.transport import PROTOCOL_ID as NOISE
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import Instant
 from p2p.address_store import StoredAddresses
 from p2p.addresses import AddressBook, AddressRecord, make_record, pack_records, unpack_records

@@ -26,7 +26,7 @@ from typing import Any
 import msgspec
 import trio
 
-from keeper.common.quantile import P50, P99, quantile
+from keeper.common.formulas.quantile import P50, P99, quantile
 from policies import api
 from policies.api import Order
 from policies.authoring.sample_views import calm_past

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from keeper.common.formatting import count
-from keeper.common.standby import MIN_PENALTY_PPM
+from keeper.common.formulas.standby import MIN_PENALTY_PPM
 from policies.api import USD, Kind, MarketView
 from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
 from policies.backtest.network_terms import EXECUTION_MS, FINALITY_S

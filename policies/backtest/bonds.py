@@ -4,7 +4,7 @@ from collections import deque
 
 import msgspec
 
-from keeper.common.bond_locks import free_bond, lock_for
+from keeper.common.formulas.bond_locks import free_bond, lock_for
 from policies.api import Bond, BondLock
 from policies.backtest.network_terms import TERMS
 from policies.records.bid_steps import within_bond

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from policies.api import Kind
-from policies.backtest import recorded, report
+from policies.backtest import report
 from policies.backtest.assumptions import (
     assumptions_of,
     caveats_of,
@@ -25,10 +25,11 @@ from policies.backtest.assumptions import (
 )
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.parallel import Run, run_local, run_on_cluster
+from policies.backtest.records import recorded
+from policies.backtest.records.time_range import Moment, needed_prices, range_ms, within
 from policies.backtest.runner import count_ticks
 from policies.backtest.score import Score
 from policies.backtest.simulators.deleverage import own_accounts
-from policies.backtest.time_range import Moment, needed_prices, range_ms, within
 from policies.backtest.trial import Settings, load
 from policies.backtest.world import MEMBER_POLICY, WorldOptions
 from policies.data import export

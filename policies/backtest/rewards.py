@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Hashable
 from fractions import Fraction
 
-from keeper.common.rewards import consistency, gas_refund, pool_shares
+from keeper.common.formulas.rewards import consistency, gas_refund, pool_shares
 from keeper.common.units import PPM
 from policies.backtest.network_terms import TERMS
 

@@ -14,7 +14,7 @@ from typing import Annotated
 
 import msgspec
 
-from keeper.common.files import parse_json, read_text
+from keeper.common.storage.files import parse_json, read_text
 from keeper.common.units import PPM
 
 _NonNegative = Annotated[int, msgspec.Meta(ge=0)]

@@ -26,7 +26,7 @@ from typing import Protocol
 
 import msgspec
 
-from keeper.common.quantile import P50, P99, quantile
+from keeper.common.formulas.quantile import P50, P99, quantile
 from policies import api
 from policies.api import Act, Defer, MarketView
 from policies.backtest.rival_policies import Launch, RivalFault, RunningRival

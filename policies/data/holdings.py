@@ -13,7 +13,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
-from keeper.common.files import parse_json, read_text
+from keeper.common.storage.files import parse_json, read_text
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from keeper.common.files import parse_json
+from keeper.common.storage.files import parse_json
 from policies.data.table import (
     MAX_LINE,
     HeaderTest,

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from keeper.common.units import symbol_text
-from policies.backtest.recorded import is_recorded
+from policies.backtest.records.recorded import is_recorded
 from policies.backtest.trial import load
 from policies.data.accounts import HoldingsFile, read_accounts
 from policies.data.convert import NeededPrices, merge_by_market, write, write_ticks

@@ -23,7 +23,7 @@ from itertools import islice
 from pathlib import Path
 from typing import IO, Any
 
-from keeper.common.files import decode_text, read_file
+from keeper.common.storage.files import decode_text, read_file
 from policies.data import columnar, json_rows
 from policies.data.table import HeaderTest, TextTable, cells_of, check_size, lines_of
 

@@ -10,7 +10,7 @@ The last one may be raised to the order's minimum, which is therefore added.
 from collections import Counter
 from collections.abc import Iterable
 
-from keeper.common.standby import request_amount
+from keeper.common.formulas.standby import request_amount
 from keeper.common.units import PPM
 from policies.interface.decisions import Act
 from policies.interface.view import Duty

@@ -5,9 +5,9 @@
     perp: closing a share f of a leg with notional N and margin m moves
           equity by −f·N·bonus and the requirement by −f·m
 
-This repeats the arithmetic of keeper/common/liquidation_size.py, which would slow the start of
-a policy's process. A property test keeps the two equal. A loan whose health factor is at or
-below k gets worse with a partial liquidation, so it is closed completely. Amounts to close are
+This repeats the arithmetic of keeper/common/formulas/liquidation_size.py, which would slow the
+start of a policy's process. A property test keeps the two equal. A loan whose health factor is at
+or below k gets worse with a partial liquidation, so it is closed completely. Amounts to close are
 rounded up, and proceeds are rounded down.
 
 HF is the health factor, h its target, C collateral, D debt and LT the liquidation threshold.

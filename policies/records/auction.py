@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from keeper.common.second_price import AuctionOutcome, EligibleBid, settle
+from keeper.common.formulas.second_price import AuctionOutcome, EligibleBid, settle
 from policies.api import MAX_AUCTIONS, PastAuction
 from policies.records.bid_steps import BidSteps, SentBid
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from keeper.common.bond_locks import LockRules, lock_for, price_within
-from keeper.common.second_price import scaled_bid
+from keeper.common.formulas.bond_locks import LockRules, lock_for, price_within
+from keeper.common.formulas.second_price import scaled_bid
 
 
 class SentBid(msgspec.Struct, frozen=True, array_like=True):

@@ -8,7 +8,7 @@ import msgspec
 
 from keeper.common.units import symbol, symbol_text
 from policies.api import Account, Leg, MarketView, Wide, decoder, encoder, legs_of, pack_legs
-from policies.backtest.recorded import is_recorded
+from policies.backtest.records.recorded import is_recorded
 from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.trial import load
 from policies.records.format import views_of

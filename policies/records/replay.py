@@ -17,7 +17,7 @@ import msgspec
 from keeper.common.text import printable
 from policies import api
 from policies.api import Act, Decision, MarketView
-from policies.backtest.recorded import length_of, require_decisions
+from policies.backtest.records.recorded import length_of, require_decisions
 from policies.records.auction import AuctionBid, AuctionRecord, OwnBids, OwnRounds
 from policies.records.bid_steps import BidSteps
 from policies.records.endings import AwardEnded

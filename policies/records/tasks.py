@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from policies.api import Act, Decision
-from policies.backtest.recorded import require_decisions
+from policies.backtest.records.recorded import require_decisions
 from policies.records.auction import AuctionRecord, OwnBids, OwnRounds
 from policies.records.bid_steps import BidSteps
 from policies.records.endings import AwardEnded, Ending

@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from keeper.common.files import finite_number, parse_json, parse_toml, read_text
+from keeper.common.storage.files import finite_number, parse_json, parse_toml, read_text
 from policies.api import Fault
 from policies.sandbox.kernel import Isolation
 from policies.sandbox.own_modules import find_module

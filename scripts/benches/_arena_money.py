@@ -42,8 +42,8 @@ from keeper.devnet.scenarios.arena_money import (
     read_wallets,
 )
 from keeper.devnet.sizing import SPARE_ACCOUNTS
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from keeper.web.client import get_json
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import progress

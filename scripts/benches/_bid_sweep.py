@@ -1,7 +1,7 @@
 """Measure whether the bid that a sweep recommends is also good against other numbers of rivals."""
 
 from policies.api import LiquidationPolicy, MarketView, TaskQuote, setting
-from policies.backtest.sweep import sweep
+from policies.backtest.sweeps.search import sweep
 from policies.backtest.world import WorldOptions
 from policies.data.sources import Opening
 from scripts.benches._figure import at_least

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 import msgspec
 
 import policies
-from keeper.common.rewards import gas_refund, pool_shares
+from keeper.common.formulas.rewards import gas_refund, pool_shares
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD
 from keeper.devnet.cluster import Strategy
 from keeper.devnet.scenarios.trader_prices import STEP_S, crash_steps

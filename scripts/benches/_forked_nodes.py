@@ -20,7 +20,7 @@ from typing import Any, TextIO
 import structlog
 import trio
 
-from keeper.common.quantile import quantile
+from keeper.common.formulas.quantile import quantile
 from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork
 from tests.support.p2p_port_contract import id_of, seed_of

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender

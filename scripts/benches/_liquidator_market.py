@@ -27,7 +27,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.rpc import Request, Rpc
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil, free_port
 from keeper.devnet.cluster import KeeperProcess
@@ -40,7 +40,7 @@ from keeper.settings import config
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.deployments import section_of
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.settings import open_venue, venues_of
 from tests.support import lending as packages
 from tests.support.anvil import CACHE

@@ -18,7 +18,7 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Log
 from keeper.chain.simulated import SimulatedChain
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.settings.network import ChainSpec
 from scripts.benches._figure import at_most, figure

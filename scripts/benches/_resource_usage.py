@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.common import ecdsa
+from keeper.common.crypto import ecdsa
 from keeper.common.hashing import keccak
 
 VIEW, IDLE_S = 267, 325

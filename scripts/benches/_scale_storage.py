@@ -15,7 +15,7 @@ from statistics import median
 
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.epoch.final_state import FinalState
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.archive import Archive

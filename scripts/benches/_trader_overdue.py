@@ -30,8 +30,8 @@ from keeper.devnet.scenarios.trader_prices import price_steps, read_minutes, wor
 from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from keeper.devnet.traders import USD, Trader, TraderActions, make_trader
 from keeper.node.monitoring.overdue import OverdueWork
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from scripts.benches._resource_usage import progress
 from tests.support.anvil import CACHE
 from tests.support.faults.inline_policy import instant_policies

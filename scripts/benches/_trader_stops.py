@@ -35,7 +35,7 @@ from keeper.chain.evm.codec import to_hex
 from keeper.chain.index.audit import PERPS_HOLDINGS
 from keeper.chain.storage import vyper_slot
 from keeper.chain.web3_contracts import bulk_call_data
-from keeper.common.chain_facts import FACTS, GWEI
+from keeper.common.chains.facts import FACTS, GWEI
 from keeper.common.units import symbol
 from keeper.contracts import encode_call, triggers
 from keeper.contracts.quotes import QUOTE_S
@@ -52,8 +52,8 @@ from keeper.network.duties.due_calls.orders import FILL_GAS
 from keeper.network.duties.quotes.sender import VOTE_GAS, VOTES_GAS
 from keeper.settings.keys import address_of
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from scripts.benches._resource_usage import progress
 from tests.support.faults import clock
 from tests.support.finality_steps import ETHEREUM_STEPS

@@ -25,7 +25,7 @@ import trio
 import typer
 
 from keeper.cli.main import app
-from keeper.common.chain_facts import ChainTraits
+from keeper.common.chains.facts import ChainTraits
 from keeper.common.units import ChainId
 from keeper.contracts.records import perps
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account

@@ -16,9 +16,9 @@ from policies.api import PPM, USD
 from policies.backtest.commands import name_of
 from policies.backtest.compare import compare
 from policies.backtest.crash_worlds import read_crashes
-from policies.backtest.setting_ranges import parse_range
-from policies.backtest.sweep import UNSEEN_SEED, sweep
-from policies.backtest.sweep_results import Sweep
+from policies.backtest.sweeps.results import Sweep
+from policies.backtest.sweeps.search import UNSEEN_SEED, sweep
+from policies.backtest.sweeps.setting_ranges import parse_range
 from policies.backtest.trial import Settings
 from policies.backtest.verdict import PolicyVerdict
 from policies.data.initial_state import PRICE_UNIT

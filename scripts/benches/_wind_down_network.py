@@ -24,7 +24,7 @@ from keeper.devnet import launch
 from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.deploy.contract_calls import creation, transaction, view
-from keeper.snapshot.clearing.lenders import PRICE_WAIT_S
+from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.web.client import get_json
 from scripts.benches._resource_usage import progress
 from scripts.benches._trader_waits import COMMAND, HUB, PRICE_USD, VENUE, Journey, with_row

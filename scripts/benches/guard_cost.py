@@ -20,7 +20,7 @@ import trio
 import trio.testing
 
 from keeper.cli.guard.options import settings_of
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.chains import ensure_anvil, free_port
 from keeper.devnet.cluster import KeeperProcess, keeper_command
 from keeper.devnet.contract_harness import MAX_UINT

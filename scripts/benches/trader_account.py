@@ -23,8 +23,8 @@ import trio
 
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.releases import CURRENT_VERSION
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import progress
 from tests.support.trader_lives.chains import hex_of

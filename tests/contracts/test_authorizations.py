@@ -5,9 +5,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from keeper.chain.index.table import FOLDING, IndexedLog
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.calls import decision_call

@@ -10,8 +10,8 @@ import pytest
 
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead, SeenPrice
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
+from keeper.common.formulas.liquidation_size import bonus_ppm
 from keeper.common.hashing import keccak
-from keeper.common.liquidation_size import bonus_ppm
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves
 from keeper.contracts.calls import (
@@ -34,13 +34,13 @@ from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clearing.veto import VetoRule
+from keeper.snapshot.committee.rotation import CommitteeRule, rotation_of
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import Bid, make_vector
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, REVEAL_VIEWS
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
-from keeper.snapshot.rotation import CommitteeRule, rotation_of
 from keeper.transactions.calls import contract_address
 from tests.support.clearing_model import CREDIT_LIFE_S
 from tests.support.contracts import (

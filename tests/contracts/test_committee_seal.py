@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import abi_hash, keccak
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.contracts import artifact, leaves
 from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.group import SECP256K1_GROUP

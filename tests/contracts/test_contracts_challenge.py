@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.snapshot.clearing.challenge import challenge_call

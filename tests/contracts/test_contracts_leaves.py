@@ -5,8 +5,8 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import keccak, leaf_hash
-from keeper.common.merkle import merkle_root
 from keeper.contracts import leaves
 from tests.support.contracts import (
     EPOCH,

@@ -20,7 +20,7 @@ from keeper.cli.trade.flow import reduce as cli_reduce
 from keeper.cli.trade.intent import app as cli_intent
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, OrderTerms

@@ -14,14 +14,14 @@ from keeper.cli.main import app
 from keeper.cli.trade.intent import gasless
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, Wei
 from keeper.contracts import encode_call
 from keeper.contracts.records.intents import orders
 from keeper.settings import config
 from keeper.trader.connection.session import Connection
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of

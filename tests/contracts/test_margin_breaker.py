@@ -15,7 +15,8 @@ from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot import breaker_levels, governance
+from keeper.snapshot import breaker_levels
+from keeper.snapshot.committee import governance
 from tests.support.breaker_votes import govern
 from tests.support.contracts import ContractEnv, Receipt, keep_root
 from tests.support.token_bucket import NotTaken, TokenBucket

@@ -19,8 +19,7 @@ from keeper.contracts.records.committee import (
 )
 from keeper.network.deploy.contracts import Delays
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.snapshot.decisions import Decision
-from keeper.snapshot.rotation import (
+from keeper.snapshot.committee.rotation import (
     NO_EXPIRY,
     CommitteeRule,
     Rotation,
@@ -28,6 +27,7 @@ from keeper.snapshot.rotation import (
     is_closed,
     rotation_of,
 )
+from keeper.snapshot.decisions import Decision
 from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member

@@ -29,7 +29,7 @@ def _forked_keepers(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
 @pytest.fixture(autouse=True)
 def _early_receipts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let commands look for a receipt again soon, because most chains here mine at once."""
-    monkeypatch.setattr("keeper.transactions.session_sender.POLL_S", 0.05)
+    monkeypatch.setattr("keeper.transactions.sessions.session_sender.POLL_S", 0.05)
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.node.doctor import liquidator
 from keeper.node.doctor.finding import Grade
 from keeper.settings import config
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
 from tests.support.new_liquidator import PASSWORD, PLACE, newcomer

@@ -14,7 +14,7 @@ from keeper.chain.bitcoin.transactions import BitcoinOutput
 from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.common.errors import RemoteFault
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records import vault
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.devnet.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind

@@ -24,8 +24,8 @@ from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
-from keeper.transactions import session_sender
 from keeper.transactions.calls import BatchCall
+from keeper.transactions.sessions import session_sender
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members

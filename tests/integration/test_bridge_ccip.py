@@ -24,7 +24,7 @@ from keeper.bridges.message import (
 )
 from keeper.bridges.port import BridgeCall, Stage
 from keeper.chain.port import Receipt
-from keeper.common.ecdsa import sign
+from keeper.common.crypto.ecdsa import sign
 from keeper.common.hashing import keccak, type_hash
 from keeper.settings.keys import address_of
 from tests.support.anvil import anvil_binary

@@ -13,7 +13,7 @@ from keeper.bridges.message import checkpoint_digest
 from keeper.bridges.port import BridgeCall, Stage, Transfer, build_lane, step_calls
 from keeper.bridges.reader import read_lanes
 from keeper.common.abi import calldata, decode_output, word
-from keeper.common.ecdsa import sign
+from keeper.common.crypto.ecdsa import sign
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.route.congestion import LaneHistory, ObservedDelivery

@@ -14,7 +14,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from tests.support.chain_ports import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
 from tests.support.timeouts import fail_after
 

@@ -7,7 +7,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.settings import home
 from tests.support.lending import ETHER, lending
 

@@ -6,8 +6,8 @@ import pytest
 import trio
 from coincurve import PrivateKey
 
+from keeper.common.crypto.merkle import MerkleTree
 from keeper.common.hashing import keccak
-from keeper.common.merkle import MerkleTree
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.leaves import CREDIT_LEAF, seal_message

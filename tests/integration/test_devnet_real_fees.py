@@ -6,7 +6,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.reads import read
-from keeper.common.chain_facts import BASE
+from keeper.common.chains.facts import BASE
 from keeper.common.errors import Failure
 from keeper.devnet.flaky_rpc.lagging_node import LaggingNode
 from keeper.devnet.flaky_rpc.pruning_node import PruningNode

@@ -20,8 +20,8 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.p2p_ports import free_ports

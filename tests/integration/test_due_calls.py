@@ -9,7 +9,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.watcher import Watcher
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.records.positions import pool_account
 from keeper.network.deploy.contract_calls import transaction, view

@@ -11,7 +11,7 @@ import trio.testing
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.transactions.executor import Executor

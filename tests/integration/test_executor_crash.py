@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import TaskState
 from tests.support.anvil import chain_of

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.reads import read
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.flaky_rpc.profile import load

@@ -13,8 +13,8 @@ import pytest
 from coincurve import PrivateKey
 
 from keeper.common.abi import word
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, leaves
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keeper.cli.main import app
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
 from keeper.contracts import encode_call, topic
@@ -25,7 +25,7 @@ from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import to_json
 from keeper.settings.rules import RULE_SET
-from keeper.transactions.notes import PendingTransactions
+from keeper.transactions.sessions.notes import PendingTransactions
 from tests.support.anvil import chain_of
 from tests.support.in_process import run_command
 from tests.support.lending import CACHE

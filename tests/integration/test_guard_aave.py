@@ -10,7 +10,7 @@ import trio
 
 from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import LaneTiming
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import ContractHarness
 from keeper.guard.adapters.aave_v3 import AaveMarket

@@ -18,7 +18,7 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.search import read_facts
 from keeper.guard.setup.watch import IntentWatch
 from keeper.node.dashboard.guard_alerts import AccountConditions
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from keeper.venues.deployments import section_of
 from tests.integration.test_guard_setup import OWNER, borrower, create_home, stored, while_mining
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.market import read_position
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
-from keeper.venues import uniswap_v3
 from keeper.venues.morpho_blue.section import MorphoSpec
+from keeper.venues.swaps import uniswap_v3
 from tests.support.anvil import anvil_binary
 from tests.support.guard_chains import KEEPER, closed, guard_of, mine, until
 from tests.support.lending import CACHE, ETHER, USD, lending

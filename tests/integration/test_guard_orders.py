@@ -20,7 +20,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.common.condition import State
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.schedule import Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
@@ -58,9 +58,9 @@ from keeper.settings.sections import GuardSection
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from keeper.venues.morpho_blue.section import MorphoSpec
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import KEEPER, closed, guard_of, undone

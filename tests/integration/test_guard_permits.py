@@ -7,7 +7,7 @@ import trio
 
 from keeper.common.abi import calldata
 from keeper.common.condition import State
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.permits import held_orders

@@ -11,7 +11,7 @@ from keeper.guard.adapters import morpho_pre_liquidations
 from keeper.guard.market import read_position
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.wiring import Markets
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
 from tests.integration.test_guard_orders import prepared

@@ -13,7 +13,7 @@ from keeper.common.units import symbol
 from keeper.contracts import topic
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard.loans import repay_helper
-from keeper.transactions.session import read_chain
+from keeper.transactions.sessions.session import read_chain
 from keeper.venues.port import outputs
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of

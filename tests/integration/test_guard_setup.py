@@ -127,7 +127,7 @@ async def test_loans_and_funds_are_found_although_a_chain_is_down(
         orders = stored(tmp_path / "home")
         with serve(lambda *_: (503, {})) as url:  # a renewal still finds the earlier orders' vault
             monkeypatch.setattr(morpho_api, "MORPHO_API", url)
-            monkeypatch.setattr("keeper.transactions.steps.PAUSES_S", ())
+            monkeypatch.setattr("keeper.transactions.sessions.steps.PAUSES_S", ())
             renew = ("guard", "add", owner, "--funds", "auto", "--total", "500000")
             terms = printed_json(await keeper(*renew))["terms"]
         assert "check that you chose it" in terms["Your funds"]["USDC in the vault vault on Base"]

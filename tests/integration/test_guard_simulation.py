@@ -9,9 +9,9 @@ from vyper import compile_code
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.abi import calldata
-from keeper.common.clock import CLOCK
 from keeper.common.schedule import URGENT, Backoff, Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.guard.loans.liquidity import CHANGED_S
 from keeper.guard.loans.simulation import simulate_in_order
 from keeper.guard.orders.funding.vault_gas import vault_gas

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from keeper.chain.gas_estimates import GasEstimates
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.hashing import type_hash
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess

@@ -5,7 +5,7 @@ import trio
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import NO_DEBT
@@ -17,7 +17,7 @@ from keeper.venues.close_contract import sandbox_address, with_swaps
 from keeper.venues.routes import sources
 from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.integration.test_venue_routes import swap_api
 from tests.support.aave_borrowers import compiled
 from tests.support.amsterdam import assert_figures, regular_blocks, under_both

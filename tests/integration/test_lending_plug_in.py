@@ -18,8 +18,8 @@ from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings import home as home_folder
 from keeper.settings.sections import Http
-from keeper.transactions.accounts import sender_for
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import sender_for
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 from tests.support.lending import CACHE, ETHER, USD, fetched

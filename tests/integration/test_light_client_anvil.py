@@ -20,7 +20,7 @@ from keeper.chain.light_client.spec import BeaconSpec
 from keeper.chain.light_client.trust import TrustStore
 from keeper.chain.port import FinalizedBlock, Header
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.beacon import SimulatedBeacon
 from keeper.devnet.beacon_node import BeaconNode, genesis_time
 from keeper.devnet.chains import Anvil, free_port

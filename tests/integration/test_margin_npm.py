@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.margin.tree import STATE_TYPE, ZERO, Tree, state_leaf
 
 VERSION = "1.0.8"

@@ -18,7 +18,7 @@ from keeper.network.verify.pool_payout import ROW, lender_rows
 from keeper.settings import home as home_folder
 from keeper.settings import network
 from keeper.trader.connection.session import ContractCall
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import HUB, USD, VENUE, ApprovingKeeper, running_chains

@@ -12,7 +12,7 @@ import trio
 
 from keeper.cli.mcp import parse_time, server_of
 from keeper.devnet.chains import free_port
-from keeper.margin.proof import fault, loads
+from keeper.margin.audit.proof import fault, loads
 from keeper.node.api.status import Health, StatusRoutes
 from keeper.node.supervisor import locked
 from keeper.settings import config

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.address_store import StoredAddresses
 from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork

@@ -13,7 +13,7 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.drill.forks import ChainForks, fork_network
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.network.components import NodeComponents

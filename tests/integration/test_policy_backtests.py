@@ -10,9 +10,9 @@ from typer.testing import CliRunner
 import policies
 from keeper.cli.policy.app import app
 from policies.api import Kind
-from policies.backtest import sweep_runs
 from policies.backtest.notebook import kind_of
-from policies.backtest.setting_ranges import SettingRange, combinations, parse_range
+from policies.backtest.sweeps import runs as sweep_runs
+from policies.backtest.sweeps.setting_ranges import SettingRange, combinations, parse_range
 from policies.data.datasets import DAYS, save_day, series_of
 from policies.data.series import read
 from policies.data.sources import Opening, as_record

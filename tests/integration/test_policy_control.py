@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from keeper.cli.common.keeper_api import is_running
 from keeper.cli.main import app
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node import supervisor
 from keeper.node.dashboard.policies import PolicyDashboard
 from keeper.node.dashboard.status_text import policy_text

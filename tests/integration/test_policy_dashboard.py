@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.dashboard.policies import PolicyDashboard
 from keeper.node.income.ledger import IncomeLedger
 from keeper.policy_runtime.control import control_of

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.chains import Anvil
 from keeper.devnet.drill.forks import ChainFork, feed_code, fork_network

@@ -17,7 +17,7 @@ import trio
 import trio.testing
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Answer, Skip
 from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import policies
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import hedging_policy

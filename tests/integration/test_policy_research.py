@@ -11,7 +11,7 @@ import pytest
 import policies
 from policies import api
 from policies.authoring import scaffold
-from policies.backtest.setting_ranges import parse_range
+from policies.backtest.sweeps.setting_ranges import parse_range
 from policies.closer import Closer, CloserConfig
 from policies.data import export
 from policies.data.sources import Opening

@@ -16,7 +16,7 @@ from keeper.settings import config, template
 from keeper.settings.editing import change_settings
 from policies.api import LiquidationPolicy, setting
 from policies.backtest.crash_worlds import ARENA_RIVALS
-from policies.backtest.setting_ranges import parse_range
+from policies.backtest.sweeps.setting_ranges import parse_range
 from policies.backtest.world import NETWORK_RIVALS
 
 NETWORK = "a network with a bond of 1 ETH, against 2 keepers with pacing; the gas of Base."

@@ -14,7 +14,7 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.chains import Anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
@@ -24,9 +24,9 @@ from keeper.devnet.drill.report import Drill
 from keeper.devnet.launch import run_cluster
 from keeper.liquidator.runner import RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from keeper.venues.perpetual_v2.calls import LIQUIDATION_GAS
 from keeper.venues.settings import open_venue, venues_of
 from policies.api import Act

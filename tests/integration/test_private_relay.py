@@ -5,12 +5,12 @@ import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import role_key
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole, TransactionRequest
+from keeper.transactions.signing.key_derivation import role_key
 from tests.support.anvil import anvil_binary as anvil_binary
 from tests.support.anvil import chain_of
 from tests.support.private_relay import PrivateRelay

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.shared_data import ROOT
 

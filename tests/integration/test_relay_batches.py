@@ -16,10 +16,10 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
 from keeper.chain.reads import read
 from keeper.common.abi import calldata
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol
 from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import CREDIT_LEAF, TRANSFER_LEAF

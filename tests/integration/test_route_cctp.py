@@ -15,7 +15,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.abi import balance_of
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol
 from keeper.devnet import playground
 from keeper.devnet.batch_sender import BatchSender
@@ -26,8 +26,8 @@ from keeper.node.dashboard.routing_history import RoutingHistory
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from policies import api
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.bridge_node import executor_of

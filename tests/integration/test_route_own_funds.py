@@ -20,14 +20,14 @@ from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.main import app
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber
 from keeper.settings.network import load
 from keeper.settings.promotion import promote_home
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import SenderRole
 from keeper.transactions.request import TaskState as Task
+from keeper.transactions.signing.key_derivation import role_address
 from policies.records.format import Decided, RecordReader
 from tests.support.anvil import anvil_binary
 from tests.support.bridge_node import fund, home_of, keeper

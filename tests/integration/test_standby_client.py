@@ -15,7 +15,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Simulation
 from keeper.cli.main import app
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet import launch
@@ -23,7 +23,7 @@ from keeper.devnet.aave_vault import deploy_stata, save
 from keeper.devnet.chains import free_port
 from keeper.devnet.lending import deploy_lending
 from keeper.node.api.status import StatusRoutes
-from keeper.snapshot.objects import DutyLiability, KeeperCapacity, SealedDuty, SealedStandby
+from keeper.snapshot.queries.objects import DutyLiability, KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader import Client, RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.standby.orders import Duties, with_state

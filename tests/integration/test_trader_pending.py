@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.contracts.records.escrow import PREPARED_TOPIC
 from keeper.settings.waits import FEED_QUOTE_S
-from keeper.snapshot.objects import LockedLeg
+from keeper.snapshot.queries.objects import LockedLeg
 from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.account.newest import read_venue
 from keeper.trader.account.unsent import announced

@@ -12,12 +12,12 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
+from keeper.common.timing.clock import CLOCK
 from keeper.contracts import encode_call
 from keeper.devnet.chains import free_port
 from keeper.node.api.status import StatusRoutes
-from keeper.snapshot.objects import PoolStatus, SealedPools
+from keeper.snapshot.queries.objects import PoolStatus, SealedPools
 from keeper.trader import Client, RefusedError
 from keeper.trader.account import final_state, order_queue
 from keeper.trader.account.statement import read_statement
@@ -26,8 +26,8 @@ from keeper.trader.plans.account import AccountPlanner
 from keeper.trader.protection import watch as protection
 from keeper.trader.venue import perps
 from keeper.trader.venue.feed_checks import close_warning
-from keeper.transactions import session_sender
-from keeper.transactions.notes import PendingTransactions
+from keeper.transactions.sessions import session_sender
+from keeper.transactions.sessions.notes import PendingTransactions
 from keeper.web.server import Server
 from tests.support.alert_receiver import Receiver
 from tests.support.anvil import anvil_binary

@@ -10,9 +10,10 @@ from keeper.cli.main import app
 from keeper.contracts import encode_call
 from keeper.contracts.quotes import QUOTE_S
 from keeper.settings.waits import EXCHANGE_QUOTE_S, FEED_QUOTE_S
-from keeper.snapshot.objects import AccountQuote, NetworkQuotes, QuotedMarket
+from keeper.snapshot.queries.objects import AccountQuote, NetworkQuotes, QuotedMarket
 from keeper.trader import RefusedError
-from keeper.trader.account import keeper_quotes, order_queue
+from keeper.trader.account import order_queue
+from keeper.trader.account.keepers import quotes as keeper_quotes
 from keeper.trader.connection.session import ContractCall
 from tests.integration.test_trader_positions import ETH, folder, net, sizes
 from tests.integration.test_trader_statement import answers

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.snapshot.outcomes import Refusal, RequestState
+from keeper.snapshot.queries.outcomes import Refusal, RequestState
 from keeper.trader import Client, RefusedError, StillPendingError
 from keeper.trader.account import request_delays
 from keeper.trader.account.statement import read_statement

@@ -17,7 +17,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.margin.cover import CoverLevel
 from keeper.margin.engine import FUNDING_UNIT
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.objects import (
+from keeper.snapshot.queries.objects import (
     AccountPool,
     AccountRequest,
     CutBalance,
@@ -25,7 +25,7 @@ from keeper.snapshot.objects import (
     FundingIndex,
     QueuePlace,
 )
-from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader import Client
 from keeper.trader.account import newest as account_reads
 from keeper.trader.account import unpaid_gains

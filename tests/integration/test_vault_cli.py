@@ -29,7 +29,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.notes import PendingTransactions
+from keeper.transactions.sessions.notes import PendingTransactions
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol
 from keeper.liquidator.manager import VenueManager
 from keeper.liquidator.oracle_auction import NO_FEEDS

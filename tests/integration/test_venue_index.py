@@ -5,7 +5,7 @@ import random
 import numpy as np
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.liquidator.borrowers import BorrowerSet
@@ -13,7 +13,7 @@ from keeper.liquidator.coverage import Coverage
 from keeper.liquidator.indexer import AUDITED_POSITIONS, FINAL_POLL_S, BorrowerIndexer
 from keeper.liquidator.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
-from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR
+from keeper.venues.lending.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
 from tests.support.aave_borrowers import Crowd, action, compiled
 from tests.support.anvil import anvil_binary

@@ -10,7 +10,7 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.port import Call as Read
 from keeper.chain.rpc import RpcError
 from keeper.common.abi import calldata
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, Wei
 from keeper.liquidator.execution import ActStore, StartedAct, StoredCall
 from keeper.transactions.request import Mode

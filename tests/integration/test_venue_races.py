@@ -10,7 +10,7 @@ from trio.lowlevel import checkpoint
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.liquidator.runner import EAGER

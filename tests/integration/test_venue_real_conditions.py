@@ -9,7 +9,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.schedule import Backoff
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.liquidator import price_pushes, runner
 from keeper.liquidator.coverage import stored_coverage
 from keeper.transactions.request import Mode

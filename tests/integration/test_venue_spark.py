@@ -16,7 +16,7 @@ import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import deploy_uniswap
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState

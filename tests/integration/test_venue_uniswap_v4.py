@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from keeper.liquidator.runner import EAGER
-from keeper.venues import uniswap_v4
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.routes.onchain import UniswapV4Source
+from keeper.venues.swaps import uniswap_v4
 from tests.support.guard_chains import signed_by
 from tests.support.lending import ETHER, USD
 from tests.support.uniswap_v4 import deploy_uniswap_v4

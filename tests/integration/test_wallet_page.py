@@ -18,9 +18,9 @@ from keeper.common.errors import ConfigError
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.standing.statement import typed_data
-from keeper.guard.setup import page_server
-from keeper.guard.setup.page_server import answer_of_length, ask_in_browser
-from keeper.guard.setup.wallet import WalletPage, WalletRequest
+from keeper.guard.setup.signing import page_server
+from keeper.guard.setup.signing.page_server import answer_of_length, ask_in_browser
+from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
 from tests.support.browser_wallet import BATCHING, BrowserWallet, page_request, signer
 from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 

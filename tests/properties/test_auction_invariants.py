@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.state import decode
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MissingInputs, derive
 from tests.support.clearing_model import (

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import EMPTY_TABLE, FOLDING, IndexedLog, Table
 from keeper.chain.port import BlockRef, Log
-from keeper.common.rows import PIECE, Rows
-from keeper.common.store import Store
+from keeper.common.storage.rows import PIECE, Rows
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records import perps
 from keeper.contracts.records.compaction import COMPACTED_TOPICS, COMPACTION_TOPIC

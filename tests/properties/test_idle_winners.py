@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.snapshot.competition import turns
 from keeper.snapshot.competition.state import AwardState

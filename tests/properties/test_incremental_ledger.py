@@ -5,8 +5,8 @@ from random import Random
 import msgspec
 import pytest
 
-from keeper.common import rows
-from keeper.common.chunks import split
+from keeper.common.storage import rows
+from keeper.common.storage.chunks import split
 from keeper.contracts.records import ledger as ledger_module
 from keeper.contracts.records import perps
 from keeper.contracts.records.large_results import large_results

@@ -14,7 +14,7 @@ from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import Table
 from keeper.contracts.records.pool import PoolRequest, pool_requests
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.clearing.lenders import Lenders
+from keeper.snapshot.clearing.pools.lenders import Lenders
 from tests.support.clearing_model import (
     E8,
     ETH,

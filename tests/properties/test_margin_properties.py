@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.common.legs import Leg, LegKind
-from keeper.common.liquidation_size import (
+from keeper.common.formulas.liquidation_size import (
     Bound,
     bonus_ppm,
     close_to_target,
     size_position,
 )
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin.adl import pro_rata
 from keeper.margin.engine import AccountMargin, Engine

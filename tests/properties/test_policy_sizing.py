@@ -3,10 +3,10 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from keeper.common.formulas.liquidation_size import close_to_target
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg as FloorLeg
 from keeper.common.legs import LegKind, legs_hash
-from keeper.common.liquidation_size import close_to_target
 from keeper.common.plan import StepKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from policies import api

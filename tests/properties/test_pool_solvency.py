@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.margin.cover import CHARGE_AFTER_S, NOTICE_S, CoverLevel, PoolCover
-from keeper.snapshot.clearing.lenders import PRICE_WAIT_S
+from keeper.snapshot.clearing.pools.lenders import PRICE_WAIT_S
 from keeper.snapshot.clearing.valuation import covers_in
 from tests.support.campaign_chains import Terms
 from tests.support.campaign_economy import (

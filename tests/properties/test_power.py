@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.margin.breaker import GLOBAL_SCOPE
-from keeper.snapshot import approvals
+from keeper.snapshot.committee import approvals
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import HUB, LARGE
 from tests.support.campaign_powerful import GovernorRun, OutsiderRun, founded

@@ -5,7 +5,7 @@ import pytest
 from keeper.common.units import PPM
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.snapshot.outcomes import Refusal
+from keeper.snapshot.queries.outcomes import Refusal
 from tests.support.campaign_economy import HUB, LARGE, SMALL
 from tests.support.contracts import ETH_USD, USD
 from tests.support.quoted_economy import new_economy

@@ -17,10 +17,10 @@ from keeper.network.epoch.ceremony import terms_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters.devnet import ROTATION
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot.approvals import Approvals
+from keeper.snapshot.committee.approvals import Approvals
+from keeper.snapshot.committee.rotation import CommitteeRule, Rotation, decode, next_members
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
-from keeper.snapshot.rotation import CommitteeRule, Rotation, decode, next_members
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_of
 from p2p.types import Member

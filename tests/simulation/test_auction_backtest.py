@@ -14,9 +14,9 @@ from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
 from keeper.snapshot.derive import payload_bytes
 from policies.api import Gas
-from policies.backtest.fitted_rivals import fit
-from policies.backtest.own_record import count_mismatches, shadow
-from policies.backtest.recorded import rerun_policy
+from policies.backtest.records.fitted_rivals import fit
+from policies.backtest.records.own_record import count_mismatches, shadow
+from policies.backtest.records.recorded import rerun_policy
 from policies.closer import Closer
 from policies.records.auction import AuctionRecord, OwnBids
 from policies.records.format import Decided, RecordWriter, Viewed, entries_in

@@ -14,7 +14,7 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records.vault import balance
 from tests.support.bitcoin_daemon import NETWORK, FakeDaemon
 from tests.support.bitcoin_model import outsider

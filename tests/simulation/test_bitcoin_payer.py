@@ -14,7 +14,7 @@ from keeper.chain.bitcoin.transactions import Outpoint, Transaction, read_transa
 from keeper.chain.index.table import initial_table
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network.duties.bitcoin_payments import BitcoinPayer
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of

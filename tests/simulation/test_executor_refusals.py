@@ -9,14 +9,14 @@ from keeper.chain.port import Call
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.standby import FILL_GAS
 from keeper.transactions import executor
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import SenderRole, TaskState
-from keeper.transactions.signer import UnsignedTransaction, unsigned_of
+from keeper.transactions.signing.signer import UnsignedTransaction, unsigned_of
 from tests.simulation.test_executor_senders import CHAIN, SIGNERS, make_request, rig, sent
 
 GWEI = 10**9

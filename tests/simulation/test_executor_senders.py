@@ -18,7 +18,7 @@ from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.executor import Executor
@@ -33,7 +33,7 @@ from keeper.transactions.request import (
     TaskState,
     TransactionRequest,
 )
-from keeper.transactions.signer import Signer, UnsignedTransaction, call_of
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction, call_of
 from tests.support.chain_ports import ECHO, ETH, echo
 
 CHAIN = ChainId(7)

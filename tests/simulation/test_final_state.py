@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.epoch.final_state import ACCOUNTS_PER_POLL, MAX_PENDING, POLL_S, FinalState
 from keeper.settings.rules import RULE_SET
 from keeper.snapshot.application import STATES_KEPT, SnapshotApplication

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid import ledger

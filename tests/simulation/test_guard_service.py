@@ -11,7 +11,7 @@ from keeper.bridges.port import LaneTiming
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.head_age import HeadClock
 from keeper.chain.port import Level
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard import polling

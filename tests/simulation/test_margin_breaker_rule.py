@@ -18,12 +18,12 @@ from keeper.margin.breaker import (
 )
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import approvals
 from keeper.snapshot.clearing.breakers import RESTRICTION_S, BreakerMemory, BreakerRule, decode
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clock import MIN_LIFETIME_S
+from keeper.snapshot.committee import approvals
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from tests.support.breakers import allowed

@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 import trio
 
-from keeper.common.encrypted_file import TEST_KDF_COST
-from keeper.common.store import Store
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
+from keeper.common.storage.store import Store
 from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch.state_transfer import StateServer
 from keeper.network.sync.newest_state import NewestState

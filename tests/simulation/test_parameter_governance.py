@@ -8,8 +8,8 @@ import pytest
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
-from keeper.snapshot import governance
-from keeper.snapshot.approvals import approvals_in
+from keeper.snapshot.committee import governance
+from keeper.snapshot.committee.approvals import approvals_in
 from keeper.snapshot.state import decode_state
 from tests.support.clearing_model import GENESIS_MS, USD, A, B, ClearingEnv, trader
 

@@ -32,7 +32,7 @@ from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.chains import mnemonic_key
 from keeper.network.runners.routing.runner import RoutingRunner
 from keeper.settings import template
@@ -43,7 +43,7 @@ from keeper.transactions.ledger import Change, TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.request import TaskState as Task
 from keeper.transactions.reservations import Reservation, TokenUse
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 from policies import api
 from policies.routing import Routing, RoutingConfig
 from policies.sandbox.host import Outcome

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from keeper.snapshot.clearing.share_price import MAX_SAMPLES, sampled
+from keeper.snapshot.clearing.pools.share_price import MAX_SAMPLES, sampled
 from keeper.snapshot.decisions import AgreedPrice
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, Economy, played_once
 from tests.support.contracts import ETH_USD

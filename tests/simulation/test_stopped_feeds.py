@@ -5,9 +5,9 @@ import pytest
 from keeper.common.units import PPM
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.snapshot.account_requests import pool_requests
-from keeper.snapshot.clearing.stopped_feeds import MAX_WAIT_S
-from keeper.snapshot.outcomes import RecentOutcomes, Refusal, RequestState
+from keeper.snapshot.clearing.pools.stopped_feeds import MAX_WAIT_S
+from keeper.snapshot.queries.account_requests import pool_requests
+from keeper.snapshot.queries.outcomes import RecentOutcomes, Refusal, RequestState
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import HUB, LARGE
 from tests.support.campaign_equal_lenders import (

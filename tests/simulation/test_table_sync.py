@@ -15,7 +15,7 @@ from keeper.chain.port import Log
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts import selector
 from keeper.contracts.records.committee import committee_of
 from keeper.contracts.records.compaction import COMPACTION_TOPIC

@@ -16,8 +16,8 @@ from unittest.mock import patch
 
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import FOLDING, IndexedLog
-from keeper.common.merkle import merkle_root
-from keeper.common.store import Store
+from keeper.common.crypto.merkle import merkle_root
+from keeper.common.storage.store import Store
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.devnet import launch

@@ -12,9 +12,9 @@ from itertools import product
 from typing import Any
 
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
-from keeper.common.codec import Codec
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.legs import Leg, LegKind
+from keeper.common.storage.codec import Codec
 from keeper.common.units import ChainId, symbol
 from keeper.margin.book import Book
 from keeper.margin.engine import Engine
@@ -22,7 +22,7 @@ from keeper.margin.marks import Marks
 from keeper.settings.network import GENERATION_1
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, Context, CutBlock
 from keeper.snapshot.reports.facts import Fact, FactKind, Unfinalized
 from tests.support import clearing_model

@@ -14,7 +14,7 @@ from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import word
 from keeper.common.errors import UnreachableError
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC

@@ -9,15 +9,15 @@ from typing import Any, cast
 import trio
 
 from keeper.chain.port import Chain
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network.duties.bridges import BridgeRelayers
 from keeper.settings.keys import Keys, address_of
 from keeper.settings.network import Token
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.signing.key_derivation import role_address, role_key
 from p2p.identity import peer_id_text
 from p2p.port import Limits, Topic
 from p2p.transport.host import Libp2pNetwork

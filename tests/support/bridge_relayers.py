@@ -8,7 +8,7 @@ import trio
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import Bridge, BridgeCall
 from keeper.bridges.relayer import BridgeRelayer
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from tests.support.hyperlane_contracts import Site
 

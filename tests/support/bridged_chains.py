@@ -37,7 +37,7 @@ from keeper.bridges.settings import bridges_of
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.common.abi import calldata, word
-from keeper.common.ecdsa import sign
+from keeper.common.crypto.ecdsa import sign
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import artifact
 from keeper.devnet.cctp_attester import CctpAttester
@@ -264,7 +264,7 @@ def bridged_chains(folder: Path, *, all_bridges: bool = False) -> Iterator[Bridg
     thread.start()
     try:
         ready.result()
-        with patch("keeper.transactions.session_sender.POLL_S", 0.02):
+        with patch("keeper.transactions.sessions.session_sender.POLL_S", 0.02):
             yield chains
     finally:
         done.set()

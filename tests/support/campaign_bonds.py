@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import PPM
 from keeper.contracts.records.bonds import bonds
-from keeper.snapshot.approvals import admission
+from keeper.snapshot.committee.approvals import admission
 from p2p.identity import peer_id_of
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS

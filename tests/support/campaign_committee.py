@@ -14,7 +14,7 @@ from coincurve import PrivateKey
 from keeper.chain.index.observation import NextKey
 from keeper.common.hashing import keccak
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.rotation import Rotation
+from keeper.snapshot.committee.rotation import Rotation
 from p2p.consensus.quorum import quorum
 from p2p.identity import peer_id_of
 from p2p.types import block_digest

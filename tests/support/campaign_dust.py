@@ -5,9 +5,9 @@ The invariant "status": the owner is told that the amount is too small, and keep
 
 from typing import TYPE_CHECKING
 
-from keeper.snapshot import account_requests
 from keeper.snapshot.clearing.budget import Budget
-from keeper.snapshot.outcomes import Refusal
+from keeper.snapshot.queries import account_requests
+from keeper.snapshot.queries.outcomes import Refusal
 from tests.support.campaign_invariants import require
 from tests.support.contracts import USD
 

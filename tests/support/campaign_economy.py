@@ -24,7 +24,7 @@ from typing import Any, Self
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.observation import SeenPrice
-from keeper.common.merkle import merkle_proof, merkle_root
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.units import PPM
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import FlowLeg, FlowTerms
@@ -42,7 +42,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.bids import Bid
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.older_venues.lagging_feeds import is_near
 from tests.support.campaign_chains import FEEDS, HOUR, USDC, Chain, Terms, deploy
 from tests.support.campaign_committee import FOUNDERS

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from keeper.common.abi import word
-from keeper.common.merkle import merkle_proof, merkle_root
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.contracts.records.escrow import FlowLeg, FlowTerms
 from tests.support.campaign_chains import CAP, HOUR
 from tests.support.campaign_invariants import require

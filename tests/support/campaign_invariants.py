@@ -27,8 +27,8 @@
 from typing import TYPE_CHECKING, Any
 
 from keeper.contracts.records.vault import withdraw_requests
-from keeper.snapshot.approvals import admission
 from keeper.snapshot.clearing.conservation import imbalances
+from keeper.snapshot.committee.approvals import admission
 from tests.support.campaign_chains import CAP, HOUR, PUBLIC_S
 from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS
 from tests.support.contracts import E8, USD

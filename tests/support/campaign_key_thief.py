@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from keeper.common.abi import word
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import abi_hash, keccak
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.contracts import encode_call, leaves
 from keeper.contracts.calls import decision_call, execute
 from keeper.contracts.order import filled_event, unfilled_event

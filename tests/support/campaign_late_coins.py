@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from keeper.network.status.bitcoin_checks import MOVE_S, coin_conditions
 from keeper.node.monitoring.conditions import alerts_of
-from keeper.snapshot.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_of
 from tests.support.campaign_chains import HOUR, START
 from tests.support.campaign_invariants import require
 

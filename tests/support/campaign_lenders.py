@@ -11,7 +11,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
 from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.contracts.records.positions import LEDGER_STATE, pool_account
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import require
 

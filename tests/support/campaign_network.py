@@ -11,8 +11,8 @@ from functools import cache
 
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead, SeenPrice
 from keeper.chain.index.table import Table
+from keeper.common.crypto.merkle import merkle_proof
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId
 from keeper.contracts.calls import (
     BY_VOTES,
@@ -34,19 +34,19 @@ from keeper.network.epoch.member import rules
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot import account_requests
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing.breakers import decode
+from keeper.snapshot.committee.rotation import is_closed, rotation_of
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.feed_prices import differing_feeds, newest_prices
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import RecentOutcomes
+from keeper.snapshot.queries import account_requests
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import RecentOutcomes
 from keeper.snapshot.reports.member import member_report
-from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_chains import START, Chain

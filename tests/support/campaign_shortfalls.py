@@ -11,7 +11,7 @@ from random import Random
 from keeper.network.status.report_checks import advance_conditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.snapshot.clearing.valuation import covers_in
-from keeper.snapshot.outcomes import Refusal
+from keeper.snapshot.queries.outcomes import Refusal
 from keeper.snapshot.reports.agreement import DOUBT_S
 from tests.support.campaign_economy import FAST_S, HUB, LARGE, SLOW_S, Economy
 from tests.support.campaign_reports import CONFIRMATIONS, funded

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
+from keeper.common.formulas.standby import premium_for
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_proof, merkle_root
-from keeper.common.standby import premium_for
 from keeper.contracts import standby
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL
 from keeper.contracts.standby import LockBalance, StandbyProgress, StandbyTerms

@@ -12,7 +12,7 @@ lender can earn only fees. Balances and open results come from the contracts.
 
 from random import Random
 
-from keeper.snapshot.outcomes import Refusal, RequestState
+from keeper.snapshot.queries.outcomes import Refusal, RequestState
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_economy import FAST_S, LARGE, SLOW_S, Economy
 from tests.support.campaign_paths import FIRST_PRICE, HIGHEST, LOWEST

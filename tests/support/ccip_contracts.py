@@ -23,7 +23,7 @@ from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeRead, LaneTerms, LaneTiming, Transfer
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
-from keeper.common.ecdsa import sign
+from keeper.common.crypto.ecdsa import sign
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.settings.keys import address_of

@@ -18,7 +18,7 @@ from keeper.chain.port import Advance, Chain, ChainEvent, Retract
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil, mnemonic_key
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 from tests.support.anvil import chain_of
 
 CHAIN = ChainId(31501)

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.abi import word
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import abi_hash, keccak
-from keeper.common.merkle import merkle_root
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import encode_call, leaves
 from keeper.contracts.order import filled_event

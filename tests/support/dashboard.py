@@ -15,13 +15,13 @@ import trio
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import IndexedBlock
-from keeper.common.clock import NEVER, Clock, Instant
 from keeper.common.condition import ok
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import NEVER, Clock, Instant
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
-from keeper.margin import report
+from keeper.margin.audit import report
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.member import MemberWork
 from keeper.network.live.income import liquidation_entry
@@ -45,10 +45,10 @@ from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
+from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.reports.member import ChosenReport
-from keeper.snapshot.rule_sets import MemberRuleSets
 from keeper.web.server import Server
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView, Role

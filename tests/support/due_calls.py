@@ -12,7 +12,7 @@ from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import BlockRef, Fees, Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.network.duties.due_calls.payouts import DecidedFlows
 from keeper.network.duties.due_calls.sender import DueCallSender

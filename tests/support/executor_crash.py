@@ -18,7 +18,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.executor import Executor

@@ -17,8 +17,8 @@ from typing import Any
 from keeper.chain.index.observation import NextKey, ObservationBody, SeenHead, SeenPrice
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.abi import word
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.calls import BY_VOTES, decision_call, decision_call_by_votes
 from keeper.contracts.leaves import header_leaf

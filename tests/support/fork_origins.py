@@ -11,13 +11,13 @@ from typing import Any
 import trio
 
 from keeper.chain.rpc import Rpc, RpcError
-from keeper.common.background import background_tasks
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import keeper_command
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.transactions.signer import unsigned_of
+from keeper.transactions.signing.signer import unsigned_of
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from tests.support.anvil import CACHE
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged

@@ -10,7 +10,7 @@ from eth_account.messages import encode_typed_data
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import Contract, ContractHarness
@@ -25,7 +25,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.calls import AaveDeployment
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.support.lending import Lending
 from tests.support.timeouts import fail_after
 

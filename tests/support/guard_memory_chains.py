@@ -31,7 +31,7 @@ from keeper.common.abi import balance_of, calldata
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.loans import repay_helper

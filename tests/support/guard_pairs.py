@@ -14,7 +14,7 @@ import trio
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM
 from keeper.devnet.exchanges.ledger import KEY_FILE, StandInAccount
 from keeper.guard.adapters.exchange import ExchangeVenue
@@ -33,9 +33,9 @@ from keeper.guard.store import GuardStore
 from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.settings.keys import address_of
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.reservations import Reservations
+from keeper.transactions.signing.key_derivation import role_address
 from keeper.web.transport import HttpRequest, HttpResponse, Transport
 from tests.support.hyperliquid import LATENCY_S, Wire, now
 from tests.support.manual_clock import TrioClock

@@ -8,7 +8,7 @@ from hashlib import sha256
 
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.network.epoch.final_state import FinalState

@@ -31,7 +31,7 @@ from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, symbol
 from keeper.flows.standing.margin_table import AccountOwner
 from keeper.network.status.margins import MarginsRoute

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from keeper.common.clock import Clock, Instant, UnixTime
+from keeper.common.timing.clock import Clock, Instant, UnixTime
 
 
 @dataclass

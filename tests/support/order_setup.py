@@ -15,7 +15,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
-from keeper.guard.setup import page_server
+from keeper.guard.setup.signing import page_server
 from keeper.web import wallet_queue
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage
 from tests.support.browser_wallet import BrowserWallet, signer

@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.batch_sender import BatchSender

@@ -24,7 +24,7 @@ import structlog
 import trio
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.history import finalized_since

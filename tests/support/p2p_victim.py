@@ -19,9 +19,9 @@ import structlog
 import trio
 import trio.lowlevel
 
+from keeper.common.formulas.quantile import P99, quantile
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.quantile import P99, quantile
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Timing
 from p2p.consensus.signing import EcdsaSigner

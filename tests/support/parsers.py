@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from keeper.common.errors import FlowkeeperError
-from keeper.common.files import read_json, read_text
+from keeper.common.storage.files import read_json, read_text
 from keeper.flows import plans
 from keeper.flows.standing import file as statements
-from keeper.margin import dump, proof
+from keeper.margin.audit import dump, proof
 from keeper.network.deploy import network_plan
 from keeper.node import backup
 from keeper.route.files import read_graph

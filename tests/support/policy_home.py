@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.policy_runtime.control import control_of
 from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings import config

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator
 from unittest.mock import patch
 
 from keeper.common.abi import word
+from keeper.common.formulas.standby import DUTY_S
 from keeper.common.hashing import keccak
-from keeper.common.standby import DUTY_S
 from keeper.common.units import PPM, ChainId
 from keeper.network.epoch.member import rules
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, BidVector
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from policies.protection import ProtectionConfig
 from tests.support.clearing_model import (
     E8,

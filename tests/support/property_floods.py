@@ -24,7 +24,7 @@ from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.chain.port import BlockRef, Log
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import abi_type, artifact, standby, topic
 from keeper.contracts.records import large_results

@@ -17,7 +17,7 @@ from keeper.chain.index.table import EMPTY_TABLE
 from keeper.chain.port import BlockRef, Fees, Log, Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.contracts.quotes import LoggedDue
 from keeper.contracts.records import perps

@@ -26,7 +26,7 @@ from keeper.node.api import objects as node_objects
 from keeper.node.dashboard import objects as dashboard_objects
 from keeper.node.monitoring.alerts import NEVER_S, AlertKind, Urgency
 from keeper.node.monitoring.kinds import KIND_GROUPS
-from keeper.snapshot import objects as snapshot_objects
+from keeper.snapshot.queries import objects as snapshot_objects
 from p2p.scoring import POINTS, REJECTED_POINTS
 
 EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion")

@@ -18,7 +18,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Chain
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.network.duties.bridges import BridgeRelayers
 from keeper.network.runners.auction.market_view import ExecutionCosts

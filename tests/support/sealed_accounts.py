@@ -4,8 +4,8 @@ import random
 
 from coincurve import PrivateKey
 
+from keeper.common.crypto.merkle import MerkleTree, merkle_proof, merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import MerkleTree, merkle_proof, merkle_root
 from keeper.contracts.leaves import HEADER_LEAF_TYPE, seal_message
 from keeper.flows.standing.margin_table import (
     AccountOwner,
@@ -13,7 +13,7 @@ from keeper.flows.standing.margin_table import (
     MarginTable,
     address_of,
 )
-from keeper.margin.proof import SealedFact, Struct
+from keeper.margin.audit.proof import SealedFact, Struct
 from keeper.margin.tree import WATCH_TYPE
 from keeper.settings.network import account_id
 from keeper.snapshot.header import HEADER_TYPE

@@ -34,7 +34,7 @@ from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import desired_bids_of, market_view
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED_TOPIC
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MissingInputs, derive
 from policies import api

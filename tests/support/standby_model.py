@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.chain.index.table import IndexedLog
 from keeper.common.abi import word
-from keeper.common.standby import NOTICE_S
+from keeper.common.formulas.standby import NOTICE_S
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import standby
 from keeper.contracts.standby import Lock, StandbyProgress, StandbyTerms

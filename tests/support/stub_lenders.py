@@ -13,7 +13,7 @@ from keeper.chain.port import BlockRef, Call, Fees, Header, Log, Simulation
 from keeper.common.abi import address, word
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 CHAIN = ChainId(31337)
 RAY, WAD, GWEI, DOLLAR = 10**27, 10**18, 10**9, 10**8

@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from keeper.common.background import background_tasks
+from keeper.common.timing.background import background_tasks
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import scaled_timeout
 from keeper.trader import Client

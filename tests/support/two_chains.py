@@ -19,8 +19,8 @@ from typing import Any
 from keeper.chain.index import observation
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
+from keeper.common.crypto.merkle import merkle_proof
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.calls import SealTuple, decision_call, execute

@@ -7,7 +7,7 @@ from typing import Any
 
 from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness
 from keeper.devnet.packages import package
-from keeper.venues.uniswap_v4 import NATIVE, TICK_SPACINGS, V4Deployment
+from keeper.venues.swaps.uniswap_v4 import NATIVE, TICK_SPACINGS, V4Deployment
 from tests.support.lending import CACHE, fetched
 
 PERIPHERY, ROUTER = "@uniswap/v4-periphery@1.0.3", "@uniswap/universal-router@2.0.0"

@@ -13,8 +13,8 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import SignedOrder
 from keeper.guard.unwind.quote import UnwindQuote
-from keeper.transactions.session import read_chain
-from keeper.venues.uniswap_v3 import Dex
+from keeper.transactions.sessions.session import read_chain
+from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.support.guard_chains import order_of
 from tests.support.lending import E8, Lending
 

@@ -14,7 +14,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Fees
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator.runner import EAGER, RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor

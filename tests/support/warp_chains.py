@@ -29,7 +29,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.rules import RULE_SET
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.profit import TRANSFER
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 
 HOME, AWAY = ChainId(1), ChainId(2)
 USDC = symbol("USDC")

@@ -5,9 +5,9 @@ import time
 
 from coincurve import PrivateKey
 
-from keeper.common import ecdsa
+from keeper.common.crypto import ecdsa
 from keeper.common.hashing import keccak
-from keeper.transactions.web3signer import KEYS, SIGN
+from keeper.transactions.signing.web3signer import KEYS, SIGN
 from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 

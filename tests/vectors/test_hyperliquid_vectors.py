@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 from eth_account.messages import _hash_eip191_message, encode_typed_data
 
-from keeper.common import ecdsa
+from keeper.common.crypto import ecdsa
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import UserState, margin_accounts
 from keeper.venues.hyperliquid.markets import markets_of, tiers_of, wire

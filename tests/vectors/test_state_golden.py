@@ -11,17 +11,18 @@ from keeper.common.units import ChainId
 from keeper.contracts.records import ledger
 from keeper.contracts.records.ledger import LossLedger, PendingTransfer
 from keeper.margin.breaker import BreakerLevel, RestrictedAction, Trip, TripRule
-from keeper.snapshot import governance, rotation
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.breakers import BreakerMemory
+from keeper.snapshot.committee import governance, rotation
+from keeper.snapshot.committee.governance import GovernanceState
+from keeper.snapshot.committee.rotation import Rotation
 from keeper.snapshot.competition import state
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.payout_state import PayoutState
 from keeper.snapshot.competition.state import AwardState, Charge, OpenAward, Round, SealedCharge
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
 from keeper.snapshot.flow_state import FlowRow, FlowState
-from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.header import (
     DECISIONS_CODEC,
     HEADER_CODEC,
@@ -30,7 +31,6 @@ from keeper.snapshot.header import (
     Totals,
 )
 from keeper.snapshot.registry import RegisteredAccount
-from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.state import SnapshotState, decode_state
 from p2p.types import Member
 from tests.support.shared_data import FORMAT_1

@@ -19,7 +19,7 @@ from keeper.bridges.message import EVM2ANY
 from keeper.bridges.port import BridgeCall, BridgeRead, Stage
 from keeper.chain.port import Call, Log
 from keeper.common.abi import calldata, decode_output
-from keeper.common.ecdsa import CURVE_ORDER
+from keeper.common.crypto.ecdsa import CURVE_ORDER
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId
 

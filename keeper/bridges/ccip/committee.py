@@ -21,7 +21,7 @@ from keeper.bridges.message import decode_ccip
 from keeper.bridges.origin import MAX_EARLY_FRAMES, FinalMessage, OriginWatch, SignedMessage
 from keeper.bridges.port import BridgeCall, Transfer
 from keeper.chain.port import Log
-from keeper.common.ecdsa import sign, signer_of
+from keeper.common.crypto.ecdsa import sign, signer_of
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId

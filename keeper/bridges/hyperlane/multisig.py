@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from keeper.bridges.message import checkpoint_digest, decode_hyperlane
 from keeper.bridges.origin import MAX_EARLY_FRAMES
-from keeper.common.ecdsa import sign, signer_of
+from keeper.common.crypto.ecdsa import sign, signer_of
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.settings.keys import address_of

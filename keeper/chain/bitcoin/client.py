@@ -44,13 +44,13 @@ from keeper.chain.port import (
     Simulation,
 )
 from keeper.chain.port import Log as ChainLog
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.schedule import URGENT, Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import BlockNumber, Timestamp, Wei
 from keeper.settings.network import ChainSpec
 

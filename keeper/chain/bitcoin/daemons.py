@@ -28,9 +28,9 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.http import HttpRpc
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down, malformed
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import CLOCK
 
 log = structlog.get_logger(__name__)
 

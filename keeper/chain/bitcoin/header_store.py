@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from keeper.chain.bitcoin.headers import BitcoinHeader
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 
 
 class HeaderStore:

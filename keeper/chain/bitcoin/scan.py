@@ -28,7 +28,7 @@ from keeper.chain.bitcoin.ledger import (
     WithdrawalRequest,
 )
 from keeper.chain.bitcoin.transactions import Transaction, read_transaction
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 
 CACHED_BLOCKS = 64
 """The number of blocks whose records are cached, which is more than one request covers."""

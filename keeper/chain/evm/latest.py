@@ -19,10 +19,10 @@ from keeper.chain.head_age import STALE_S, HeadAge, HeadClock
 from keeper.chain.port import Header
 from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Rpc
-from keeper.common.chain_facts import FACTS
-from keeper.common.clock import CLOCK, NEVER
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
+from keeper.common.timing.clock import CLOCK, NEVER
 
 LAG_S = 12
 """An endpoint lags if its block is older than another's by more than one block of Ethereum."""

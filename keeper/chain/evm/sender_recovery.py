@@ -12,7 +12,7 @@ from typing import Any
 
 from keeper.chain.evm import rlp
 from keeper.chain.evm.codec import data, quantity
-from keeper.common.ecdsa import public_key_of
+from keeper.common.crypto.ecdsa import public_key_of
 from keeper.common.hashing import keccak
 
 _LEADING_FIELDS_BY_TYPE = {

@@ -21,7 +21,7 @@ from itertools import islice
 
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead
 from keeper.chain.index.table import IndexedLog, Table, initial_table
-from keeper.common.chain_facts import FACTS, MAIN_NETWORK_OF
+from keeper.common.chains.facts import FACTS, MAIN_NETWORK_OF
 from keeper.common.units import ChainId
 
 RETAINED_S, RETAINED_BLOCKS = 900, 1024

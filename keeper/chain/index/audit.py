@@ -21,7 +21,7 @@ from typing import NamedTuple
 from keeper.chain.index.table import Table
 from keeper.chain.port import BlockRef, Chain, Header
 from keeper.chain.storage import MAX_SLOTS, audit, vyper_slot
-from keeper.common.rows import Row
+from keeper.common.storage.rows import Row
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import WORD_BYTES, address, signed, unsigned
 from keeper.contracts.records.perps import POSITION_TOPIC, REALISED_TOPIC

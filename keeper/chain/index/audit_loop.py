@@ -16,9 +16,9 @@ import trio
 from keeper.chain.index.accounts import AccountIndex, IndexedBlock
 from keeper.chain.index.audit import Auditor, ProvenBatch
 from keeper.chain.port import RECENT_STATES, BlockRef, Chain
-from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timing.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.settings.network import ChainSpec
 
 log = structlog.get_logger(__name__)

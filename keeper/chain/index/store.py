@@ -19,8 +19,8 @@ from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.index.table_copy import in_log_order, rows_of
 from keeper.chain.port import Log as ChainLog
 from keeper.common.hashing import keccak
-from keeper.common.rows import Row
-from keeper.common.store import Store
+from keeper.common.storage.rows import Row
+from keeper.common.storage.store import Store
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.contracts.records.terminal_events import ENDED_TOPICS, TERMINAL_EVENTS
 from keeper.settings.network import ChainSpec

@@ -35,7 +35,7 @@ from struct import unpack_from
 
 from keeper.chain.index.bucket import Bucket, record_leaf
 from keeper.common.hashing import keccak
-from keeper.common.rows import Row, Rows, Topics
+from keeper.common.storage.rows import Row, Rows, Topics
 from keeper.contracts.records import compaction
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.terminal_events import (

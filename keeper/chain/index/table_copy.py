@@ -13,7 +13,7 @@ from itertools import chain as concatenate
 from itertools import islice, repeat
 
 from keeper.chain.index.table import IndexedLog, Table, initial_table
-from keeper.common.rows import Row, Rows
+from keeper.common.storage.rows import Row, Rows
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
 
 KeyValue = tuple[bytes, bytes]

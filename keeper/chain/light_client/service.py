@@ -26,10 +26,10 @@ from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, UpdateVe
 from keeper.chain.light_client.ssz import BadEncoding, Bootstrap, ExecutionHeader, Update
 from keeper.chain.light_client.trust import TrustedState, TrustStore, from_bootstrap
 from keeper.chain.port import BlockRef, Header
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.settings.sections import LightClientConfig
 

@@ -28,7 +28,7 @@ from keeper.chain.light_client.ssz import (
     decode_update,
 )
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 
 

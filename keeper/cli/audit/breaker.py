@@ -15,10 +15,10 @@ from keeper.cli.audit.risk import Depth, report_of_tick
 from keeper.cli.common.options import amount_option
 from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.common.units import PPM
-from keeper.margin import dump
+from keeper.margin.audit import dump
+from keeper.margin.audit.report import cascade_reading
 from keeper.margin.breaker import LEVELS_BY_RULE, Board, TripRule, explain, next_board, scope_text
 from keeper.margin.readings import AgeReading, ExposureReading, Reading
-from keeper.margin.report import cascade_reading
 
 app = typer.Typer(no_args_is_help=True, help="Show the tripped circuit breakers and their causes.")
 

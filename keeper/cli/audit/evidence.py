@@ -16,9 +16,9 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table, print_value
 from keeper.common.errors import ConfigError
-from keeper.common.files import parse_json, read_text
 from keeper.common.hex_input import read_bytes
-from keeper.common.store import Store
+from keeper.common.storage.files import parse_json, read_text
+from keeper.common.storage.store import Store
 from keeper.contracts import encode_call
 from keeper.settings import config, keys, network
 from keeper.transactions.calls import BatchCall

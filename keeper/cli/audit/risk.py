@@ -16,10 +16,10 @@ from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, pri
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM
-from keeper.margin import dump
+from keeper.margin.audit import dump
+from keeper.margin.audit.plot import compact_dollars, percent, svg
+from keeper.margin.audit.report import HEALTH_EDGES, Report, report
 from keeper.margin.batch import ENGINES
-from keeper.margin.plot import compact_dollars, percent, svg
-from keeper.margin.report import HEALTH_EDGES, Report, report
 
 app = typer.Typer()
 Depth = Annotated[

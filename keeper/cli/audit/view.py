@@ -14,7 +14,7 @@ import typer
 
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.common.errors import ConfigError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.settings import config
 from p2p.consensus.effects import ViewEvent
 from p2p.consensus.journal import Journal, JournalEntry

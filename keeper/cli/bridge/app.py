@@ -23,9 +23,9 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config
 from keeper.settings.editing import change_settings
-from keeper.transactions.addresses import account_addresses
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.addresses import account_addresses
 
 app = typer.Typer(no_args_is_help=True, help="Add, check and test bridges for the guard's funds.")
 

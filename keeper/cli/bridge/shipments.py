@@ -16,7 +16,7 @@ from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError, StoreError, UnreachableError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol_text
 from keeper.settings import config, network
 

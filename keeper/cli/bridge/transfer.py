@@ -22,19 +22,19 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import send, session_of
 from keeper.cli.common.options import CHAIN, duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.files import read_json
 from keeper.common.hashing import keccak
+from keeper.common.storage.files import read_json
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config, keys
-from keeper.transactions.accounts import sender_for
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
-from keeper.transactions.session import Session
-from keeper.transactions.session_sender import SessionSender
-from keeper.transactions.signer import Sender
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.sessions.session_sender import SessionSender
+from keeper.transactions.signing.accounts import sender_for
+from keeper.transactions.signing.signer import Sender
 
 POLL_S = 1.0
 Route = tuple[str, Bridge, Crossing]

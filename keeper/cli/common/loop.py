@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, TypeVarTuple
 
 import trio
 
-from keeper.common.background import background_tasks
+from keeper.common.timing.background import background_tasks
 
 if TYPE_CHECKING:
-    from keeper.transactions.session import Session
+    from keeper.transactions.sessions.session import Session
 
 Arguments = TypeVarTuple("Arguments")
 

@@ -19,9 +19,9 @@ from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.settings import config, keys
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.notes import PendingTransactions
-from keeper.transactions.session import Session
-from keeper.transactions.signer import Sender
+from keeper.transactions.sessions.notes import PendingTransactions
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.signer import Sender
 
 
 def print_progress(text: str) -> None:

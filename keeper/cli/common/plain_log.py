@@ -6,7 +6,7 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.formatting import CHAINS, native_amount, sentence, truncated_dollars
 from keeper.common.text import printable
 from policies.records.income import IncomeKind

@@ -131,7 +131,7 @@ def open_client(
         endpoints |= {int(chain): urls for chain, urls in parse_endpoints(rpc).items()}
     wallet: Wallet | None = None
     if browser:
-        from keeper.guard.setup.page_server import send_in_browser
+        from keeper.guard.setup.signing.page_server import send_in_browser
 
         def in_browser(transaction: dict[str, Any], description: str) -> bytes:
             return run_async(

@@ -35,13 +35,13 @@ from keeper.guard.setup.copies import read_orders, save_copies, usable_copies
 from keeper.guard.setup.difference import OrderPlan, options_of, plan_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.edits import NONE, IntentEdit
-from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.intent import ChosenTerms
 from keeper.guard.setup.keeper_orders import plan_keeper_orders, save_keeper_orders
 from keeper.guard.setup.loan_ends import read_confirmed_facts
 from keeper.guard.setup.records import save_accounts
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent, takes_orders
-from keeper.guard.setup.signers import payer_proposal, signer_of, validate_plan
+from keeper.guard.setup.signing.grant import grant_orders
+from keeper.guard.setup.signing.signers import payer_proposal, signer_of, validate_plan
 
 _ORDERS = "Orders"
 _ORDER_TERMS = ("total", "fee", "fixed_fee", "days", "executors", "publish", "signatures")

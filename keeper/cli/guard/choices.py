@@ -22,12 +22,18 @@ from keeper.guard.setup.difference import OrderPlan, plan_orders
 from keeper.guard.setup.drafts import draft_file, read_draft
 from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.facts import LoanFacts
-from keeper.guard.setup.form import form_of, funds_id, offered_funds, open_loans, stopped_collateral
-from keeper.guard.setup.grant import with_draft
 from keeper.guard.setup.intent import ChosenSale, LoanIntent
-from keeper.guard.setup.page import plan_page
-from keeper.guard.setup.signers import payer_proposal, validate_plan
-from keeper.guard.setup.wallet import PagePreview
+from keeper.guard.setup.signing.form import (
+    form_of,
+    funds_id,
+    offered_funds,
+    open_loans,
+    stopped_collateral,
+)
+from keeper.guard.setup.signing.grant import with_draft
+from keeper.guard.setup.signing.page import plan_page
+from keeper.guard.setup.signing.signers import payer_proposal, validate_plan
+from keeper.guard.setup.signing.wallet import PagePreview
 
 MIN_DAYS, MAX_DAYS, MAX_DOLLARS = 8, 3_650, 10**9
 

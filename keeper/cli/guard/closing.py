@@ -18,8 +18,8 @@ from keeper.cli.common.output import (
     print_rows,
 )
 from keeper.cli.guard.groups import GroupName, named_group
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.margin.closing import default_limit, estimate

@@ -15,10 +15,10 @@ from keeper.cli.common.onchain import session_of
 from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT
-from keeper.common import ecdsa
-from keeper.common.clock import CLOCK
+from keeper.common.crypto import ecdsa
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import parse_address_option, read_bytes
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.margin.directory import AllVenues

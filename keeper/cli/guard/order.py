@@ -23,8 +23,8 @@ from keeper.cli.guard.options import parse_millionths
 from keeper.cli.guard.owner_wallet import hex_option
 from keeper.cli.guard.unwind_helper import deploy_unwind_helper
 from keeper.common.abi import calldata
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.guard.formatting import ratio
@@ -32,9 +32,9 @@ from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.setup.page_server import ask_in_browser
-from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
-from keeper.guard.setup.unwind_page import expiry_text, signing_page
+from keeper.guard.setup.signing.page_server import ask_in_browser
+from keeper.guard.setup.signing.requests import OwnerRequests, unwind_cancel_call
+from keeper.guard.setup.signing.unwind_page import expiry_text, signing_page
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.draft import completed, draft_file, read_draft, write_draft
 from keeper.guard.unwind.order import (
@@ -45,8 +45,8 @@ from keeper.guard.unwind.order import (
 )
 from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.signing import SigningInputs, read_signing_inputs
-from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.addresses import account_addresses
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.settings import venues_of
 

@@ -37,8 +37,8 @@ from keeper.guard.setup.revocation import Revocation
 from keeper.guard.setup.search import stored_intent
 from keeper.guard.setup.text import loan_row, publication_warnings
 from keeper.settings.editing import change_settings
-from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.addresses import account_addresses
 
 PAIR_ID_LENGTH = 18
 """A text of at most this length is taken for a pair's id, and not for an address."""

@@ -14,15 +14,15 @@ from keeper.cli.common.loop import running_command
 from keeper.cli.common.onchain import print_progress, read_secret
 from keeper.cli.common.output import console, print_json
 from keeper.common.errors import ConfigError
-from keeper.guard.setup.answers import answer_with_key, still_open
-from keeper.guard.setup.page_server import (
+from keeper.guard.setup.signing.answers import answer_with_key, still_open
+from keeper.guard.setup.signing.page_server import (
     PageServer,
     ask_in_browser,
     safe_batches,
 )
-from keeper.guard.setup.wallet import Propose, WalletPage
+from keeper.guard.setup.signing.wallet import Propose, WalletPage
 from keeper.settings.keys import address_of
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 PANEL = "The owner's wallet"
 DEFAULT_PORT = 9643

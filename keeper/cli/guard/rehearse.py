@@ -31,7 +31,7 @@ from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.difference import OrderPlan, plan_orders
 from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.search import find_accounts, read_facts, stored_intent
-from keeper.guard.setup.signers import signer_of, validate_plan
+from keeper.guard.setup.signing.signers import signer_of, validate_plan
 from keeper.guard.status import AccountStatus
 
 _AS_IN_ADD = partial(

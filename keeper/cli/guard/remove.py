@@ -30,10 +30,10 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import owners_orders
 from keeper.guard.setup.drafts import draft_file, forget_draft
 from keeper.guard.setup.records import exclude
-from keeper.guard.setup.requests import OwnerRequests, unwind_cancel_call
 from keeper.guard.setup.revocation import chain_of, sent_on, undone_cancellations
+from keeper.guard.setup.signing.requests import OwnerRequests, unwind_cancel_call
+from keeper.guard.setup.signing.wallet import WalletPage
 from keeper.guard.setup.text import date_text
-from keeper.guard.setup.wallet import WalletPage
 from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.node.holdings import bridge_warnings
 

@@ -12,8 +12,8 @@ from eth_utils.address import to_checksum_address
 
 from keeper.cli.common.keeper_api import ask_if_running, is_running
 from keeper.cli.common.output import print_json, print_rows
-from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM
 from keeper.guard.drafts import draft_of
 from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio

@@ -7,9 +7,9 @@ from keeper.common.units import ChainId
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import helper_data, helper_of
 from keeper.settings import keys
-from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of, sender_for
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 
 _ROLES = SenderRole.URGENT, SenderRole.SETTLEMENT

@@ -50,7 +50,7 @@ from keeper.network.verify.plan import (
 from keeper.network.verify.risks import founding_risks, plan_risks
 from keeper.network.verify.terms import terms_rows
 from keeper.settings import network as descriptor
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
 app.command()(costs)

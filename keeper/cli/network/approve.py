@@ -1,7 +1,7 @@
 """`keeper network approve`: take part in the members' decisions, each of which needs a quorum.
 
 All commands but `lift` only write to the home. The running member then carries the approval in its
-observations (keeper/snapshot/approvals.py).
+observations (keeper/snapshot/committee/approvals.py).
 """
 
 from functools import partial
@@ -31,8 +31,8 @@ from keeper.network.epoch.own_approvals import OwnApprovals
 from keeper.network.governor import Governor, refuse_last_feed
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot import approvals
-from keeper.transactions.signer import Signer
+from keeper.snapshot.committee import approvals
+from keeper.transactions.signing.signer import Signer
 
 app = typer.Typer(no_args_is_help=True, help="Approve a decision that needs a quorum of members.")
 

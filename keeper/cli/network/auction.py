@@ -34,7 +34,7 @@ from keeper.flows.certified_state import open_archive
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.order_state import describe
 from keeper.snapshot.competition.state import AwardState, OpenAward, SealedCharge, decode
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from policies.records.auction import AuctionRecord
 from policies.records.format import RecordError, RecordReader
 

@@ -24,11 +24,11 @@ from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.cli.common.receiver import check_payment
 from keeper.cli.network.bond_locks import find_locks
 from keeper.common.amounts import may_have_decimal_comma
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.formatting import utc_time
 from keeper.common.hex_input import parse_address_option, read_bytes
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.bonds import BondStatus
@@ -36,13 +36,13 @@ from keeper.node.earlier_home import clear_imported
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.committee.rotation import rotation_of
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
-from keeper.snapshot.rotation import rotation_of
 from keeper.snapshot.state import SnapshotState
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from keeper.transactions.session_sender import WouldRevert
+from keeper.transactions.sessions.session_sender import WouldRevert
+from keeper.transactions.signing.key_derivation import role_address
 
 app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub chain.")
 

@@ -32,7 +32,7 @@ from keeper.cli.common.options import duration_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.cli.network.resume import resume
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.files import read_file
+from keeper.common.storage.files import read_file
 from keeper.contracts.records.committee import CONFIG_LABEL, FIRST_EPOCH, config_labels
 from keeper.network.epoch import committee_files
 from keeper.network.epoch.ceremony import GeneratedKey, key_of, supersedes

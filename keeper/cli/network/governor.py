@@ -30,7 +30,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.network.governor import NOBODY, Action, Governor
 from keeper.settings.network import Feed, NetworkSpec
 from keeper.trader.connection.session import Connection
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 app = typer.Typer(no_args_is_help=True, help="Pause, resume or hand over the governor's role.")
 

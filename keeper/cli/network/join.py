@@ -38,7 +38,7 @@ from keeper.cli.network.bond import (
     parse_wei,
 )
 from keeper.cli.run import log_threshold, run
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground

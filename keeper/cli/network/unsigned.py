@@ -13,7 +13,7 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.safe_batch import safe_batch
 from keeper.network.governor import GovernorCalls
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 
 class CallFormat(StrEnum):

@@ -51,7 +51,7 @@ from policies.api import Kind, MarketView
 from policies.authoring import check as checks
 from policies.authoring import sample_views
 from policies.backtest import runner as backtests
-from policies.backtest.recorded import is_recorded
+from policies.backtest.records.recorded import is_recorded
 from policies.data.series import ReadOptions
 from policies.data.sources import as_record
 from policies.records.pretty import views_in

@@ -21,8 +21,9 @@ from keeper.cli.policy.orders import (
     runs_on_orders,
 )
 from keeper.cli.policy.world import PolicyOption, at_home, inputs_of, with_world
-from policies.backtest import fitted_rivals, report, rivals
+from policies.backtest import report, rivals
 from policies.backtest.notebook import run
+from policies.backtest.records import fitted_rivals
 from policies.backtest.world import MEMBER_POLICY, WorldOptions
 from policies.data import datasets
 from policies.data import export as tabular

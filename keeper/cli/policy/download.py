@@ -9,9 +9,9 @@ import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.cli.policy.options import ProgressCallback, user_errors, with_progress
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 from keeper.venues.exchanges.candles import Candle, CandleSource
-from policies.backtest.time_range import range_ms
+from policies.backtest.records.time_range import range_ms
 from policies.data.market_names import normalize_market
 
 MAX_CANDLES = 2_000_000

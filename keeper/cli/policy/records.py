@@ -45,8 +45,9 @@ from keeper.devnet.drill.report import Drill
 from keeper.settings.config import load as load_config
 from keeper.settings.network import load as load_network
 from policies.api import Decision, Kind
-from policies.backtest import own_record, report
-from policies.backtest.recorded import require_decisions
+from policies.backtest import report
+from policies.backtest.records import own_record
+from policies.backtest.records.recorded import require_decisions
 from policies.data.sources import as_record
 from policies.records import replay
 from policies.records.auction import AuctionRecord

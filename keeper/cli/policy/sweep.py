@@ -18,10 +18,11 @@ from keeper.cli.policy.options import (
 )
 from keeper.cli.policy.orders import is_given
 from keeper.cli.policy.world import WORLD_OPTIONS, PolicyOption, at_home, inputs_of, with_world
-from policies.backtest import commands, report, sweep_report
-from policies.backtest import sweep as search
-from policies.backtest.setting_ranges import parse_range
-from policies.backtest.sweep_results import Sweep
+from policies.backtest import commands, report
+from policies.backtest.sweeps import page as sweep_report
+from policies.backtest.sweeps import search
+from policies.backtest.sweeps.results import Sweep
+from policies.backtest.sweeps.setting_ranges import parse_range
 from policies.backtest.world import MEMBER_POLICY, WorldOptions
 from policies.sandbox.discovery import spec_of
 

@@ -12,7 +12,7 @@ from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.cli.route.gas import GasOption, gas_costs
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_json
+from keeper.common.storage.files import read_json
 from keeper.route.bound import PPB
 from keeper.route.files import read_graph
 from keeper.route.plans import plan_to_json, quote_of, read_plan

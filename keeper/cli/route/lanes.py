@@ -17,9 +17,9 @@ from keeper.bridges.statistics import current_lane, lane_history
 from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import symbol_text
 from keeper.route.congestion import MIN_DELIVERIES
 from keeper.route.files import lane_to_json

@@ -37,9 +37,9 @@ from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_ro
 from keeper.cli.common.passwords import ask_password
 from keeper.cli.common.trader import Api, NetworkFile, Rpc, connect
 from keeper.common.amounts import may_have_decimal_comma
-from keeper.common.encrypted_file import write_new
+from keeper.common.crypto.encrypted_file import write_new
 from keeper.common.errors import ConfigError, FlowkeeperError
-from keeper.common.files import read_text, replace_file
+from keeper.common.storage.files import read_text, replace_file
 from keeper.contracts import encode_call
 from keeper.contracts.records.vault import balance, withdraw_requests
 from keeper.flows.certified_state import CertifiedState, account_id, load_state

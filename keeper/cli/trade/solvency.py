@@ -35,17 +35,17 @@ from keeper.cli.common.output import (
     print_out,
     print_rows,
 )
-from keeper.common.clock import CLOCK
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
-from keeper.common.files import parse_json, read_text
 from keeper.common.hashing import keccak
+from keeper.common.storage.files import parse_json, read_text
+from keeper.common.timing.clock import CLOCK
 from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
 from keeper.flows.standing.statement import SolvencyStatement, typed_data
-from keeper.guard.setup.page_server import answer_of_length, ask_in_browser
-from keeper.guard.setup.wallet import WalletPage, WalletRequest
+from keeper.guard.setup.signing.page_server import answer_of_length, ask_in_browser
+from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings import config
 from keeper.settings import network as descriptor

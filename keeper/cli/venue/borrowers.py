@@ -16,8 +16,8 @@ from keeper.cli.common.loop import asynchronous
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
-from keeper.common.files import read_text
-from keeper.common.store import Store
+from keeper.common.storage.files import read_text
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator import borrower_file
 from keeper.liquidator.borrower_file import ListSource
@@ -28,7 +28,7 @@ from keeper.settings import config
 from keeper.venues import deployments
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 

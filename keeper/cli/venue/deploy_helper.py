@@ -14,9 +14,9 @@ from keeper.cli.venue.borrowers import on_chain
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.settings import config, keys
-from keeper.transactions.accounts import sender_for
 from keeper.transactions.calls import BatchCall
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import sender_for
 from keeper.venues import close_contract
 
 

@@ -14,7 +14,7 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.cli.venue.borrowers import spec_of
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import sentence, short, truncated_dollars
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.liquidator.coverage import stored_coverage
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS, ScoreboardStore, Verdict, monthly
 from keeper.node.dashboard.venues import coverage_text, scoreboard_text

@@ -10,7 +10,7 @@ from keeper.liquidator.auction_share import sample_auctioned_ppm
 from keeper.liquidator.reaction import EndpointTiming, SpeedChoice, measure_timing
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS
 from keeper.node.dashboard.venues import auction_text
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.settings import VenueSpec, open_venue
 
 

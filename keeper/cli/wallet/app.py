@@ -23,8 +23,8 @@ from keeper.cli.wallet.claims import claim_json, claims_of, print_claims
 from keeper.cli.wallet.income import income
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_password
 from keeper.common.hex_input import parse_address_option
+from keeper.common.storage.files import read_password
 from keeper.guard.chain_names import unread_text
 from keeper.network.claims import KeeperClaim
 from keeper.node.holdings import (
@@ -35,9 +35,9 @@ from keeper.node.holdings import (
     read_holdings,
 )
 from keeper.settings import config, keys
-from keeper.transactions.accounts import account_of
-from keeper.transactions.addresses import account_addresses
-from keeper.transactions.key_derivation import role_key
+from keeper.transactions.signing.accounts import account_of
+from keeper.transactions.signing.addresses import account_addresses
+from keeper.transactions.signing.key_derivation import role_key
 
 app = typer.Typer(no_args_is_help=True, help="Show, withdraw and export the keeper's own funds.")
 

@@ -10,8 +10,8 @@ from keeper.cli.common.amounts import parse_units
 from keeper.cli.common.onchain import session_of
 from keeper.cli.common.output import console
 from keeper.common.abi import calldata
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.network.claims import ClaimKind, KeeperClaim
@@ -20,8 +20,8 @@ from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances
 from keeper.node.withdrawal import NATIVE
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
-from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.calls import BatchCall
+from keeper.transactions.signing.accounts import account_of, sender_for
 
 MARGIN = "margin"
 """The margin account's name in `--account`."""

@@ -36,7 +36,7 @@ from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import Token
 from keeper.settings.waits import expected_waits, wait_text
-from keeper.transactions.accounts import account_of
+from keeper.transactions.signing.accounts import account_of
 
 POLL_S = 20.0
 OVERDUE_S = 2 * 3_600

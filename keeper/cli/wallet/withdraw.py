@@ -42,7 +42,7 @@ from keeper.node.holdings import (
 )
 from keeper.node.withdrawal import NATIVE, WalletTransfer, withdrawal_call
 from keeper.settings import config, keys
-from keeper.transactions.accounts import account_of, sender_for
+from keeper.transactions.signing.accounts import account_of, sender_for
 
 if TYPE_CHECKING:
     from keeper.cli.wallet.margin_parts import MarginWithdrawal

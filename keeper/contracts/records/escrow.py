@@ -15,8 +15,8 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
 from keeper.common.hashing import type_hash
-from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import flow_id, flow_leg_hash
 from keeper.contracts.port import Records

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 
-from keeper.common.rows import Rows, Topics
+from keeper.common.storage.rows import Rows, Topics
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps

@@ -21,7 +21,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
 
-from keeper.common.codec import BigInt, CacheItems, Codec, Inline, OmitDefault
+from keeper.common.storage.codec import BigInt, CacheItems, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used

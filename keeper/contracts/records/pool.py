@@ -17,8 +17,8 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import takewhile
 
-from keeper.common.codec import BigInt, OmitDefault
 from keeper.common.hashing import type_hash
+from keeper.common.storage.codec import BigInt, OmitDefault
 from keeper.common.units import PPM, ceil_div
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import Piece, unsigned, well_formed
@@ -235,7 +235,7 @@ class PoolShares:
 
 @dataclass(frozen=True, slots=True)
 class BorrowingIndex:
-    """The state of one pool's borrowing fee (keeper/snapshot/clearing/borrowing.py).
+    """The state of one pool's borrowing fee (keeper/snapshot/clearing/pools/borrowing.py).
 
     Args:
         since, at: the unix times from and until which `accrued` counts.

@@ -1,7 +1,8 @@
 """Hold the ledger's settled amounts so that a change, its encoding and a comparison cost little.
 
 An account keeps its entry for good, and anyone can add entries by naming new payees for fill fees.
-Versions therefore share their unchanged pieces (keeper/common/rows.py), each encoded only once.
+Versions therefore share their unchanged pieces (keeper/common/storage/rows.py), each encoded only
+once.
 """
 
 from collections.abc import ItemsView, Iterable, Iterator, Mapping
@@ -9,8 +10,8 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from keeper.common.codec import list_header
-from keeper.common.rows import Rows, Topics
+from keeper.common.storage.codec import list_header
+from keeper.common.storage.rows import Rows, Topics
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import Piece
 from keeper.contracts.records.request_index import per_piece

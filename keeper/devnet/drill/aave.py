@@ -23,7 +23,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.port import BlockRef
 from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import LocalError, RemoteFault
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol, symbol_text
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.drill.forks import constant_code
@@ -39,7 +39,7 @@ from keeper.liquidator.limits import act_fault, max_profit
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.venue import AaveVenue

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field, replace
 
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead
 from keeper.chain.index.table import Table
+from keeper.common.crypto.merkle import merkle_proof
 from keeper.common.errors import LocalError
-from keeper.common.merkle import merkle_proof
 from keeper.common.units import ceil_div
 from keeper.contracts.calls import SealTuple
 from keeper.devnet.drill.forks import ChainForks

@@ -20,8 +20,8 @@ import h11
 import trio
 
 from keeper.chain.rpc import Rpc, RpcError
-from keeper.common.background import background_tasks
 from keeper.common.errors import RemoteFault
+from keeper.common.timing.background import background_tasks
 from keeper.devnet.flaky_rpc.meter import Meter
 from keeper.devnet.flaky_rpc.profile import Profile
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from decimal import ROUND_DOWN, Decimal
 from typing import Any
 
-from keeper.common import ecdsa
+from keeper.common.crypto import ecdsa
 from keeper.devnet.exchanges.book import StandInBooks
 from keeper.devnet.hyperliquid.ledger import ZERO, ExchangeAccount, ExchangeLedger, format_number
 from keeper.venues.hyperliquid import signing

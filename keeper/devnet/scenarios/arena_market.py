@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 from keeper.common.units import PPM, ceil_div, symbol
 from keeper.devnet.cluster import Strategy
 from keeper.devnet.control import new_start

@@ -13,9 +13,9 @@ import trio
 
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.common.abi import word
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.errors import LocalError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.intents import CLOSED_TOPIC, FILLED_TOPIC
@@ -25,8 +25,8 @@ from keeper.network.deploy.contract_calls import view
 from keeper.node.income.ledger import IncomeLedger
 from keeper.settings import config
 from keeper.settings.network import ChainSpec
-from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.addresses import account_addresses
 
 NATIVE_USD = 3_000
 MAX_ERROR_USD = 1.0

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from policies.backtest.own_record import count_mismatches, profit_ratio
+from policies.backtest.records.own_record import count_mismatches, profit_ratio
 from policies.records.auction import AuctionRecord
 from policies.records.format import KIND_OF_DESK, ORDERS, entries_in
 from policies.records.older_auctions import keeper_of

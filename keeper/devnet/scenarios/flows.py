@@ -67,8 +67,8 @@ from keeper.network.deploy.contract_calls import transaction
 from keeper.route.graph import Place
 from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 
 COLLATERAL, RESERVE, INVENTORY = 10_000 * USD, 40_000 * USD, 30_000 * USD
 LEVERAGE_PPM = 6 * PPM

@@ -51,8 +51,8 @@ from keeper.devnet.scenarios.lending_chains import (
 )
 from keeper.guard.unwind.order import helper_of
 from keeper.settings.keys import Keys
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 
 STEPS = (1900, 1800, 1700, 1600, 1500, 1400, 1300, 1200, 1130, 1070, 1020, 970, 930, 900, 875, 850)

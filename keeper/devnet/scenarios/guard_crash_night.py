@@ -21,7 +21,7 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
-from keeper.common.chain_facts import FACTS, GWEI, ChainTraits
+from keeper.common.chains.facts import FACTS, GWEI, ChainTraits
 from keeper.common.units import ChainId
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
@@ -50,8 +50,8 @@ from keeper.devnet.scenarios.lending_chains import (
     send_advised_gas,
     wait_until_ready,
 )
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from keeper.web.client import get_json
 
 CHAINS = {ChainId(8453): "base", ChainId(42161): "arbitrum"}

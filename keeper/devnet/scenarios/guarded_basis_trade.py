@@ -55,8 +55,8 @@ from keeper.devnet.scenarios.lending_chains import (
 from keeper.guard.formatting import NO_DEBT, ratio
 from keeper.guard.margin.trigger import health_at
 from keeper.settings import home as home_folder
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.keyfile import TEST_KDF_COST
 
 GUARDED, TWIN = 6, 7

@@ -41,8 +41,8 @@ from keeper.devnet.scenarios.lending_chains import (
 )
 from keeper.guard.orders import reads
 from keeper.guard.orders.calls import contract_address
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 
 STEPS = (1900, 1800, 1700, 1650, 1610, 1580, 1550, 1520, 1490, 1460, 1430, 1400)
 """Ether prices in dollars. One rescue suffices for this fall, and the twin ends below 1."""

@@ -23,7 +23,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.concurrent import gather
 from keeper.common.errors import ConfigError
-from keeper.common.standby import owner_share
+from keeper.common.formulas.standby import owner_share
 from keeper.contracts import standby
 from keeper.contracts.records.bonds import SLASHED_TOPIC
 from keeper.contracts.records.events import unsigned
@@ -40,8 +40,8 @@ from keeper.devnet.results import ChainLog, read_events
 from keeper.devnet.scenarios.liquidation import Announce, all_sealed, until
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 
 FIRST, SECOND, THIRD, FOURTH, CANCELLED, TWIN = (
     f"{name}.key" for name in ("first", "second", "third", "fourth", "cancelled", "unguarded")

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from keeper.common.ecdsa import public_key_of
-from keeper.common.files import parse_json
-from keeper.common.merkle import multiproof, multiproof_root
+from keeper.common.crypto.ecdsa import public_key_of
+from keeper.common.crypto.merkle import multiproof, multiproof_root
+from keeper.common.storage.files import parse_json
 from keeper.flows.standing import ring
 from keeper.flows.standing.margin_table import (
     MIN_OWNERS,
@@ -32,7 +32,7 @@ from keeper.flows.standing.margin_table import (
 )
 from keeper.flows.standing.ring import RingProof
 from keeper.flows.standing.statement import SolvencyStatement
-from keeper.margin.proof import SealedFact, dumps, loads
+from keeper.margin.audit.proof import SealedFact, dumps, loads
 from keeper.settings.network import NetworkSpec
 
 FORMAT = "flowkeeper-standing"

@@ -18,11 +18,11 @@ from dataclasses import dataclass
 from itertools import batched
 from typing import Any
 
-from keeper.common.files import parse_json
+from keeper.common.crypto.merkle import merkle_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root
+from keeper.common.storage.files import parse_json
 from keeper.flows.standing.statement import SolvencyStatement
-from keeper.margin.proof import SealedFact, Value, dumps, fault, loads
+from keeper.margin.audit.proof import SealedFact, Value, dumps, fault, loads
 from keeper.margin.tree import WATCH_TYPE, watch_leaf
 from keeper.settings.network import account_id
 from keeper.snapshot.seals import is_sealed

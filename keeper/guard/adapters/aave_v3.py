@@ -35,8 +35,8 @@ from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3 import events
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.section import AaveSpec
+from keeper.venues.swaps.uniswap_v3 import Dex
 from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read
-from keeper.venues.uniswap_v3 import Dex
 
 log = structlog.get_logger(__name__)
 

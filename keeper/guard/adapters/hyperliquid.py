@@ -57,8 +57,8 @@ from keeper.guard.port import (
 from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.settings.keys import read_secret
-from keeper.transactions.key_derivation import role_key
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_key
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import (
     SPOT,

@@ -23,10 +23,10 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
-from keeper.common.clock import CLOCK, NEVER, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.observed import Observed
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import CLOCK, NEVER, Instant
 from keeper.guard.margin.store import MarginStore
 from keeper.venues.hyperliquid import accounts
 from keeper.venues.hyperliquid.accounts import PORTFOLIO, SPOT, STANDARD_MODES, UserState, parsing

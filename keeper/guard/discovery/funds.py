@@ -31,7 +31,7 @@ from keeper.guard.market import read_outputs
 from keeper.guard.orders.reads import vault_v2_read
 from keeper.guard.position import TokenPosition
 from keeper.transactions.receiver import is_contract_code
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from keeper.venues import morpho_api
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.calls import first_word

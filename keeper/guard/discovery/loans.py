@@ -23,7 +23,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.market import LendingMarket, LendingProtocol, read_outputs
 from keeper.guard.position import REPAID_PPM, Position
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from keeper.venues import morpho_api
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC, decode_position, position_read
 from keeper.venues.morpho_blue.section import MorphoSpec

@@ -14,8 +14,8 @@ from keeper.chain.port import Log
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.transactions.session import Session
-from keeper.transactions.steps import BUDGET_S, may_pass
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.sessions.steps import BUDGET_S, may_pass
 from keeper.venues.deployments import known_deployments, section_of
 
 TIMEOUT_S = 60.0

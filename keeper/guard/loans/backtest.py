@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 
 from keeper.chain.gas_estimates import CallKind
-from keeper.common.chain_facts import BASE
+from keeper.common.chains.facts import BASE
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, route_health, usage_of

@@ -16,11 +16,11 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Chain, Fees, Simulation
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
-from keeper.common.chain_facts import ASSUMED_DOLLARS, crash_fee
-from keeper.common.clock import CLOCK, NEVER, Clock, Instant
+from keeper.common.chains.facts import ASSUMED_DOLLARS, crash_fee
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import CHAINS
 from keeper.common.observed import Observed
+from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.port import NOT_READ

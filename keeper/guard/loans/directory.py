@@ -12,9 +12,9 @@ from keeper.bridges.port import Bridge
 from keeper.bridges.services import Fetch, fetch_json
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition
 from keeper.common.schedule import keep_running
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import ChainId
 from keeper.guard.background import TICK_S, repeat
 from keeper.guard.loans.balances import Balances

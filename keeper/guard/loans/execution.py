@@ -19,9 +19,9 @@ from keeper.bridges.attestation_store import AttestationStore
 from keeper.bridges.services import Fetch
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Receipt
-from keeper.common.chain_facts import FACTS
-from keeper.common.clock import Instant
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import RemoteFault
+from keeper.common.timing.clock import Instant
 from keeper.common.units import ChainId
 from keeper.guard.history import MIN_LATE_S
 from keeper.guard.loans.balances import Balances, ChainFunds

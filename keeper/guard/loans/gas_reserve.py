@@ -7,7 +7,7 @@ the gas alert and the advice of `keeper wallet balances` therefore all use the c
 from dataclasses import dataclass
 
 from keeper.chain.gas_estimates import MARGIN_PPM, CallKind, GasEstimates
-from keeper.common.chain_facts import GWEI, crash_fee
+from keeper.common.chains.facts import GWEI, crash_fee
 from keeper.common.formatting import chain_name, gas
 from keeper.common.units import ChainId, ppm_ceil
 from keeper.transactions.fees import URGENT_GAS_PPM

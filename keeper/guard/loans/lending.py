@@ -17,12 +17,12 @@ import trio
 from keeper.bridges.known import chain_name
 from keeper.chain.concurrent import gather
 from keeper.chain.gas_estimates import CallKind
-from keeper.common.chain_facts import FACTS, crash_refusal
-from keeper.common.clock import NEVER
+from keeper.common.chains.facts import FACTS, crash_refusal
 from keeper.common.condition import State
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import short
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import NEVER
 from keeper.common.units import ChainId, ceil_div
 from keeper.guard.formatting import duration
 from keeper.guard.loans import repay_helper

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 import msgspec
 
 from keeper.chain.port import Chain
-from keeper.common.clock import Clock
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.schedule import Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import Clock
 from keeper.common.units import BlockNumber
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.market import LendingMarket

@@ -13,12 +13,12 @@ from functools import partial
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.units import PPM
-from keeper.venues import uniswap_v4
 from keeper.venues.aave_v3.calls import first_word
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.routes.onchain import UniswapRoute, UniswapV4Route, UnwrapRoute
 from keeper.venues.routes.port import Route
-from keeper.venues.uniswap_pools import Hop, PoolSide, hops_of, read_factory
+from keeper.venues.swaps import uniswap_v4
+from keeper.venues.swaps.uniswap_pools import Hop, PoolSide, hops_of, read_factory
 
 CHANGED_S = 15
 """The least age of a simulation that a change of liquidity repeats. Outsiders can cause one."""

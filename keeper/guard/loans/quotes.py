@@ -18,8 +18,8 @@ from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.quotes import GasFunds, RouteQuote, check_routes, renewed_quote
 from keeper.bridges.services import UNKNOWN_ALLOWANCE, Fetch
 from keeper.chain.concurrent import gather
-from keeper.common.clock import NEVER, Instant
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import NEVER, Instant
 from keeper.common.units import ChainId, symbol_text
 from keeper.guard.background import RECHECK
 from keeper.guard.loans.balances import Balances

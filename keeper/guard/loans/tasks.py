@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Chain
-from keeper.common.clock import NEVER
+from keeper.common.timing.clock import NEVER
 from keeper.common.units import ChainId, Wei
 from keeper.guard.loans.balances import Balances
 from keeper.guard.rescue import Rescue

@@ -18,10 +18,10 @@ from keeper.bridges.services import Fetch
 from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Level, Receipt
-from keeper.common.chain_facts import FACTS
-from keeper.common.clock import NEVER, Instant
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.observed import Observed
+from keeper.common.timing.clock import NEVER, Instant
 from keeper.common.units import ChainId
 from keeper.guard.history import due_s
 from keeper.guard.loans.balances import Balances, ChainFunds

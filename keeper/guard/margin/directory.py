@@ -10,8 +10,8 @@ from functools import cache
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
+from keeper.common.timing.clock import CLOCK
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import VenueContext

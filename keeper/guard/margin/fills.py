@@ -12,9 +12,9 @@ from decimal import Decimal
 
 import msgspec
 
-from keeper.common.clock import CLOCK, Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK, Instant
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.state import MarginState

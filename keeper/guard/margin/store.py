@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from keeper.common.errors import StoreBlockedError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import HedgeGroup
 

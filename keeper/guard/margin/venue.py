@@ -27,10 +27,10 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
-from keeper.common.clock import CLOCK, NEVER, Instant
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_address
+from keeper.common.timing.clock import CLOCK, NEVER, Instant
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.loans.directory import LendingVenues

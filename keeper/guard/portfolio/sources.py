@@ -18,7 +18,7 @@ from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.portfolio import loans
 from keeper.guard.portfolio.view import Portfolio
 from keeper.settings.api_keys import read_api_key
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from keeper.venues import deployments, exchanges, gmx
 from keeper.venues.hyperliquid import accounts as hyperliquid
 from keeper.venues.hyperliquid.client import MAINNET_URL, HyperliquidClient

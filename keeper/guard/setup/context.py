@@ -32,9 +32,9 @@ from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings import config
-from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.addresses import account_addresses
 from keeper.venues.deployments import (
     known_deployments,
     qualified_section_name,

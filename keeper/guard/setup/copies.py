@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 from eth_utils.address import to_checksum_address
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_text
 from keeper.common.formatting import chain_name
+from keeper.common.storage.files import read_text
+from keeper.common.timing.clock import CLOCK
 from keeper.guard.discovery.search import known_name
 from keeper.guard.known_loan import KnownLoan
 from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder

@@ -6,7 +6,7 @@ from functools import partial
 
 import trio
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext

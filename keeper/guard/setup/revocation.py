@@ -20,15 +20,15 @@ from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
 from keeper.guard.orders.model import Order
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.setup.answers import open_requests
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import owners_orders
-from keeper.guard.setup.requests import OwnerRequests, by_allowance
 from keeper.guard.setup.search import Chains
-from keeper.guard.setup.wallet import Wallet, WalletPage, WalletRequest
+from keeper.guard.setup.signing.answers import open_requests
+from keeper.guard.setup.signing.requests import OwnerRequests, by_allowance
+from keeper.guard.setup.signing.wallet import Wallet, WalletPage, WalletRequest
 from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind.order import SignedOrder
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from keeper.venues.deployments import known_deployments, section_of
 
 REVOCATION_GAS = 100_000

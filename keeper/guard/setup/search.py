@@ -12,10 +12,10 @@ from keeper.bridges import known
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.reads import read
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId
 from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, find_funds

@@ -17,12 +17,12 @@ import trio
 
 from keeper.bridges.known import chain_name
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.clock import CLOCK, NEVER, Instant
 from keeper.common.condition import Condition, Remedy, State, check, ok, unknown
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import short
 from keeper.common.hex_input import read_address
 from keeper.common.schedule import BACKGROUND, Backoff, Schedule
+from keeper.common.timing.clock import CLOCK, NEVER, Instant
 from keeper.guard.background import repeat
 from keeper.guard.discovery.loans import SearchCache, find_loans
 from keeper.guard.discovery.search import unsearched
@@ -35,7 +35,7 @@ from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.search import Chains, stored_intent
 from keeper.guard.status import AccountStatus, OrderAdvice
 from keeper.guard.store import GuardStore
-from keeper.transactions.session import SharedSession
+from keeper.transactions.sessions.session import SharedSession
 
 SEARCH_S = 3_420.0
 """The time between two searches for loans. It leaves three minutes of an hour for the message."""

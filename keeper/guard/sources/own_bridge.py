@@ -10,7 +10,7 @@ from keeper.bridges.quotes import RouteQuote, token_mismatch
 from keeper.bridges.services import FilledBridge
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
-from keeper.common.timeouts import AdaptiveTimeout
+from keeper.common.timing.timeouts import AdaptiveTimeout
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.formatting import USD, duration, round_up
 from keeper.guard.history import SLOW_S

@@ -17,7 +17,7 @@ from keeper.chain.concurrent import gather
 from keeper.chain.reads import head_since
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import ROUTINE, URGENT
-from keeper.common.timeouts import AdaptiveTimeout
+from keeper.common.timing.timeouts import AdaptiveTimeout
 from keeper.guard.loans.liquidity import CHANGED_S
 from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S, PREPARE_S
 from keeper.guard.orders.errors import OrderProblem, problem_of

@@ -41,14 +41,20 @@ from keeper.guard.unwind.routes import (
     optional_sources,
 )
 from keeper.venues.block_reader import BlockReader, CachingReader
-from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
 from keeper.venues.reverts import explain_rescue_revert
 from keeper.venues.routes.onchain import UniswapRoute
 from keeper.venues.routes.port import RouteSource
+from keeper.venues.swaps.collateral_sales import Sales
+from keeper.venues.swaps.uniswap_pools import read_pools
+from keeper.venues.swaps.uniswap_v3 import (
+    Dex,
+    candidate_paths,
+    encode_path,
+    quoted_amount,
+    router_read,
+)
 from keeper.venues.tokens import decode_symbol, symbol_read
-from keeper.venues.uniswap_pools import read_pools
-from keeper.venues.uniswap_v3 import Dex, candidate_paths, encode_path, quoted_amount, router_read
 
 SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""

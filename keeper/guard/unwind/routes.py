@@ -21,10 +21,10 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.order import SignedOrder
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.close_contract import MAX_SWAPS, sandbox_address, with_swaps
-from keeper.venues.collateral_sales import PLUGIN_TIMEOUT_S, Sales
 from keeper.venues.routes.onchain import UniswapRoute, bounded
 from keeper.venues.routes.port import Route, RouteSource
 from keeper.venues.routes.sources import sources_of
+from keeper.venues.swaps.collateral_sales import PLUGIN_TIMEOUT_S, Sales
 
 BPS = 10_000
 TOLERANCE_PPM = 2_000

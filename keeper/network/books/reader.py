@@ -8,10 +8,10 @@ import trio
 
 from keeper.chain.socket_rpc import MessageSocket, open_websocket
 from keeper.common import endpoint_url
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.text import printable
+from keeper.common.timing.clock import CLOCK
 from keeper.network.books.exchanges import (
     CHANNELS,
     BookChannel,

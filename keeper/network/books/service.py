@@ -10,9 +10,9 @@ from typing import NoReturn
 
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK, Instant
 from keeper.common.condition import Condition, Remedy, bad, ok
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK, Instant
 from keeper.common.units import symbol_text
 from keeper.network.books.reader import BookReader
 from keeper.settings.network import NetworkSpec

@@ -14,7 +14,7 @@ from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 
 ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")

@@ -13,7 +13,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.transactions.calls import BatchCall, MinedCall
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 _EXTRA_WAIT_S = 510.0
 """With the sender's own wait, fifty blocks of the slowest chain."""

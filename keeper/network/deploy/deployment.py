@@ -15,11 +15,11 @@ import trio
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
-from keeper.common.files import read_text, replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.storage.files import read_text, replace_file
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts.releases import CURRENT_VERSION
 from keeper.network.deploy import plan_capacity, plan_parameters
@@ -41,8 +41,8 @@ from keeper.network.verify.tokens import existing_contracts, market_prices
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.notes import PendingTransactions
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.notes import PendingTransactions
+from keeper.transactions.sessions.session import Session
 
 _NOTES = ".under-way.json"
 _SETTLE_BLOCKS = 6

@@ -11,13 +11,13 @@ from keeper.bridges.known import native_symbol
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.rpc import Rpc
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import ENDPOINT_FEE_CAP, GWEI, MAIN_NETWORK_OF
+from keeper.common.chains.facts import ENDPOINT_FEE_CAP, GWEI, MAIN_NETWORK_OF
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId, ppm_ceil
 from keeper.network.deploy.contracts import Deployer
 from keeper.transactions.calls import BatchCall, MinedCall
-from keeper.transactions.noted_task import SCHEDULE
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.noted_task import SCHEDULE
+from keeper.transactions.sessions.session import Session
 
 _CALL_GAS, _BYTE_GAS = (50_000, 100_000), (212, 1_480)
 """The gas of a call and of each byte of its data, under Osaka and under Amsterdam. They follow

@@ -24,7 +24,7 @@ from keeper.network.deploy.deployer import SessionDeployer
 from keeper.network.epoch.ceremony import terms_of
 from keeper.network.posted_bonds import Bonds, posted_bonds
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from p2p.frost.transcript import CeremonyTerms, Recovery
 from p2p.identity import peer_id_text
 from p2p.types import Committee, Member

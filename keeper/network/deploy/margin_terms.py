@@ -8,7 +8,7 @@ so a dollar of credit needs about a dollar of collateral.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from keeper.common.chain_finality import FINALITY
+from keeper.common.chains.finality import FINALITY
 from keeper.common.units import PPM, ChainId
 from keeper.margin.latency import bucket, latency_haircut, time_to_act
 from keeper.network.deploy.block_timing import BlockTiming

@@ -16,9 +16,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import parse_toml, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_address
+from keeper.common.storage.files import parse_toml, read_text
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, symbol
 from keeper.network.deploy.creation import (
     FILL_FEE,

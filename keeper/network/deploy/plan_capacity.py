@@ -22,7 +22,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.clearing import credit, release, transfer
 from keeper.snapshot.clearing.open_interest import liquidatable_value
 from keeper.snapshot.competition.bids import MAX_BIDS
-from keeper.snapshot.competition.task import bond_lock
+from keeper.snapshot.competition.tasks.task import bond_lock
 from keeper.snapshot.competition.turns import sends_in_turn
 
 EXAMPLE_UUSD = 5_000 * PPM

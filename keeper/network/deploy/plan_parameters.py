@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from keeper.bridges.known import native_symbol
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import ConfigError
-from keeper.common.files import finite_number, parse_json, parse_toml, read_text
+from keeper.common.storage.files import finite_number, parse_json, parse_toml, read_text
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, symbol_text
 from keeper.network.deploy.added_markets import (
     added_markets,

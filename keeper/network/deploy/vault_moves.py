@@ -13,8 +13,8 @@ from keeper.chain.port import Call
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.contracts import encode_call
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.session_sender import SessionSender
-from keeper.transactions.signer import Sender, UnsignedTransaction
+from keeper.transactions.sessions.session_sender import SessionSender
+from keeper.transactions.signing.signer import Sender, UnsignedTransaction
 
 MOVES_PER_BATCH = 20
 """Balances moved per batch: about 2 million gas."""

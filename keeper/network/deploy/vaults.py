@@ -14,7 +14,7 @@ from keeper.contracts.records.events import address, unsigned
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.network.deploy.provenance import genuine_successor, has_code, vault_rules
 from keeper.settings.network import ChainSpec
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,9 +13,9 @@ from typing import Any, TextIO
 
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, PRICE_DECIMALS, feed_price_e8, symbol_text
 from keeper.network.books.reader import BookReader
 from keeper.network.books.service import STAGGER_S, Books, quoted_markets
@@ -23,7 +23,7 @@ from keeper.network.deploy.contract_calls import view
 from keeper.node.doctor.finding import Finding, note, ok, warning
 from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import BOOK_EXCHANGES, Quotes
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 CONNECT_S, CHECK_S = 5.0, 3
 """The longest wait for the first books, and the time for which a check then listens."""

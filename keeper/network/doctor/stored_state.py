@@ -4,7 +4,7 @@ from contextlib import closing
 from pathlib import Path
 
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.doctor.finding import Finding, failure
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.state import OutdatedError

@@ -22,9 +22,9 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.committee import revoked
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.committee.rotation import rotation_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import rotation_of
 from keeper.snapshot.seals import SealedView, SealedViews, voted_view
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SETTLEMENT_PROFILE

@@ -26,7 +26,7 @@ from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId, Instant
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot

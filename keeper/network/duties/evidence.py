@@ -10,7 +10,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
 from keeper.transactions.executor import Executor

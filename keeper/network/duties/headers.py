@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.pending_work import SEND_S, PendingWork
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call

@@ -12,9 +12,9 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
-from keeper.common.due_queue import DueQueue
 from keeper.common.pending_work import SEND_S
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.due_queue import DueQueue
+from keeper.common.timing.round_robin import TURN_S
 from keeper.network.duties.batches import MAX_CALLS
 from keeper.snapshot.decisions import Decision
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT

@@ -33,7 +33,7 @@ from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import TURN_S, turn_of
+from keeper.common.timing.round_robin import TURN_S, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.network.duties.authorization import (

@@ -19,7 +19,7 @@ from pathlib import Path
 import structlog
 import trio
 
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant

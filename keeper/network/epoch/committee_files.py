@@ -20,11 +20,11 @@ from typing import Any
 from coincurve import PrivateKey, PublicKey
 from eth_utils.address import to_checksum_address
 
-from keeper.common.encrypted_file import KdfCost
+from keeper.common.crypto.encrypted_file import KdfCost
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.common.files import read_json, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
+from keeper.common.storage.files import read_json, read_text
 from keeper.node.backed_up import is_backed_up
 from keeper.settings.keys import Keys
 from p2p import identity

@@ -16,17 +16,17 @@ from collections.abc import Callable, Sequence
 import structlog
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Schedule
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK
 from keeper.network.epoch.state_transfer import StateServer, request_parts, request_whole
 from keeper.snapshot.application import MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.derive import NO_BOOK, Snapshot
-from keeper.snapshot.rotation import is_closed
 from keeper.snapshot.state import OutdatedError
 from p2p.consensus.application import Candidate
 from p2p.consensus.chain import Start

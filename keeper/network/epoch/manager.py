@@ -17,7 +17,7 @@ from functools import partial
 import structlog
 import trio
 
-from keeper.common.encrypted_file import TEST_KDF_COST, KdfCost
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError
 from keeper.common.json_object import Json
 from keeper.contracts.records.bonds import BondStatus
@@ -62,7 +62,7 @@ from keeper.node.earlier_home import mark_imported, mark_restored_if_imported
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot.rotation import Rotation, is_closed, rotation_of
+from keeper.snapshot.committee.rotation import Rotation, is_closed, rotation_of
 from p2p.consensus.journal import Journal
 from p2p.frost.keys import KeyShare
 from p2p.frost.transcript import Recovery

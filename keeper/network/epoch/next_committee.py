@@ -20,7 +20,7 @@ import structlog
 import trio
 
 from keeper.chain.index.observation import NextKey
-from keeper.common.encrypted_file import KdfCost
+from keeper.common.crypto.encrypted_file import KdfCost
 from keeper.common.json_object import Json
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.ceremony import (
@@ -37,8 +37,8 @@ from keeper.network.epoch.ceremony import (
 from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.objects import NextCommitteeStatus
+from keeper.snapshot.committee.rotation import rotation_of
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import rotation_of
 from p2p.consensus.journal import Journal
 from p2p.identity import peer_id_text
 from p2p.scoring import ACCEPT, Verdict

@@ -10,9 +10,9 @@ import msgspec
 import structlog
 
 from keeper.chain.index.observation import MAX_APPROVALS
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_file, replace_file
+from keeper.common.storage.files import read_file, replace_file
+from keeper.common.timing.clock import CLOCK
 
 log = structlog.get_logger(__name__)
 

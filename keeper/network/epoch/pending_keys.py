@@ -12,7 +12,7 @@ from keeper.common.formatting import chain_name, utc_time
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import installed, pending
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.rotation import Rotation
+from keeper.snapshot.committee.rotation import Rotation
 
 
 @dataclass(frozen=True, slots=True)

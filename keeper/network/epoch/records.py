@@ -18,9 +18,9 @@ from pathlib import Path
 
 import structlog
 
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import KeyFileError
 from keeper.common.schedule import Backoff, Schedule
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.contracts.records import bonds
 from keeper.contracts.records.committee import Epoch, registered_committee
 from keeper.network.components import NodeComponents
@@ -28,7 +28,7 @@ from keeper.network.epoch.ceremony import ask_record, is_of_committee, requested
 from keeper.network.epoch.committee_files import KeyFiles
 from keeper.network.epoch.pending_keys import NamedKey, PendingKey, pending_keys
 from keeper.network.epoch.registry import CommitteeRegistry
-from keeper.snapshot.rotation import Rotation
+from keeper.snapshot.committee.rotation import Rotation
 from p2p.consensus.journal import Journal
 from p2p.frost.transcript import Recovery
 from p2p.port import StreamProtocol

@@ -11,7 +11,7 @@ from typing import Any
 
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.contracts.records.committee import (

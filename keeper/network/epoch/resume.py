@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator, Mapping
 import structlog
 from msgspec.structs import replace
 
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK
 from keeper.common.formatting import count, sentence, utc_time
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.lost_decisions import LostDecisions, describe, find_lost_decisions
 from keeper.network.epoch.pending_keys import PendingKey
@@ -30,8 +30,8 @@ from keeper.network.epoch.resume_request import (
 from keeper.network.epoch.session import ConsensusSession
 from keeper.network.sync.newest_state import AdoptableState, NewestState, StateSurvey
 from keeper.node.backup_state import BackupState
+from keeper.snapshot.committee.rotation import rotation_of
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import rotation_of
 from keeper.snapshot.state import OutdatedError
 from p2p.consensus.recovery import SLOT_TICKS
 from p2p.consensus.wal import Final, StoreLog

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 
 REQUEST_FILE, ANSWER_FILE = "resume.request", "resume.answer"
 OPTION = "--accept-lost-decisions"

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import trio
 
-from keeper.common.codec import Codec
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.storage.codec import Codec
 from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_REVEALS_PER_VIEW
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, MAX_REVEALING
 from p2p.port import Limits, Network, StreamProtocol

@@ -21,9 +21,9 @@ import trio
 from keeper.chain.index.observation import NextKey
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK
 from keeper.common.reasons import Reason
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.network.components import NodeComponents
 from keeper.network.duties.quotes.requests import QuoteInputs
@@ -36,11 +36,11 @@ from keeper.network.epoch.observer import BidSource, ChainObserver
 from keeper.network.epoch.rest import rest_ticks
 from keeper.node.earlier_home import restored_at
 from keeper.snapshot.application import SnapshotApplication
+from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.competition.state import decode as decode_auctions
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.outstanding import KINDS_NEEDING_VOTES
-from keeper.snapshot.rotation import is_closed
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
     Effect,

@@ -14,8 +14,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from keeper.chain.concurrent import gather
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK, NEVER, Clock, Instant
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 from keeper.network.epoch.ceremony import GeneratedKey, ask_record, open_record, supersedes
 from keeper.settings.keys import Keys
 from p2p.frost.keys import KeyShare

@@ -25,10 +25,10 @@ from keeper.contracts.records.committee import (
     unique_by_peer_id,
 )
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.approvals import approvals_in
 from keeper.snapshot.bitcoin import has_unmoved_coins
+from keeper.snapshot.committee.approvals import approvals_in
+from keeper.snapshot.committee.rotation import COIN_WAIT_S, Rotation, rotation_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_text
 from p2p.port import PeerView

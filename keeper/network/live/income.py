@@ -22,7 +22,7 @@ from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.node.income.ledger import IncomeLedger, native_cost
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import governance
+from keeper.snapshot.committee import governance
 from keeper.snapshot.decision_fields import TransferFields, fields_of
 from keeper.snapshot.derive import Snapshot
 from policies.api import Kind

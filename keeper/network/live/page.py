@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK
 from keeper.common.json_object import Json
 from keeper.common.schedule import Schedule
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK
 from keeper.contracts.records import bonds
 from keeper.network.bond_use import bonds_at
 from keeper.network.components import NodeComponents
@@ -24,8 +24,8 @@ from keeper.node.api.status import json_response
 from keeper.policy_runtime.control import control_of
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.derive import Snapshot
-from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of
 from keeper.web.assets import static_file_route
 from keeper.web.server import Route, Send, StreamingResponse
 from p2p.consensus.wal import StoreLog

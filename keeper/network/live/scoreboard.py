@@ -17,7 +17,7 @@ import msgspec
 from keeper.chain.index.table import Table
 from keeper.common.formatting import CHAINS
 from keeper.common.json_object import Json
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds, ledger
 from keeper.contracts.records.awards import VOIDED_TOPIC, Execution, executions, price_due

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from keeper.chain.index.watcher import Watcher
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network.recorder import CompetitionRecorder
 from keeper.settings.keys import Keys

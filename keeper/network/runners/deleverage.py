@@ -33,9 +33,9 @@ from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.profiles import DELEVERAGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome
+from keeper.transactions.signing.key_derivation import role_address
 from policies import api
 from policies.api import Act
 

@@ -11,10 +11,10 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Remedy
 from keeper.common.failed_attempts import MIN_FAILURES, REPEAT_S
 from keeper.common.pending_work import PendingWork
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import ChainId
 from policies import api
 from policies.lib.skip_causes import has_nothing_to_do, is_hindered, with_setting

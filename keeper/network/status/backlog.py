@@ -13,12 +13,12 @@ import trio
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
 from keeper.chain.reads import read
-from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, truncated_dollars
 from keeper.common.legs import Leg, LegKind
 from keeper.common.schedule import Schedule, keep_running
+from keeper.common.timing.clock import CLOCK, Clock, Instant
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts import selector
 from keeper.contracts.records.positions import system_accounts
@@ -31,10 +31,13 @@ from keeper.snapshot import block_rate
 from keeper.snapshot.bounds import full_queues
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.valuation import covers_in, under_notice
-from keeper.snapshot.competition.close_plan import after_close
-from keeper.snapshot.competition.feed_checks import lacks_closing_price, unhealthy_at_all_feeds
 from keeper.snapshot.competition.state import decode as decode_awards
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.close_plan import after_close
+from keeper.snapshot.competition.tasks.feed_checks import (
+    lacks_closing_price,
+    unhealthy_at_all_feeds,
+)
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.competition.turns import chains_at_sending_limit, keepers_at_limit
 from keeper.snapshot.derive import EpochSetting, Snapshot
 

@@ -5,9 +5,9 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from keeper.common.clock import CLOCK, NEVER, Clock
 from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
 from keeper.common.formatting import count, keeper_name, rate_text
+from keeper.common.timing.clock import CLOCK, NEVER, Clock
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.final_state import FinalState
 from keeper.network.epoch.manager import EpochManager

@@ -12,7 +12,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.formatting import (
     chain_name,
     count,
@@ -24,11 +23,12 @@ from keeper.common.formatting import (
     truncated_dollars,
 )
 from keeper.common.json_object import Json
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import ChainId
+from keeper.margin.audit.report import Report
 from keeper.margin.breaker import LEVELS_BY_RULE, TripRule
 from keeper.margin.cover import CoverLevel
 from keeper.margin.marks import Marks
-from keeper.margin.report import Report
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork

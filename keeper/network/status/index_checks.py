@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterator, Mapping
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.watcher import Watcher
-from keeper.common.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import chain_name
+from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.units import ChainId
 from keeper.network.epoch.final_state import FinalState
 

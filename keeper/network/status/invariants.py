@@ -14,10 +14,10 @@ import trio
 
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
-from keeper.common.clock import CLOCK, NEVER, Clock
 from keeper.common.condition import Condition, Remedy, check, unknown
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork, pending_read
+from keeper.common.timing.clock import CLOCK, NEVER, Clock
 from keeper.common.units import ChainId
 from keeper.network.status.vault_balances import VaultCheck
 from keeper.settings.network import NetworkSpec

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.network.epoch.committee_files import epochs_without_backup
 from keeper.network.epoch.manager import EpochManager

@@ -10,7 +10,6 @@ The archive stores the finalized views. The recorder logs this keeper's bids and
 
 from collections import OrderedDict
 
-from keeper.common.clock import CLOCK
 from keeper.common.formatting import (
     chain_name,
     gas,
@@ -20,6 +19,7 @@ from keeper.common.formatting import (
     title,
     truncated_dollars,
 )
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ceil_div
 from keeper.network.status.accounts import NetworkAccounts
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
@@ -27,7 +27,7 @@ from keeper.node.dashboard.receipts import record_liquidation
 from keeper.node.income.ledger import NativePrice
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, ArchivedView
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
 from policies.records.format import Entry, ReceiptEntry
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from keeper.chain.light_client.service import LightClientService
 from keeper.common import hashing
-from keeper.common.clock import CLOCK
 from keeper.common.json_object import Json
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.margin.breaker import Board
 from keeper.network.components import NodeComponents
@@ -30,8 +30,8 @@ from keeper.network.status.reachability import UNCHECKED, Reachability
 from keeper.node.api.objects import VenueRows
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
-from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of
 from p2p.identity import peer_id_text
 from p2p.port import PeerView
 from p2p.transport.host import Libp2pNetwork

@@ -15,11 +15,11 @@ import structlog
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Chain, Log
-from keeper.common.aligned_sleep import ALIGNMENT_S, aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
-from keeper.common.rows import Rows
-from keeper.common.store import Store
+from keeper.common.storage.rows import Rows
+from keeper.common.storage.store import Store
+from keeper.common.timing.aligned_sleep import ALIGNMENT_S, aligned_sleep
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.contracts.records.events import address as address_in

@@ -18,7 +18,7 @@ from keeper.snapshot.clearing import backoff
 from keeper.snapshot.clearing.budget import Budget
 from keeper.snapshot.clearing.release import blocked_until, release_refusal
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.outcomes import Refusal, blocked_text
+from keeper.snapshot.queries.outcomes import Refusal, blocked_text
 from keeper.snapshot.settlement.order_book import value_uusd
 
 MAX_JUDGED = 256

@@ -11,11 +11,11 @@ from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.borrowing import utilization_ppm
 from keeper.margin.cover import PoolCover
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.account_basis import lender_share
-from keeper.snapshot.clearing.pool_value import pool_payments, volatile_values
+from keeper.snapshot.clearing.pools.pool_value import pool_payments, volatile_values
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.objects import PoolStatus
+from keeper.snapshot.queries.account_basis import lender_share
+from keeper.snapshot.queries.objects import PoolStatus
 
 
 def pool_statuses(

@@ -8,7 +8,7 @@ from keeper.contracts.quotes import DueTerms
 from keeper.network.duties.quotes.stakes import quoted_chains
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.objects import AccountQuote, NetworkQuotes, QuotedMarket
+from keeper.snapshot.queries.objects import AccountQuote, NetworkQuotes, QuotedMarket
 from keeper.snapshot.quotes.pricing import ViewPricing
 from keeper.snapshot.quotes.rule import (
     STATE_KEY,

@@ -6,7 +6,7 @@ from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import keeper_name
 from keeper.network.epoch.manager import EpochManager
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot.rule_sets import MemberRuleSets
+from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from keeper.snapshot.state import OutdatedError
 from p2p.types import Committee
 

@@ -15,20 +15,21 @@ import structlog
 import trio
 
 from keeper.chain.index.table import Table
-from keeper.common.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
+from keeper.common.timing.aligned_sleep import BACKGROUND_SHARE, aligned_sleep
 from keeper.common.units import ChainId
-from keeper.margin import dump, positions
+from keeper.margin import positions
+from keeper.margin.audit import dump
+from keeper.margin.audit.dump import TickFile
+from keeper.margin.audit.report import Report, export, report
 from keeper.margin.batch import NUMPY, PYTHON
-from keeper.margin.dump import TickFile
 from keeper.margin.marks import Unpriced
-from keeper.margin.report import Report, export, report
 from keeper.network.components import NodeComponents
 from keeper.network.status.invariants import ConservationMonitor
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import governance
 from keeper.snapshot.bitcoin import usual_age_s
 from keeper.snapshot.clearing import breakers
+from keeper.snapshot.committee import governance
 from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)

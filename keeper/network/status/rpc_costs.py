@@ -2,8 +2,8 @@
 
 import math
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import PPM
 from keeper.network.components import NodeComponents
 from keeper.node.income.ledger import IncomeLedger

@@ -11,19 +11,19 @@ from msgspec import UNSET, UnsetType
 from keeper.common.json_object import Json
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.flows.standing.margin_table import MarginRow
+from keeper.margin.audit.proof import SealedFact, dumps
 from keeper.margin.columns import EQUITY, IMR, MMR
-from keeper.margin.proof import SealedFact, dumps
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.network.status.pools import pool_statuses
 from keeper.network.status.quotes import ViewQuotes, ViewWithVotes
-from keeper.snapshot.account_basis import account_basis
-from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.release import blocked_until
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.competition.duty_state import Roster
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.objects import (
+from keeper.snapshot.queries.account_basis import account_basis
+from keeper.snapshot.queries.account_cover import account_cover
+from keeper.snapshot.queries.objects import (
     AccountBasis,
     AccountDuties,
     DutyLiability,
@@ -35,9 +35,9 @@ from keeper.snapshot.objects import (
     SealedPools,
     SealedStandby,
 )
-from keeper.snapshot.outcomes import RecentOutcomes, RequestState, blocked_text
-from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
-from keeper.snapshot.token_warnings import token_warnings
+from keeper.snapshot.queries.outcomes import RecentOutcomes, RequestState, blocked_text
+from keeper.snapshot.queries.summary import account_of, prove_account, prove_decisions, prove_margin
+from keeper.snapshot.queries.token_warnings import token_warnings
 from keeper.snapshot.watch_tree import watched
 
 MAX_UNSEALED = 8

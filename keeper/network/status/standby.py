@@ -8,7 +8,6 @@ from typing import Any
 
 import structlog
 
-from keeper.common.clock import CLOCK
 from keeper.common.condition import Condition, Remedy, bad, check, ok
 from keeper.common.formatting import (
     chain_name,
@@ -21,6 +20,7 @@ from keeper.common.formatting import (
 )
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.standby import FILL_GAS
 from keeper.guard.formatting import duration

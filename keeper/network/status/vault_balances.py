@@ -16,8 +16,8 @@ from keeper.chain.index.accounts import AccountIndex
 from keeper.chain.index.table import Table
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import balance_of
-from keeper.common.clock import CLOCK, NEVER, Clock
 from keeper.common.observed import Observed
+from keeper.common.timing.clock import CLOCK, NEVER, Clock
 from keeper.common.units import symbol_text
 from keeper.contracts.records import vault
 from keeper.settings.network import ChainSpec

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 import trio
 
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.flows.standing.margin_table import MAX_INDEX, AccountOwner
 from keeper.network.epoch.state_transfer import PART_INTERVAL_S
 from keeper.network.sync.table_client import ask, until_enough

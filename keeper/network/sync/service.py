@@ -14,10 +14,10 @@ from functools import partial
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import BACKGROUND, Backoff, Schedule, keep_running
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import registered_committee
 from keeper.network.epoch.ceremony import fetch_committee

@@ -15,9 +15,9 @@ import trio
 from keeper.chain.index.table import Table
 from keeper.chain.index.table_copy import KeyValue, TableSummary, rows_of, summary_of
 from keeper.chain.index.watcher import Watcher
-from keeper.common.codec import Codec
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.storage.codec import Codec
 from keeper.common.units import ChainId
 from keeper.snapshot.archive import Archive
 from p2p.consensus.history import answer_sync

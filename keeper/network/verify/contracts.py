@@ -41,7 +41,7 @@ from keeper.settings.contract_versions import CONTRACT_VERSIONS
 from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from p2p.types import Member
 
 REGISTERED = "registered"

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
-from keeper.trader.account.keeper_answers import MAX_KEEPERS, STALE_S, TIMEOUT_S, distinct_keepers
+from keeper.common.timing.clock import CLOCK
+from keeper.trader.account.keepers.answers import MAX_KEEPERS, STALE_S, TIMEOUT_S, distinct_keepers
 from keeper.web.client import request
 
 API_ROW = "keepers for traders"

@@ -14,7 +14,7 @@ from keeper.margin.withdrawal_limits import largest_payment, schedule
 from keeper.network.deploy.contract_calls import view
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.waits import expected_waits, wait_text
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 ROW = "largest lender"
 

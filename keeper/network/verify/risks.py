@@ -5,7 +5,7 @@ A test network needs fewer feeds and lower fees, because testnets have few feeds
 
 from collections.abc import Iterator, Mapping
 
-from keeper.common.chain_finality import LOCAL_CHAINS, TESTNETS
+from keeper.common.chains.finality import LOCAL_CHAINS, TESTNETS
 from keeper.common.units import ChainId, symbol_text
 from keeper.margin.feeds import feeds_by_asset
 from keeper.network.deploy import plan_parameters
@@ -20,7 +20,7 @@ from keeper.network.verify.feed_times import (
 )
 from keeper.network.verify.tokens import planned_feeds
 from keeper.settings.parameters import Parameters, RiskGroup
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 MIN_FEEDS = 3
 """The fewest with which keepers can tell a frozen feed from a wrong one."""

@@ -6,7 +6,7 @@ millionths of a dollar, `coins` a native token balance, and `pays` the transacti
 
 from collections import Counter
 
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.formatting import (
     chain_name,
     gas,

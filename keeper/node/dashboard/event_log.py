@@ -13,7 +13,7 @@ from typing import Any
 
 from keeper.common.condition import Remedy, SeenSize
 from keeper.common.json_object import Json
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.dashboard.objects import EventRow
 from keeper.node.income.ledger import IncomeLedger
 from keeper.node.monitoring.alerts import Urgency

@@ -8,7 +8,6 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, Reporter, bad, check, graded, ok, unknown
 from keeper.common.formatting import (
     CHAINS,
@@ -23,6 +22,7 @@ from keeper.common.formatting import (
     truncated_dollars,
 )
 from keeper.common.json_object import Json
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import PPM, ChainId
 from keeper.guard.formatting import USD, approx_dollars, percent
 from keeper.guard.history import phase_of

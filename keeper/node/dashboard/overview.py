@@ -22,13 +22,13 @@ import structlog
 import trio
 
 from keeper import __version__
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy
 from keeper.common.formatting import chain_name, sentence
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Schedule
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.objects import (
     HistorySection,

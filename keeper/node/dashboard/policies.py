@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any
 
-from keeper.common.clock import CLOCK, NEVER, Clock
 from keeper.common.condition import Condition, Remedy, State, bad, check, ok, unknown
 from keeper.common.formatting import chain_name, count, title, truncated_dollars
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK, NEVER, Clock
 from keeper.common.units import ChainId, symbol_text
 from keeper.node.api.objects import PoliciesStatus, PolicyRow
 from keeper.node.dashboard.objects import InventoryRow, LossRow, PoliciesSection, PolicyStateRow

@@ -5,14 +5,14 @@ from collections.abc import Sequence
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
-from keeper.common.chain_facts import crash_fee
+from keeper.common.chains.facts import crash_fee
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import EndpointCall, Finding, failure, ok, warning
 from keeper.node.monitoring.gas_balance import minimum_balance
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec
-from keeper.transactions.accounts import ACCOUNT_NAMES, account_of
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import ACCOUNT_NAMES, account_of
 
 
 async def check_accounts(

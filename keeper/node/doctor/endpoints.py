@@ -26,7 +26,7 @@ from keeper.chain.head_age import HeadClock
 from keeper.chain.identity import WrongChain
 from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rpc import RpcError
-from keeper.common.chain_facts import BEACON_CHAINS
+from keeper.common.chains.facts import BEACON_CHAINS
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId

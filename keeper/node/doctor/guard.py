@@ -22,9 +22,9 @@ from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.node.monitoring.notifier import setup_steps
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
-from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.accounts import account_of
 
 _TOLERABLE = (ProtectionState.DEGRADED, ProtectionState.RESCUING)
 """The account is protected with a weakness, such as low funds, or the guard is acting on it."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from keeper.common.errors import FlowkeeperError, LocalError, StoreError
 from keeper.common.formatting import count
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.policy_runtime.versions import SourceWatch, VersionStore
 from keeper.settings import config, keys, network

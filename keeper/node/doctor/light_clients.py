@@ -16,7 +16,7 @@ from keeper.chain.light_client.spec import ForbiddenUpdate
 from keeper.chain.light_client.ssz import BadEncoding
 from keeper.chain.light_client.trust import TrustedState, TrustStore, from_bootstrap
 from keeper.common.errors import ConfigError, RemoteFault, StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.sections import LightClientConfig

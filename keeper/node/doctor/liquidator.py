@@ -13,7 +13,7 @@ from keeper.node.dashboard.venues import auction_text
 from keeper.node.doctor.finding import Finding, note
 from keeper.settings.config import Config
 from keeper.transactions.request import Mode
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 
 
@@ -42,7 +42,7 @@ async def _measure(spec: VenueSpec, chain: EvmChain) -> dict[str, Any]:
     """Return the keys of a venue's status that describe its auctions, if it has a book."""
     from keeper.liquidator.auction_share import sample_auctioned_ppm  # these import NumPy
     from keeper.liquidator.reaction import measure_timing
-    from keeper.venues.indexed import IndexedVenue
+    from keeper.venues.lending.indexed import IndexedVenue
 
     venue = await open_venue(spec, chain, keeper=bytes(20))
     if not isinstance(venue, IndexedVenue):

@@ -11,7 +11,7 @@ from keeper.chain.rpc import RpcError, malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import Finding, warning
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 _BASIC_RESULTS = {
     "eth_call": str,

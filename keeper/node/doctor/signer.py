@@ -5,7 +5,7 @@ import trio
 from keeper.common.errors import ConfigError
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.sections import SignerSection
-from keeper.transactions.web3signer import NotSigned, RemoteSigner, tls_of
+from keeper.transactions.signing.web3signer import NotSigned, RemoteSigner, tls_of
 
 SLOW_S = 1.0
 """A liquidation that takes longer to sign loses to competitors."""

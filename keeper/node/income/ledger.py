@@ -13,9 +13,9 @@ from typing import Any
 
 from msgspec.structs import astuple, replace
 
-from keeper.common.chain_facts import GWEI
-from keeper.common.clock import CLOCK, Clock
-from keeper.common.store import Store
+from keeper.common.chains.facts import GWEI
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId
 from keeper.node.income.older_tables import has_older_earnings, take_older_income
 from keeper.policy_runtime.control import control_of

@@ -8,7 +8,7 @@ import sqlite3
 from collections import Counter
 from dataclasses import dataclass, field
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from policies.api import Kind
 from policies.records.income import IncomeEntry, IncomeKind
 

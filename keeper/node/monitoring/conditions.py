@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.condition import Condition, Remedy, Reporter, SeenSize, State, bad
 from keeper.common.errors import LocalError
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.node.api.status import Health
 from keeper.node.monitoring.alerts import AlertKind, Readiness
 from keeper.node.monitoring.kinds import ALERT_KINDS

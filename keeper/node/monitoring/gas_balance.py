@@ -10,16 +10,16 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
-from keeper.common.aligned_sleep import aligned_deadline, aligned_sleep
-from keeper.common.chain_facts import crash_fee
-from keeper.common.clock import CLOCK, NEVER, Clock, Instant
+from keeper.common.chains.facts import crash_fee
 from keeper.common.condition import Condition, Remedy, bad, graded, ok, unknown
 from keeper.common.formatting import chain_name, count, gas, short
 from keeper.common.observed import Observed
 from keeper.common.schedule import Backoff
+from keeper.common.timing.aligned_sleep import aligned_deadline, aligned_sleep
+from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.units import ChainId, ceil_div
 from keeper.node.monitoring.node_checks import chain_condition
-from keeper.transactions.accounts import ACCOUNT_NAMES
+from keeper.transactions.signing.accounts import ACCOUNT_NAMES
 
 NETWORK_POLL_S = 60.0
 """The poll interval of a network keeper: 1,440 billed calls a day on each chain."""

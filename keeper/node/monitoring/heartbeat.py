@@ -11,11 +11,11 @@ from contextlib import suppress
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.formatting import count
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK
 from keeper.guard.service import Guard
 from keeper.node.api.status import Health
 from keeper.node.monitoring.notifier import send

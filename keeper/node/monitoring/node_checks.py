@@ -10,7 +10,7 @@ from pathlib import Path
 from keeper.common.condition import Condition, Remedy, State, bad, check, graded, ok, unknown
 from keeper.common.endpoint_url import redact_url
 from keeper.common.formatting import chain_name
-from keeper.common.store import WAL_BYTES
+from keeper.common.storage.store import WAL_BYTES
 from keeper.common.units import ChainId
 from keeper.node.doctor.machine import LOW_FREE_BYTES, MIN_FREE_BYTES
 

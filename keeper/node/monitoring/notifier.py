@@ -22,12 +22,12 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.condition import Condition, Remedy, check
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import sentence
 from keeper.common.metrics import Metrics
 from keeper.common.schedule import Backoff
+from keeper.common.timing.clock import CLOCK
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
 from keeper.node.monitoring.alerts import BY_URGENCY, Urgency
 from keeper.node.monitoring.conditions import Alert

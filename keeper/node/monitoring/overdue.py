@@ -11,11 +11,11 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from keeper.common.clock import CLOCK, Clock, Instant
 from keeper.common.condition import Condition, bad, ok, unknown
 from keeper.common.formatting import short
 from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Schedule
+from keeper.common.timing.clock import CLOCK, Clock, Instant
 from keeper.common.units import ChainId
 from keeper.node.monitoring.node_checks import chain_error_text
 from keeper.node.monitoring.overdue_causes import StoredCauses

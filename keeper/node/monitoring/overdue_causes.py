@@ -7,7 +7,7 @@ from itertools import islice
 from keeper.common.errors import StoreBlockedError
 from keeper.common.hashing import keccak
 from keeper.common.pending_work import PendingWork
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 
 MAX_STORED = 1_000
 """Outsiders can make much work fail, and every change rewrites the table."""

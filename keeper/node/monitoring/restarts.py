@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Iterator
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK, Instant
 from keeper.common.condition import Condition, bad, ok
 from keeper.common.errors import LocalError
+from keeper.common.timing.clock import CLOCK, Instant
 from keeper.node.monitoring.conditions import REPORT_BUG
 
 log = structlog.get_logger(__name__)

@@ -7,11 +7,11 @@ so that the restarted node announces its resolution.
 from collections.abc import Sequence
 from contextlib import closing
 
-from keeper.common.clock import CLOCK
 from keeper.common.condition import Condition, Remedy, State, bad
 from keeper.common.errors import StoreBlockedError, StoreError
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.conditions import Alert

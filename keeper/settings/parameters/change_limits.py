@@ -10,8 +10,8 @@
 
 The limits come from the set in force, so a proposal cannot loosen the limits that apply to it.
 
-The reason for a refusal becomes part of the agreed state (keeper/snapshot/governance.py), so
-keepers that word it differently would derive different snapshots. Do not reword the messages.
+The reason for a refusal becomes part of the agreed state (keeper/snapshot/committee/governance.py),
+so keepers that word it differently would derive different snapshots. Do not reword the messages.
 """
 
 import dataclasses

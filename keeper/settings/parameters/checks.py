@@ -3,9 +3,9 @@
 A valid set may still be unwise, but it cannot crash an honest keeper.
 
 The first message for a refused proposal becomes part of the agreed state
-(keeper/snapshot/governance.py), so keepers that word or order the checks differently would derive
-different snapshots. Do not change the messages. In them, "one" is 100 %, "healthy" is a health
-factor of 1, a "class" is a bridge's trust model, and a "lane" is a bridge's token bucket.
+(keeper/snapshot/committee/governance.py), so keepers that word or order the checks differently
+would derive different snapshots. Do not change the messages. In them, "one" is 100 %, "healthy" is
+a health factor of 1, a "class" is a bridge's trust model, and a "lane" is a bridge's token bucket.
 """
 
 import dataclasses

@@ -7,7 +7,7 @@ whose contracts count blocks.
 
 from dataclasses import dataclass
 
-from keeper.common.codec import OmitDefault
+from keeper.common.storage.codec import OmitDefault
 from keeper.common.units import PPM, ChainId
 
 DEFAULT_DEPTH_UUSD = 10**9 * PPM

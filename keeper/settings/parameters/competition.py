@@ -6,7 +6,7 @@ on networks of the first release, whose contracts count blocks.
 
 from dataclasses import dataclass
 
-from keeper.common.codec import OmitDefault
+from keeper.common.storage.codec import OmitDefault
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ of the encoding while it has its default.
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from keeper.common.codec import OmitDefault
+from keeper.common.storage.codec import OmitDefault
 from keeper.common.units import ChainId
 
 

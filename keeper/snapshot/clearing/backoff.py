@@ -11,8 +11,8 @@ occupies a slot among the limited number of unexecuted decisions less and less o
 
 from collections.abc import Iterable, Mapping
 
-from keeper.common.codec import Codec, Inline
 from keeper.common.hashing import keccak
+from keeper.common.storage.codec import Codec, Inline
 from keeper.contracts.records.vault import WithdrawRequest
 
 ID_BYTES = 16

@@ -28,7 +28,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Inline, OmitDefault
+from keeper.common.storage.codec import Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import BREAKER_CHANGE
 from keeper.contracts.records.events import rows, unsigned

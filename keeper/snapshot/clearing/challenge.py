@@ -13,7 +13,7 @@ seal other than the challenged one.
 
 from collections.abc import Sequence
 
-from keeper.common.merkle import merkle_proof
+from keeper.common.crypto.merkle import merkle_proof
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.calls import SealTuple

@@ -17,7 +17,7 @@ releases count everywhere.
 
 from collections.abc import Iterable, Mapping
 
-from keeper.common.codec import BigInt, Inline
+from keeper.common.storage.codec import BigInt, Inline
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records import vault
 from keeper.margin.rate_limits import NetOutflow

@@ -12,7 +12,7 @@ its payable share in the next, so a view evaluates the book at most twice.
 from collections.abc import Mapping
 from dataclasses import replace
 
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.ledger import Key, LossLedger, decode
 from keeper.contracts.records.positions import (
@@ -33,7 +33,7 @@ from keeper.margin.cover import (
 )
 from keeper.margin.engine import Engine
 from keeper.margin.positions import Bools
-from keeper.snapshot.clearing.pool_value import (
+from keeper.snapshot.clearing.pools.pool_value import (
     holdings_at,
     pool_payments,
     pool_value,

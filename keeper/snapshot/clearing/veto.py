@@ -16,8 +16,8 @@ an `Attestation` is a leaf by which the committee vouches for the hash of a stat
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from keeper.common.codec import Codec
 from keeper.common.hashing import abi_hash, type_hash
+from keeper.common.storage.codec import Codec
 from keeper.contracts.leaves import ATTESTATION_LEAF
 from keeper.contracts.records.vault import queued_leaves
 from keeper.settings.network import ChainSpec

@@ -6,7 +6,7 @@ Members report what they received in signed observations; at most f of them are 
     f + 1 reports of a commitment ─▶ frozen        consensus, not a clock, excludes late bids
     f + 1 reports of its reveal   ─▶ its body must be attached to the proposal
 
-keeper/common/second_price.py ranks the bids.
+keeper/common/formulas/second_price.py ranks the bids.
 """
 
 from collections import Counter

@@ -22,7 +22,7 @@ rounds.py says when the first two steps take longer.
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from keeper.common.second_price import EligibleBid, settle
+from keeper.common.formulas.second_price import EligibleBid, settle
 from keeper.common.units import PPM
 from keeper.contracts.records.positions import system_accounts
 from keeper.settings.parameters import Parameters
@@ -31,11 +31,6 @@ from keeper.snapshot.bounds import Queues
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import award_decision
-from keeper.snapshot.competition.deleveraging import (
-    broken_hedges,
-    needs_members,
-    without_failed_closes,
-)
 from keeper.snapshot.competition.duties import DutyStep
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.open_awards import MAX_VOIDS_PER_VIEW, OpenAwards, max_bonus_ppm
@@ -53,8 +48,13 @@ from keeper.snapshot.competition.state import (
     OpenAward,
     decode,
 )
-from keeper.snapshot.competition.task import LiquidationTask, bond_lock, covered_price
-from keeper.snapshot.competition.task_size import TaskSizer
+from keeper.snapshot.competition.tasks.deleveraging import (
+    broken_hedges,
+    needs_members,
+    without_failed_closes,
+)
+from keeper.snapshot.competition.tasks.task import LiquidationTask, bond_lock, covered_price
+from keeper.snapshot.competition.tasks.task_size import TaskSizer
 from keeper.snapshot.competition.turns import HeldAwards, award_times, backed_ranks, backers_needed
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.older_venues.outvoted import first_prices

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from itertools import pairwise
 from struct import Struct
 
-from keeper.common.codec import Codec
 from keeper.common.hashing import keccak, type_hash
+from keeper.common.storage.codec import Codec
 from p2p.consensus.signing import domain_separator, recover
 
 MAX_BIDS = 32

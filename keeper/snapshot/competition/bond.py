@@ -14,7 +14,7 @@ the contract counts missed awards over all time, and missed_turns.py applies a c
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from keeper.common.bond_locks import free_bond
+from keeper.common.formulas.bond_locks import free_bond
 from keeper.contracts.records.bonds import BondRecord, bonds
 from keeper.snapshot.competition.state import Charge, OpenAward
 from keeper.snapshot.decision_fields import PenaltyFields, fields_of

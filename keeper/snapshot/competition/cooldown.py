@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import governance
+from keeper.snapshot.committee import governance
 from keeper.snapshot.competition.missed_turns import unexpired_records
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.state import SnapshotState

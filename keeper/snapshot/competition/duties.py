@@ -19,9 +19,16 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import islice
 
+from keeper.common.formulas.second_price import EligibleBid, settle
+from keeper.common.formulas.standby import (
+    DUTY_S,
+    NOTICE_S,
+    RENEWAL_S,
+    min_penalty,
+    owner_share,
+    premium_for,
+)
 from keeper.common.hashing import keccak
-from keeper.common.second_price import EligibleBid, settle
-from keeper.common.standby import DUTY_S, NOTICE_S, RENEWAL_S, min_penalty, owner_share, premium_for
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import bonds
 from keeper.contracts.standby import MIN_WINDOW_S, StandbyTerms

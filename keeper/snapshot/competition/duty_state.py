@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property, lru_cache
 
-from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.hashing import keccak
+from keeper.common.storage.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 
 

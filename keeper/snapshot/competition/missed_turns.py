@@ -15,7 +15,7 @@ bids, so a network always has an eligible bidder. Provable misbehaviour costs th
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from keeper.common.codec import BigInt, OmitDefault
+from keeper.common.storage.codec import BigInt, OmitDefault
 
 INCIDENT_S = 600
 """Misses within ten minutes are assumed to have one cause."""

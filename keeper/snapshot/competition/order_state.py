@@ -12,10 +12,10 @@ int that may exceed 64 bits.
 from dataclasses import dataclass
 from enum import StrEnum
 
-from keeper.common.codec import BigInt, OmitDefault
 from keeper.common.json_object import Json
+from keeper.common.storage.codec import BigInt, OmitDefault
 from keeper.common.units import ChainId
-from keeper.snapshot.objects import OrderAuctionRow
+from keeper.snapshot.queries.objects import OrderAuctionRow
 
 PASSED_BYTES = 8
 

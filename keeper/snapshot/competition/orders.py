@@ -25,8 +25,8 @@ from dataclasses import replace
 from itertools import islice
 
 from keeper.common.abi import word
+from keeper.common.formulas.second_price import EligibleBid, settle
 from keeper.common.hashing import keccak
-from keeper.common.second_price import EligibleBid, settle
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.intents import OpenOrder, find_order
 from keeper.settings.parameters import Parameters
@@ -48,7 +48,7 @@ from keeper.snapshot.competition.order_state import (
 from keeper.snapshot.competition.rebates import GRACE_S, RebateFunds, RebatePayer
 from keeper.snapshot.competition.rounds import RevealedBids
 from keeper.snapshot.competition.state import Charge
-from keeper.snapshot.competition.task import bond_lock
+from keeper.snapshot.competition.tasks.task import bond_lock
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.settlement.attest import pays_rebates
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders

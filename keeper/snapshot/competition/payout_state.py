@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
-from keeper.common.rewards import consistency
+from keeper.common.formulas.rewards import consistency
+from keeper.common.storage.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import TRANSFER_LEAF
 from keeper.snapshot import clock

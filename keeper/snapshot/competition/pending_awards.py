@@ -13,9 +13,9 @@ from collections.abc import Iterable
 from keeper.margin.book import Book
 from keeper.margin.engine import Engine
 from keeper.snapshot import clock
-from keeper.snapshot.competition.close_plan import after_close
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import AwardedTasks, LiquidationTask, Position
+from keeper.snapshot.competition.tasks.close_plan import after_close
+from keeper.snapshot.competition.tasks.task import AwardedTasks, LiquidationTask, Position
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports.answers import reported_size
 

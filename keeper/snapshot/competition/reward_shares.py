@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from keeper.common.codec import BigInt
-from keeper.common.rewards import pool_shares
+from keeper.common.formulas.rewards import pool_shares
+from keeper.common.storage.codec import BigInt
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.settings.network import NetworkSpec

@@ -13,8 +13,8 @@ members, of which one is honest, can therefore shorten an auction:
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from keeper.common.formulas.second_price import scaled_bid
 from keeper.common.hashing import keccak
-from keeper.common.second_price import scaled_bid
 from keeper.snapshot.competition.auction import MAX_REVEALS_PER_VIEW, freeze, reported_reveals
 from keeper.snapshot.competition.bids import MAX_PRICE, Bid, BidVector, decode_reveal
 from keeper.snapshot.competition.bond import FreeBonds

@@ -6,7 +6,7 @@
 An award gives the best bidders turns, in rank order, to execute a liquidation.
 
 Everything is bounded: rounds by their age, tasks by a constant, awards and `recent` by governance.
-The annotations from `keeper.common.codec` affect only the encoding.
+The annotations from `keeper.common.storage.codec` affect only the encoding.
 """
 
 from collections import deque
@@ -14,13 +14,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated
 
-from keeper.common.codec import BigInt, CacheItems, Codec, Grouped, Inline, OmitDefault
+from keeper.common.storage.codec import BigInt, CacheItems, Codec, Grouped, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.snapshot.competition.duty_state import StandbyState
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
-from keeper.snapshot.competition.silent_feeds import LastRounds
-from keeper.snapshot.competition.task import AwardedRates, LiquidationTask
+from keeper.snapshot.competition.tasks.silent_feeds import LastRounds
+from keeper.snapshot.competition.tasks.task import AwardedRates, LiquidationTask
 from keeper.snapshot.older_venues.outvoted import AwardPrices
 
 MAX_MERGED_CHARGES = 8_192

@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
-from keeper.common.codec import BigInt
-from keeper.common.rewards import gas_refund
-from keeper.common.round_robin import turn_of
+from keeper.common.formulas.rewards import gas_refund
+from keeper.common.storage.codec import BigInt
+from keeper.common.timing.round_robin import turn_of
 from keeper.common.units import PPM
 from keeper.contracts.leaves import STANDBY_CLAIM
 from keeper.contracts.records.awards import executions, no_shows

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 
 from keeper.common.units import PPM, ChainId
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.feed_prices import FeedKey, feed_readings
 

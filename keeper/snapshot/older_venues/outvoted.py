@@ -16,7 +16,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records.awards import Execution
 from keeper.margin.feeds import MAX_DELAY_S, NOISE_PPM
 from keeper.snapshot import clock
-from keeper.snapshot.competition.task import LiquidationTask, Target, final_size
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target, final_size
 from keeper.snapshot.decisions import AgreedPrice, Context
 
 ROUNDING_UUSD = 2

@@ -15,7 +15,7 @@ from statistics import median_low
 from typing import NamedTuple
 
 from keeper.chain.index.observation import SeenOrder
-from keeper.common.codec import BigInt, CacheItems, Codec
+from keeper.common.storage.codec import BigInt, CacheItems, Codec
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import quote_leaf
 from keeper.contracts.quotes import QUOTE_S, DueTerms

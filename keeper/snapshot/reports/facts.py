@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import lru_cache
 
-from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.legs import Leg
+from keeper.common.storage.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.records.perps import CreditRequest
 

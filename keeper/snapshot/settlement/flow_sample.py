@@ -15,7 +15,7 @@ from heapq import merge
 from itertools import chain as concatenate
 
 from keeper.chain.index.table import Table
-from keeper.common.rows import Row
+from keeper.common.storage.rows import Row
 from keeper.contracts.port import Records
 from keeper.contracts.records.escrow import PREPARED_TOPIC, STAGE_LOCKED, decoded
 from keeper.contracts.records.events import Piece, well_formed

@@ -19,7 +19,7 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.margin.cover import gap_risks, total_risk
 from keeper.settings.venue_gaps import gap_ppm
 from keeper.snapshot.breaker_levels import stopped
-from keeper.snapshot.clearing.pool_credit import PoolRoom, pool_room
+from keeper.snapshot.clearing.pools.pool_credit import PoolRoom, pool_room
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.flow_state import FlowOpening
 from keeper.snapshot.settlement.reductions import opens, trading_account

@@ -18,7 +18,7 @@ from heapq import merge
 
 from keeper.chain.index.table import Table
 from keeper.common.abi import word
-from keeper.common.rows import Rows
+from keeper.common.storage.rows import Rows
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records.events import WORD_BYTES, address
 from keeper.contracts.records.intents import (

@@ -18,7 +18,7 @@ from enum import Enum, auto
 from heapq import merge
 
 from keeper.chain.index.table import Table
-from keeper.common.rows import Rows
+from keeper.common.storage.rows import Rows
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import address, unsigned
 from keeper.contracts.standby import (

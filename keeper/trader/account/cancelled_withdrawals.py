@@ -15,7 +15,7 @@ from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.flows.vault_limits import amount_text
 from keeper.settings.network import Token
 from keeper.settings.waits import DECISION_S, wait_text
-from keeper.snapshot.outcomes import RequestState
+from keeper.snapshot.queries.outcomes import RequestState
 from keeper.trader.account.figure_text import health_text
 from keeper.trader.account.figures import Statement
 from keeper.trader.connection.session import Connection, hex_of

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div, symbol
-from keeper.snapshot.objects import AwardCharge
+from keeper.snapshot.queries.objects import AwardCharge
 from keeper.trader.account.state import ExpectedCharge
 
 

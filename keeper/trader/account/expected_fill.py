@@ -11,7 +11,7 @@ from keeper.common.units import ppm_ceil
 from keeper.contracts.quotes import QUOTE_S
 from keeper.settings.network import ChainSpec
 from keeper.settings.waits import EXCHANGE_QUOTE_S
-from keeper.trader.account.keeper_quotes import Quoting, read_quoting
+from keeper.trader.account.keepers.quotes import Quoting, read_quoting
 from keeper.trader.account.markets import Market
 from keeper.trader.connection.session import Connection
 from keeper.trader.connection.waits import fill_s

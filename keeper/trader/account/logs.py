@@ -18,7 +18,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.log_ranges import LogSpan, query_logs
 from keeper.chain.port import Log
 from keeper.common.errors import LocalError
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import PREPARED_TOPIC
 from keeper.contracts.records.events import unsigned

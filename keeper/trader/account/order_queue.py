@@ -12,7 +12,7 @@ from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings.network import ChainSpec
 from keeper.trader.account.expected_fill import expected_wait_s
-from keeper.trader.account.keeper_quotes import OwnQuote, own_quote
+from keeper.trader.account.keepers.quotes import OwnQuote, own_quote
 from keeper.trader.account.newest import pending_orders, read_venue
 from keeper.trader.account.stopped_markets import HOLDS_UP, is_unfilled_with_price, stalled_markets
 from keeper.trader.connection.call_data import call_data

@@ -15,7 +15,7 @@ from keeper.chain.evm import codec
 from keeper.chain.port import Log
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError, UnreachableError
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId, feed_price_e8
 from keeper.contracts.records.events import signed, unsigned
 from keeper.trader.connection.errors import RefusedError

@@ -10,17 +10,17 @@ from dataclasses import dataclass
 import msgspec
 
 from keeper.common.amounts import dollars
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name, rate_text
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol, symbol_text
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.standby import DAY_S
 from keeper.margin.borrowing import YEAR_S, RateCurve, borrowing_fee, utilization_ppm
 from keeper.margin.cover import is_notable
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.objects import PoolStatus
-from keeper.trader.account.keeper_answers import MAX_KEEPERS, STALE_S
+from keeper.snapshot.queries.objects import PoolStatus
+from keeper.trader.account.keepers.answers import MAX_KEEPERS, STALE_S
 from keeper.trader.account.markets import Market
 from keeper.trader.account.newest import parameters, read_venue
 from keeper.trader.connection.session import Connection, hex_of

@@ -18,8 +18,8 @@ from keeper.contracts.records.pool import WISHED_TOPIC, logged_request
 from keeper.contracts.records.vault import BALANCE_TOPIC, DEPOSITED_TOPIC, WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.balances import PAR_E8, payment_discount
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.newest import Newest
 from keeper.trader.account.sealed import SealedState, balance_key

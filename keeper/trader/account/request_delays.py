@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 
 from keeper.common.errors import FlowkeeperError
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader.account.statement import read_statement
 from keeper.trader.connection.session import Connection
 

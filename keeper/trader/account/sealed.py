@@ -13,10 +13,10 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.escrow import EscrowedLeg, decoded
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.account_basis import MAX_FLOW_LEGS
 from keeper.snapshot.clearing.outstanding import Place
 from keeper.snapshot.holdings import MAX_LEG
-from keeper.snapshot.objects import (
+from keeper.snapshot.queries.account_basis import MAX_FLOW_LEGS
+from keeper.snapshot.queries.objects import (
     AccountLoan,
     AccountPool,
     AccountRequest,

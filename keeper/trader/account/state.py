@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from keeper.common.amounts import dollars, format_units
 from keeper.common.units import ChainId
-from keeper.snapshot.objects import (
+from keeper.snapshot.queries.objects import (
     AccountLoan,
     AccountPool,
     AccountRequest,

@@ -23,16 +23,16 @@ from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import RequestState
 from keeper.snapshot.reports.agreement import reported_chains
 from keeper.trader.account.charges import expected_charges
 from keeper.trader.account.coin_owners import may_hold_coins
 from keeper.trader.account.figures import Statement as Statement
 from keeper.trader.account.figures import with_result
 from keeper.trader.account.final_state import read_final
-from keeper.trader.account.keeper_answers import ask_keepers, sealed_by
-from keeper.trader.account.keepers_view import KeepersView, venue_change
+from keeper.trader.account.keepers.answers import ask_keepers, sealed_by
+from keeper.trader.account.keepers.view import KeepersView, venue_change
 from keeper.trader.account.logs import AccountLogs, ChainLogs
 from keeper.trader.account.newest import Newest, read_newest
 from keeper.trader.account.pending import add_pending

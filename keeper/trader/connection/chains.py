@@ -16,7 +16,7 @@ from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Request, Rpc, endpoint_down
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.transactions.session import Session, open_session
+from keeper.transactions.sessions.session import Session, open_session
 
 _Loop = tuple[trio.lowlevel.TrioToken, trio.Nursery, Session]
 

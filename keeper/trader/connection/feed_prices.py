@@ -3,7 +3,7 @@
 from contextlib import suppress
 from functools import cache, partial
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.margin.breaker import RestrictedAction
 from keeper.margin.feeds import (

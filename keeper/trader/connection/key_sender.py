@@ -17,10 +17,10 @@ from keeper.trader.connection.errors import (
 )
 from keeper.trader.connection.reader import revert_reason
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
-from keeper.transactions.session_sender import SessionSender, WouldRevert
-from keeper.transactions.signer import Signer
-from keeper.transactions.steps import Steps
+from keeper.transactions.sessions.notes import OutcomeUnknown, PendingTransactions
+from keeper.transactions.sessions.session_sender import SessionSender, WouldRevert
+from keeper.transactions.sessions.steps import Steps
+from keeper.transactions.signing.signer import Signer
 
 _EXTRA_GAS = 50_000
 """Covers storage that is written anew because a transaction was mined after the estimate, such as

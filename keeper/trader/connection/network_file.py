@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import finite_number, parse_json, read_text
+from keeper.common.storage.files import finite_number, parse_json, read_text
 from keeper.common.units import ChainId
 from keeper.settings import network as descriptor
 from keeper.settings.network import NetworkSpec

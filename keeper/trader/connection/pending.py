@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from keeper.transactions.notes import PendingTransactions
+from keeper.transactions.sessions.notes import PendingTransactions
 
 _FILE = "unconfirmed.json"
 

@@ -27,9 +27,9 @@ from keeper.trader.connection.reader import NetworkReader
 from keeper.trader.connection.reader import find_token as find_token
 from keeper.trader.connection.wallet_nonce import WalletNonce
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.notes import PendingTransactions
-from keeper.transactions.session import Session
-from keeper.transactions.signer import Signer
+from keeper.transactions.sessions.notes import PendingTransactions
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.signer import Signer
 
 hex_of = codec.to_hex
 

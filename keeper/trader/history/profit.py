@@ -20,18 +20,18 @@ from dataclasses import dataclass, replace
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.port import Log
 from keeper.common.amounts import dollars
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError, UnreachableError
 from keeper.common.legs import LegKind
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol, symbol_text
 from keeper.contracts.records.events import signed, unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.pool import WISHED_TOPIC, logged_request
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader.account.discount import discount_on, discount_ppm
-from keeper.trader.account.keeper_quotes import read_quoting
+from keeper.trader.account.keepers.quotes import read_quoting
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.past_values import PastValues, PastValueStore
 from keeper.trader.account.queued_releases import polled_releases

@@ -13,9 +13,9 @@ from typing import Any, Literal
 import msgspec
 
 from keeper.common.amounts import dollars
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.files import read_text, replace_file
+from keeper.common.storage.files import read_text, replace_file
+from keeper.common.timing.clock import CLOCK
 from keeper.settings.waits import wait_text
 from keeper.trader.intents.transfers.choice import RouteOption
 

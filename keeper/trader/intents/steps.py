@@ -11,7 +11,7 @@ from typing import Any, Literal
 import msgspec
 
 from keeper.common.errors import ConfigError
-from keeper.snapshot.outcomes import RequestState
+from keeper.snapshot.queries.outcomes import RequestState
 from keeper.trader.account.triggers import TriggerKind
 from keeper.trader.intents.intent import IntentStep, StepAction
 from keeper.trader.vault.balances import Withdrawal

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from keeper.settings.waits import wait_text
 from keeper.trader import AccountExit, Client, RefusedError, TraderIntent
-from keeper.trader.account.keeper_silence import silence_text
+from keeper.trader.account.keepers.silence import silence_text
 from keeper.trader.intents.steps import ExitTerms, planned_step
 from keeper.trader.plans.planner import Planner
 from keeper.trader.vault.exit import DUE

@@ -12,10 +12,10 @@ import msgspec
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM
-from keeper.snapshot.outcomes import RequestState
+from keeper.snapshot.queries.outcomes import RequestState
 from keeper.trader import Client, TraderIntent
 from keeper.trader.intents.intent import FINAL_STATES, IntentStore
 from keeper.trader.intents.steps import MonitorStep, PoolStep, TradeStep, read_step

@@ -8,9 +8,9 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name
+from keeper.common.timing.clock import CLOCK
 from keeper.trader import Client
 from keeper.trader.history.fills import MAX_ENTRIES
 from keeper.trader.page.exit_plan import exit_notices

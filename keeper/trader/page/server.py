@@ -11,9 +11,9 @@ from typing import Annotated, Any
 import msgspec
 import trio
 
-from keeper.common.background import background_tasks
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_bytes
+from keeper.common.timing.background import background_tasks
 from keeper.trader import Client
 from keeper.trader.page import forms
 from keeper.trader.page.jobs import IntentJobs

@@ -9,11 +9,11 @@ from keeper.common.legs import Leg
 from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol
 from keeper.settings.waits import DECISION_S, wait_text
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.discount import discount_on, payment_text
 from keeper.trader.account.expected_fill import PriceSource, expected_fill, expected_wait_s
 from keeper.trader.account.figure_text import health_text
-from keeper.trader.account.keepers_view import KeepersView, first_liquidation_price
+from keeper.trader.account.keepers.view import KeepersView, first_liquidation_price
 from keeper.trader.account.markets import Market
 from keeper.trader.account.rates import TradeQuote, quote_order, read_pools
 from keeper.trader.account.sealed import Missing, unknown_text

@@ -6,7 +6,7 @@ from dataclasses import replace
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.state import PerpPosition
 from keeper.trader.account.statement import read_statement
 from keeper.trader.account.triggers import NO_TRIGGERS, TriggerKind, TriggerPrices, trigger_text

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.timing.clock import CLOCK
 from keeper.contracts.triggers import Side, fire_call
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.newest import read_venue

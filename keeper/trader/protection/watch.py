@@ -16,8 +16,8 @@ from dataclasses import replace
 from functools import partial
 
 from keeper.common.amounts import dollars
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ceil_div, symbol
 from keeper.flows.migration import collateral_shortfall
 from keeper.trader.account.closing import close_risk

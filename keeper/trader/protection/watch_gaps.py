@@ -7,9 +7,9 @@ that, because the price may have recovered since.
 from dataclasses import dataclass, field
 
 from keeper.common.amounts import dollars
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import utc_time
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId, symbol
 from keeper.trader.account.markets import market_terms
 from keeper.trader.connection.feed_rounds import MAX_ROUNDS, FeedRounds

@@ -11,11 +11,11 @@ from pathlib import Path
 from keeper.chain.port import Log
 from keeper.common.abi import calldata
 from keeper.common.amounts import dollars, format_units
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.formatting import utc_time
+from keeper.common.formulas.standby import owner_share
 from keeper.common.hashing import keccak
-from keeper.common.standby import owner_share
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, QUOTE_DECIMALS, symbol_text
 from keeper.contracts import standby
 from keeper.contracts.records.events import unsigned

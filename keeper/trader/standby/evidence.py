@@ -14,14 +14,14 @@ from keeper.chain.port import Call
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of, calldata
 from keeper.common.amounts import format_units
-from keeper.common.chain_facts import crash_fee
-from keeper.common.clock import CLOCK
+from keeper.common.chains.facts import crash_fee
 from keeper.common.formatting import count, gas, utc_time
 from keeper.common.hex_input import read_bytes
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import symbol_text
 from keeper.contracts import standby
 from keeper.settings.network import ChainSpec, Token
-from keeper.snapshot.objects import DutyLiability
+from keeper.snapshot.queries.objects import DutyLiability
 from keeper.trader.connection.session import Connection, hex_of
 from keeper.trader.standby.quote import CONTRACT
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT

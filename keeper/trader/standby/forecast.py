@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 
 from keeper.common.amounts import dollars
-from keeper.common.chain_facts import ASSUMED_DOLLARS, crash_fee
+from keeper.common.chains.facts import ASSUMED_DOLLARS, crash_fee
 from keeper.common.formatting import CHAINS
 from keeper.common.units import ChainId, ceil_div, ppm_ceil, symbol
 from keeper.contracts.standby import TYPICAL_GAS

@@ -14,14 +14,14 @@ from typing import Annotated
 import msgspec
 
 from keeper.chain.head_age import HeadClock
-from keeper.common.clock import CLOCK
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import keeper_name, utc_time
+from keeper.common.formulas.standby import RENEWAL_S
 from keeper.common.hex_input import read_bytes
-from keeper.common.standby import RENEWAL_S
+from keeper.common.timing.clock import CLOCK
 from keeper.contracts import standby
 from keeper.settings.network import ChainSpec, Token
-from keeper.snapshot.objects import DutyLiability, DutyResultRow, KeeperCapacity, SealedDuty
+from keeper.snapshot.queries.objects import DutyLiability, DutyResultRow, KeeperCapacity, SealedDuty
 from keeper.trader.connection.reader import Head
 from keeper.trader.connection.session import Connection
 from keeper.trader.standby.evidence import CommitteeChanges, KeeperCover

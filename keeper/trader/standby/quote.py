@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 
 from keeper.common.amounts import format_units
-from keeper.common.chain_facts import FACTS, crash_refusal
+from keeper.common.chains.facts import FACTS, crash_refusal
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, ceil_div, symbol_text

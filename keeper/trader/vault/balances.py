@@ -21,7 +21,7 @@ from keeper.flows.vault_limits import amount_text as amount_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.dust import DUST_UUSD
-from keeper.snapshot.outcomes import Refusal, RequestKind
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.newest import vaults
 from keeper.trader.account.queued_releases import limits_of

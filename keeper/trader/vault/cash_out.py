@@ -11,8 +11,8 @@ from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol_text
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, Token
 from keeper.snapshot.clearing.balances import CARRIED_LOSS
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.snapshot.reports.answers import is_priced
 from keeper.trader.account.figures import RESERVE_MOVE_PPM, TOKEN_MOVE_PPM
 from keeper.trader.account.statement import Missing, Statement, read_statement

@@ -17,7 +17,7 @@ from typing import Literal, get_args
 
 from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError, LocalError, UnreachableError
-from keeper.common.files import replace_file
+from keeper.common.storage.files import replace_file
 from keeper.common.units import ChainId, symbol_text
 from keeper.flows.vault_limits import amount_text, delay_s
 from keeper.settings.network import ChainSpec, Token

@@ -16,8 +16,8 @@ from keeper.flows.vault_limits import DUST, delay_text
 from keeper.margin.withdrawal_limits import largest_payment
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.waits import wait_text
-from keeper.snapshot.outcomes import Refusal, RequestKind
-from keeper.trader.account.keeper_silence import silence_text
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind
+from keeper.trader.account.keepers.silence import silence_text
 from keeper.trader.account.logs import AccountLogs
 from keeper.trader.account.queued_releases import limits_of, polled_releases
 from keeper.trader.account.state import UnpaidWithdrawal

@@ -16,7 +16,7 @@ from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.vault_limits import delay_text
 from keeper.margin.withdrawal_limits import largest_payment
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.queued_releases import limits_of
 from keeper.trader.account.request_delays import RequestDelay
 from keeper.trader.connection.call_data import call_data

@@ -19,7 +19,7 @@ from keeper.settings.network import ChainSpec
 from keeper.settings.waits import DECISION_S, Waits
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT
 from keeper.snapshot.clearing.outstanding import Place
-from keeper.snapshot.outcomes import Refusal, RequestKind
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind
 from keeper.snapshot.reports.answers import answered_legs, is_priced
 from keeper.trader.account.final_state import FinalValues
 from keeper.trader.account.newest import needed_credit, pending_orders, read_venue

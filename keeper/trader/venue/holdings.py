@@ -7,7 +7,7 @@ from keeper.common.amounts import format_units
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import symbol
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.outcomes import Refusal, RequestKind
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind
 from keeper.trader.account.markets import market_terms
 from keeper.trader.account.pending import read_position
 from keeper.trader.account.state import MarginAccountState, PendingTrade

@@ -4,7 +4,7 @@ from bisect import bisect_left
 
 from keeper.common.units import PPM, symbol
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.figures import RESERVE_MOVE_PPM
 from keeper.trader.account.markets import Market
 from keeper.trader.account.newest import read_venue

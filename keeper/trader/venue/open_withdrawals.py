@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from keeper.common.amounts import dollars
 from keeper.snapshot.clearing.outstanding import Place
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.statement import Statement
 
 _CONFLICTS = {

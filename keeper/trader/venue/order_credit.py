@@ -7,7 +7,7 @@ from keeper.common.units import PPM, ceil_div, ppm_ceil
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S
 from keeper.settings.contract_versions import Contracts
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.markets import Market
 from keeper.trader.account.newest import read_venue
 from keeper.trader.account.order_queue import wait_for_orders

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from keeper.common.errors import FlowkeeperError
-from keeper.snapshot.outcomes import RequestKind
+from keeper.snapshot.queries.outcomes import RequestKind
 from keeper.trader.account.markets import Market
 from keeper.trader.account.statement import Statement, read_statement
 from keeper.trader.account.triggers import (

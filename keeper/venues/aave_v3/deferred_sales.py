@@ -13,12 +13,13 @@ from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
-from keeper.venues import close_contract, uniswap_v3
+from keeper.venues import close_contract
 from keeper.venues.aave_v3.calls import first_word
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import MIN_LEFTOVER
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.collateral_sales import Pair, Sales
+from keeper.venues.swaps import uniswap_v3
+from keeper.venues.swaps.collateral_sales import Pair, Sales
 from keeper.venues.tokens import balance_read
 
 ASSUMED_FAILURES = 2

@@ -25,7 +25,7 @@ from keeper.venues.aave_v3.calls import first_word
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.position_book import PositionBook, TotalDebt, UnitValue
+from keeper.venues.lending.position_book import PositionBook, TotalDebt, UnitValue
 from keeper.venues.pricing import bounded_price
 from keeper.venues.tokens import balance_read
 

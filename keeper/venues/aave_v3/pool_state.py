@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.uniswap_v3 import Asset
+from keeper.venues.swaps.uniswap_v3 import Asset
 
 NO_DEBT = 2**62
 """The health factor, in ppm, of a user without debt."""

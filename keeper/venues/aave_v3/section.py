@@ -9,12 +9,13 @@ import msgspec
 from keeper.chain.port import Chain
 from keeper.common.sections import Section, about
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.venues import price_auction, uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
-from keeper.venues.collateral_sales import Pair, Sales, with_router_version
 from keeper.venues.kind import Kind, Row, SaleRoutes, address_of
+from keeper.venues.lending import price_auction
 from keeper.venues.routes.sources import sources_of
+from keeper.venues.swaps import uniswap_v3
+from keeper.venues.swaps.collateral_sales import Pair, Sales, with_router_version
 
 if TYPE_CHECKING:
     from keeper.venues.aave_v3.venue import AaveVenue

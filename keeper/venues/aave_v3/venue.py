@@ -34,12 +34,13 @@ from keeper.venues.aave_v3.pool_reader import PoolReader
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.tasks import INTEREST_BUFFER_PPM, UNLIMITED, TaskBuilder
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.candidates import MAX_CANDIDATES, top_rows
 from keeper.venues.close_contract import FlashLoanSource
-from keeper.venues.collateral_sales import Pair, Sales
-from keeper.venues.indexed import IndexedVenue
-from keeper.venues.lending_tasks import LendingTasks, loan_row
-from keeper.venues.observed_liquidations import ObservedLiquidation
+from keeper.venues.lending.candidates import MAX_CANDIDATES, top_rows
+from keeper.venues.lending.indexed import IndexedVenue
+from keeper.venues.lending.observed_liquidations import ObservedLiquidation
+from keeper.venues.lending.position_book import TotalDebt, UnitValue
+from keeper.venues.lending.price_feeds import is_plausible, moved
+from keeper.venues.lending.tasks import LendingTasks, loan_row
 from keeper.venues.port import (
     WATCH_PPM,
     Near,
@@ -50,10 +51,9 @@ from keeper.venues.port import (
     seed_of,
     user_of,
 )
-from keeper.venues.position_book import TotalDebt, UnitValue
-from keeper.venues.price_feeds import is_plausible, moved
 from keeper.venues.routes.port import Swap
-from keeper.venues.uniswap_v3 import Asset
+from keeper.venues.swaps.collateral_sales import Pair, Sales
+from keeper.venues.swaps.uniswap_v3 import Asset
 from policies import api
 from policies.api import Account, MarketView, Wide
 

@@ -12,7 +12,7 @@ others. A *price band* is the range around the mark price outside which an order
 
 from collections.abc import Callable, Mapping
 
-from keeper.common.clock import CLOCK
+from keeper.common.timing.clock import CLOCK
 from keeper.venues.exchanges.base import Exchange
 from keeper.venues.exchanges.binance import Binance
 from keeper.venues.exchanges.bybit import Bybit

@@ -13,8 +13,8 @@ from typing import Any
 import msgpack
 from coincurve import PrivateKey
 
-from keeper.common import ecdsa
 from keeper.common.abi import eip712_fields
+from keeper.common.crypto import ecdsa
 from keeper.common.hashing import keccak
 from keeper.venues.hyperliquid.markets import SPOT_ASSETS, wire
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 
 @dataclass(frozen=True, slots=True)

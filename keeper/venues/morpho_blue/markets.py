@@ -18,15 +18,15 @@ from keeper.chain.port import Call as Read
 from keeper.common.abi import calldata
 from keeper.common.units import PPM
 from keeper.venues.block_reader import BlockReader
+from keeper.venues.lending.position_book import TotalDebt, UnitValue
 from keeper.venues.morpho_blue import calls, pre_liquidation
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketParams, MorphoMarketState
 from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms
 from keeper.venues.morpho_blue.vaults import read_vault_markets
-from keeper.venues.position_book import TotalDebt, UnitValue
 from keeper.venues.pricing import MAX_PRICE, bounded_price, usd_prices
+from keeper.venues.swaps.uniswap_v3 import Asset
 from keeper.venues.tokens import TokenMetadata, price_read
-from keeper.venues.uniswap_v3 import Asset
 
 MAX_RATE = 100 * WAD // (365 * 86_400)
 """Interest per second: 10,000 % a year."""

@@ -10,12 +10,12 @@ from keeper.chain.port import Chain
 from keeper.common.abi import calldata
 from keeper.common.sections import Section, about
 from keeper.common.units import ChainId
-from keeper.venues import uniswap_v3
-from keeper.venues.collateral_sales import Sales, with_router_version
 from keeper.venues.kind import Kind, Row, SaleRoutes, address_of
 from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.port import outputs
 from keeper.venues.routes.sources import sources_of
+from keeper.venues.swaps import uniswap_v3
+from keeper.venues.swaps.collateral_sales import Sales, with_router_version
 from keeper.venues.tokens import price_read
 
 if TYPE_CHECKING:

@@ -27,9 +27,10 @@ from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.collateral_sales import Pair, Sales
-from keeper.venues.indexed import IndexedVenue
-from keeper.venues.lending_tasks import loan_row
+from keeper.venues.lending.indexed import IndexedVenue
+from keeper.venues.lending.observed_liquidations import ObservedLiquidation
+from keeper.venues.lending.position_book import PositionBook, TotalDebt, UnitValue
+from keeper.venues.lending.tasks import loan_row
 from keeper.venues.morpho_blue import calls, events, pre_liquidation
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketState, MorphoPosition
 from keeper.venues.morpho_blue.contracts import MorphoContracts
@@ -38,12 +39,11 @@ from keeper.venues.morpho_blue.markets import (
     MarketTable,
     TrackedMarket,
 )
-from keeper.venues.observed_liquidations import ObservedLiquidation
 from keeper.venues.port import WATCH_PPM, Near, Whole, bytes_arg, int_arg, seed_of
-from keeper.venues.position_book import PositionBook, TotalDebt, UnitValue
 from keeper.venues.routes.port import Swap
+from keeper.venues.swaps.collateral_sales import Pair, Sales
+from keeper.venues.swaps.uniswap_v3 import Asset
 from keeper.venues.tokens import TokenMetadata, price_read
-from keeper.venues.uniswap_v3 import Asset
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 

@@ -11,11 +11,11 @@ from functools import partial
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Call as Read
 from keeper.common.abi import calldata
-from keeper.venues import uniswap_v3, uniswap_v4
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.routes.port import Route, RouteSource, Swap
-from keeper.venues.uniswap_pools import read_factory, read_pools
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps import uniswap_v3, uniswap_v4
+from keeper.venues.swaps.uniswap_pools import read_factory, read_pools
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 _NO_DEADLINE = 2**40
 _SELECTOR_BYTES, _WORD_BYTES = 4, 32

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 ENTRY_POINT_GROUP = "keeper.sale_routes"
 

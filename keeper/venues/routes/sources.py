@@ -6,7 +6,7 @@ from typing import Any
 
 from keeper.venues.routes.port import ENTRY_POINT_GROUP, RouteSource, SourceFactory
 from keeper.venues.routes.zerox import ZeroExSource
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 BUILT_IN: Mapping[str, SourceFactory] = {"zerox": ZeroExSource}
 

@@ -19,7 +19,7 @@ from keeper.common.units import PPM
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.kind import address_of
 from keeper.venues.routes.port import Route, Swap
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.uniswap_v3 import Dex
 from keeper.web.remote import Remote, Service
 
 SERVICE = Service(timeout_s=5, max_bytes=1 << 18)

@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from keeper.common.files import parse_toml, read_text
 from keeper.common.routing_limits import RoutingLimits
 from keeper.common.sections import section_of
+from keeper.common.storage.files import parse_toml, read_text
 from keeper.common.units import PPM
 from policies.api import Kind
 from policies.backtest.routing.flow import SimulatedBridge

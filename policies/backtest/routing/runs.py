@@ -16,11 +16,11 @@ from policies.backtest import notebook
 from policies.backtest.assumptions import too_slow
 from policies.backtest.in_process import LocalPolicies
 from policies.backtest.parallel import Run, run_local
+from policies.backtest.records.time_range import Moment, range_ms
 from policies.backtest.routing.flow import OrderFlow, RoutingOptions
 from policies.backtest.routing.results import BUILT_IN, NO_ROUTING, RoutingResults
 from policies.backtest.routing.world import OrderSetUp
 from policies.backtest.score import Score
-from policies.backtest.time_range import Moment, range_ms
 from policies.backtest.trial import Settings
 from policies.backtest.verdict import Outcomes, World
 from policies.data import orders as order_data

@@ -4,8 +4,8 @@
                                                    └▶ no funds, or no-show ─▶ penalty, new auction
 
 The owners of the record's dollar loans each have an order with the terms below. Amounts, fees and
-premiums come from `keeper.common.standby`, as in the contract and the rules. Other keepers fill
-every request that the policy's keeper does not, but too late to save it from a penalty.
+premiums come from `keeper.common.formulas.standby`, as in the contract and the rules. Other keepers
+fill every request that the policy's keeper does not, but too late to save it from a penalty.
 
 In the score, `tasks` counts auctions, `executed` the keeper's rescues and `no_shows` its misses.
 """
@@ -18,7 +18,7 @@ from itertools import islice
 
 import msgspec
 
-from keeper.common.standby import (
+from keeper.common.formulas.standby import (
     DUTY_S,
     NOTICE_S,
     RENEWAL_S,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.common.standby import request_amount
+from keeper.common.formulas.standby import request_amount
 from keeper.contracts import encode_call, standby
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.standby import FILL_GAS, REQUEST_LIFE_S, StandbyProgress

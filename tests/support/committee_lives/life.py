@@ -11,10 +11,10 @@ from keeper.contracts import encode_call
 from keeper.devnet import launch
 from keeper.devnet.cluster import KeeperProcess
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import is_closed
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from p2p.frost.ceremony import Ceremony
 from scripts.benches._trader_waits import HUB
 from scripts.benches._wind_down_network import ADMIN, DAY_S, HOUR_S

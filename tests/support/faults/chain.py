@@ -21,7 +21,7 @@ from keeper.chain.evm.codec import header_rlp
 from keeper.chain.port import RECENT_STATES
 from keeper.chain.simulated import PRUNED_STATE
 from keeper.common.abi import calldata
-from keeper.common.ecdsa import signer_of
+from keeper.common.crypto.ecdsa import signer_of
 from keeper.common.hashing import keccak
 from keeper.devnet import chains
 from keeper.devnet.chains import Anvil

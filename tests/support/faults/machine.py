@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from keeper.cli.main import app
-from keeper.common import disk_reserve
+from keeper.common.storage import disk_reserve
 from keeper.devnet.cluster import KeeperProcess
 from keeper.network.node import Node
 from keeper.node import supervisor

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import trio
 from coincurve import PrivateKey
 
-from keeper.common import ecdsa
+from keeper.common.crypto import ecdsa
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -19,9 +19,9 @@ from keeper.margin.columns import Margins
 from keeper.network.duties.head_logs import HeadLogs
 from keeper.network.runners.auction.runner import AuctionRunner
 from keeper.policy_runtime.control import control_of
-from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.request import SenderRole
-from keeper.transactions.web3signer import KEYS
+from keeper.transactions.signing.key_derivation import role_address, role_key
+from keeper.transactions.signing.web3signer import KEYS
 from tests.support.faults import clock
 from tests.support.faults.machine import RESTART_S
 from tests.support.faults.services import Service

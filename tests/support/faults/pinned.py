@@ -101,7 +101,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "dropped@base@eth_sendRawTransaction:bdccc3f4@2+60",
     ),
     "safe-orders": (
-        "unknown-error@base@eth_getTransactionReceipt@2+inf@guard/setup/requests.py:check,cli/guard/add.py:add",
+        "unknown-error@base@eth_getTransactionReceipt@2+inf@guard/setup/signing/requests.py:check,cli/guard/add.py:add",
         "lag@base@eth_call:many-259f@2+60",
     ),
     "order-signature": (
@@ -177,7 +177,7 @@ PINNED: dict[str, tuple[str, ...]] = {
         "http-429@base@eth_call:many-500f@0+60",
         "http-429@base@eth_call:many-bdf0@0+60",
         "alternating-nodes@base@handshake@0+60",
-        "unknown-error@base@eth_call:many-5f38@20+inf@venues/uniswap_pools.py:read_pools",
+        "unknown-error@base@eth_call:many-5f38@20+inf@venues/swaps/uniswap_pools.py:read_pools",
     ),
     "profit-group": (
         # A restart must repeat no withdrawal.
@@ -213,7 +213,7 @@ PINNED: dict[str, tuple[str, ...]] = {
     ),
     "standby-lock": (
         "unknown-error@hub@eth_getTransactionReceipt@6+inf"
-        "@transactions/session_sender.py:_receipts,cli/guard/standby.py:run",
+        "@transactions/sessions/session_sender.py:_receipts,cli/guard/standby.py:run",
         "unknown-error@venue@eth_call:7aebd2a8@6+inf"
         "@trader/connection/reader.py:checked,cli/guard/standby.py:run",
     ),

@@ -14,7 +14,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.node.income.ledger import IncomeLedger
 from keeper.settings import config

@@ -17,8 +17,8 @@ from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.network.deploy.contract_calls import transaction, view
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from policies.data.orders import PastOrder
 from tests.support.anvil import CACHE
 from tests.support.faults import clock

@@ -28,8 +28,8 @@ from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings.editing import change_settings
 from keeper.settings.keys import address_of
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock
 from tests.support.faults.inline_policy import inline_policies

@@ -60,7 +60,7 @@ GUARDS = {
         world="forgery",
     ),
     "a loan counts the other loans of its view": Guard(
-        target="lenders.Lenders._lent",
+        target="pools.lenders.Lenders._lent",
         replacement=property(lambda lenders: Counter(), lambda lenders, value: None),
         actions=("lend A", "lend B"),
     ),

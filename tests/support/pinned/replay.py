@@ -18,10 +18,10 @@ from keeper.network.epoch.member import rules
 from keeper.settings.network import from_json
 from keeper.settings.parameters import Parameters
 from keeper.settings.rules import RULE_SET
+from keeper.snapshot.committee.rotation import is_closed
 from keeper.snapshot.decisions import AttachedObservation, CutBlock
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, payload_bytes
 from keeper.snapshot.header import HEADER_CODEC
-from keeper.snapshot.rotation import is_closed
 from keeper.snapshot.state import decode_state
 
 CONTRACTS = ("1", "2-3", "4", "5", "6", "7")

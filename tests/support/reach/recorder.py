@@ -179,8 +179,8 @@ def watch_product() -> None:
         return
     from keeper.common.condition import State
     from keeper.node.monitoring.conditions import Alert, Monitor
-    from keeper.snapshot import account_requests, outcomes
     from keeper.snapshot.clearing import credit, release
+    from keeper.snapshot.queries import account_requests, outcomes
 
     def refusals(request: str, *reasons: object) -> list[str]:
         return [f"refusal {request} {reason}" for reason in reasons if reason]

@@ -14,9 +14,10 @@ from typing import Any
 
 from keeper.contracts import artifact
 from keeper.node.monitoring.kinds import ALERT_KINDS
-from keeper.snapshot import account_requests
-from keeper.snapshot.clearing import credit, lenders, release
-from keeper.snapshot.outcomes import Refusal
+from keeper.snapshot.clearing import credit, release
+from keeper.snapshot.clearing.pools import lenders
+from keeper.snapshot.queries import account_requests
+from keeper.snapshot.queries.outcomes import Refusal
 from tests.support.reach.recorder import ARTIFACTS
 
 _REFUSING_CODE: dict[str, tuple[Any, ...]] = {

@@ -16,12 +16,12 @@ from eth_abi.abi import decode
 
 from keeper.chain.evm.codec import to_hex
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.geth import GAS_LIMIT
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Signer, UnsignedTransaction, unsigned_of
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction, unsigned_of
 from tests.support.faults import clock
 from tests.support.faults.anvil_client import NodeError, encode_call, result_of
 from tests.support.faults.transport import HttpReply, HttpRequest, json_reply

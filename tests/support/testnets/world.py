@@ -20,7 +20,7 @@ from keeper.chain.evm.codec import to_hex
 from keeper.chain.evm.multicall import MULTICALL3
 from keeper.cli.main import app
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId
 from keeper.devnet import geth, multicall
 from keeper.devnet.chains import AnvilSpec, free_port, mnemonic_key

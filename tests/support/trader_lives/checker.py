@@ -30,8 +30,8 @@ from keeper.contracts.records.perps import (
 )
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.devnet.results import EXECUTED_TOPIC
-from keeper.snapshot.clearing import pool_credit
-from keeper.snapshot.clearing.borrowing import PoolUse, charge_borrowing
+from keeper.snapshot.clearing.pools import pool_credit
+from keeper.snapshot.clearing.pools.borrowing import PoolUse, charge_borrowing
 from keeper.snapshot.decisions import Context
 from tests.support.faults import clock
 from tests.support.trader_lives.chains import hex_of

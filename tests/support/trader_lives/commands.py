@@ -15,7 +15,7 @@ from greenlet import getcurrent, greenlet
 
 from keeper.cli.main import app
 from keeper.common.units import ChainId
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from tests.support.faults import clock
 from tests.support.faults.blocking import InlineExecutor, in_loop
 

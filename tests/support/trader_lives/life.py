@@ -10,7 +10,7 @@ import trio
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import PPM, ChainId
 from keeper.settings import contract_versions
-from keeper.snapshot.outcomes import Refusal
+from keeper.snapshot.queries.outcomes import Refusal
 from keeper.trader.intents.intent import FINAL_STATES
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.trader_lives.checker import HEALTH_TOLERANCE, Checker, LifeOutcome, shown_profit

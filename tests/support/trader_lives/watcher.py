@@ -15,7 +15,7 @@ from unittest.mock import patch
 from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
-from keeper.snapshot.competition import task_size
+from keeper.snapshot.competition.tasks import task_size
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.reports import answers
 from keeper.snapshot.reports.agreement import ENDANGERED_PPM

@@ -20,8 +20,8 @@ from unittest.mock import patch
 import msgspec
 import trio
 
-from keeper.common.chain_facts import BASE
-from keeper.common.store import Store
+from keeper.common.chains.facts import BASE
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.contracts.records.events import address, unsigned

@@ -18,7 +18,7 @@ import trio
 from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.devnet import launch, playground
 from keeper.devnet.cluster import Cluster

@@ -20,7 +20,7 @@ from keeper.chain.port import BlockRef, Call, Header, Level, Log, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 
 HOME, AWAY, FAR = ChainId(1), ChainId(2), ChainId(3)

@@ -28,7 +28,7 @@ from keeper.bridges.statistics import SAMPLE_LIFE_MS, LaneTraffic, current_lane,
 from keeper.chain.port import BlockRef, Log, Receipt
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, Wei
 from keeper.route.congestion import MIN_DELIVERIES
 from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv

@@ -13,7 +13,7 @@ from keeper.bridges.tracking import RENEW_S, StepResult, TrackedTransfer, stage_
 from keeper.chain.port import Log, Receipt
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from tests.support.guard_memory_chains import BRIDGE, CROSSING, KEEPER, MemoryBridge, word
 from tests.support.warp_chains import WarpEnv
 

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from keeper.chain.head_age import HeadClock
-from keeper.common.chain_facts import FACTS, crash_fee
+from keeper.common.chains.facts import FACTS, crash_fee
 from keeper.venues import deployments
 
 T0, BASE, LOCAL = 1_800_000_000, 8453, 31_501

@@ -13,8 +13,8 @@ from keeper.chain.passive_health import PassiveChainHealth
 from keeper.chain.port import Advance, FinalizedBlock
 from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.reads import head_age, read
-from keeper.common.clock import CLOCK
 from keeper.common.errors import RemoteFault
+from keeper.common.timing.clock import CLOCK
 from keeper.devnet.flaky_rpc.profile import PLANS, load
 from keeper.devnet.flaky_rpc.provider import Provider
 from tests.support.stub_providers import ClockedNode, InProcess

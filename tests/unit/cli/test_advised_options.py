@@ -18,10 +18,10 @@ NAMED = r"\bkeeper((?: [a-z][a-z-]*)+)((?:(?!\bkeeper |[.,;:] |\))[^`\n])*)"
 ADVICE = r"(?i)\b(add|give|use|pass|name|choose|set|raise|lower|try|repeat|run|accept|with)\b"
 SCENARIOS = "devnet up"
 """Its scenarios build their own clients, for the keepers that it has started."""
-NO_KEEPER = "keeper.trader.account.keeper_answers.NO_KEEPER"
+NO_KEEPER = "keeper.trader.account.keepers.answers.NO_KEEPER"
 NOT_ADVISED = {
     r".*: keeper.chain.http.* --http$": "It is an option of geth.",
-    r".*: keeper.transactions.web3signer.* --http-host-allowlist": "It is an option of web3signer.",
+    r".*: keeper.*.web3signer.* --http-host-allowlist": "It is an option of web3signer.",
     r".*: (keeper.node.systemd.TEMPLATE|policies.authoring.scaffold)": "It is a generated file.",
     r".*: keeper.guard.setup.advice.* --stop-loss": "The text is followed by `keeper guard add`.",
     r"(devnet up|policy days): policies.data.(market_names|parsing|series)": (

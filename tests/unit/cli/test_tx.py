@@ -11,7 +11,7 @@ from keeper.chain.port import BlockRef, Receipt
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.settings import config, template
 from keeper.transactions.fees import FeeOffer

@@ -21,10 +21,10 @@ from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.startup import until_reached
 from keeper.settings.sections import ChainSection
 from keeper.transactions.calls import BatchCall
-from keeper.transactions.notes import PendingTransactions
-from keeper.transactions.session_sender import SessionSender
-from keeper.transactions.signer import sender_of
-from keeper.transactions.steps import Steps
+from keeper.transactions.sessions.notes import PendingTransactions
+from keeper.transactions.sessions.session_sender import SessionSender
+from keeper.transactions.sessions.steps import Steps
+from keeper.transactions.signing.signer import sender_of
 from tests.support.loopback_server import LoopbackServer, QuietHandler
 
 GWEI = 10**9

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard import inspection
 from keeper.guard.formatting import USD
 from keeper.guard.history import Usage

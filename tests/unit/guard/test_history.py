@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from keeper.common.errors import StoreBlockedError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard import journal
 from keeper.guard.history import DAY_S, Usage, due_s, paused_sources, route_health, usage_of
 from keeper.guard.port import Phase, RescueProgress

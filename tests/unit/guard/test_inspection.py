@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.formatting import USD
 from keeper.guard.inspection import ReadOnlyExecutor
 from keeper.guard.loans.directory import LendingVenues

@@ -3,7 +3,7 @@
 from contextlib import closing
 from dataclasses import replace
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder

@@ -2,9 +2,9 @@
 
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.liquidator.coverage import MAX_DOUBT_S, Coverage
-from keeper.venues.position_book import TotalDebt
+from keeper.venues.lending.position_book import TotalDebt
 
 
 def compare(coverage, block, total, known, now=0.0):

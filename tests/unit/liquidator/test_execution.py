@@ -10,7 +10,7 @@ import trio
 from keeper.chain.port import BlockRef
 from keeper.chain.simulated import Reverted
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.port import Call
 from keeper.liquidator.dispatcher import ActDispatcher
 from keeper.liquidator.execution import (
@@ -22,7 +22,7 @@ from keeper.liquidator.execution import (
 from keeper.liquidator.services import RunnerServices
 from keeper.transactions.profit import NATIVE, Price
 from keeper.transactions.request import SenderRole
-from keeper.venues.indexed import IndexedVenue
+from keeper.venues.lending.indexed import IndexedVenue
 from keeper.venues.port import OpenTasks, Whole
 from policies.records.format import ReceiptEntry
 from tests.simulation.test_executor_senders import CHAIN, SIGNERS, rig

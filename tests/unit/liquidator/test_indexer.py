@@ -12,17 +12,17 @@ import trio
 from keeper.chain.port import BlockRef
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.liquidator.borrowers import BorrowerSet
 from keeper.liquidator.coverage import Coverage
 from keeper.liquidator.indexer import POSITIONS_PER_BATCH, BorrowerIndexer
 from keeper.liquidator.position_store import PositionStore
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.venue import MorphoVenue
+from keeper.venues.swaps.collateral_sales import Sales
 from tests.support import stub_lenders as stubs
 
 SPAN = 1_000

@@ -5,7 +5,7 @@ import trio
 
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.liquidator import manager
 from keeper.settings import config, template

@@ -9,7 +9,7 @@ import trio
 from keeper.chain.rpc import endpoint_down
 from keeper.liquidator.price_pushes import PricePushes
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, find_feeds
+from keeper.venues.lending.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, find_feeds
 from tests.support.stub_lenders import CHAIN, StubChain, words
 
 PLAIN, SVR, MUTE = (bytes([n]) * 20 for n in range(50, 53))

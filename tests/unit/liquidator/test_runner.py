@@ -14,7 +14,7 @@ from keeper.chain.port import BlockRef
 from keeper.chain.rpc import endpoint_down
 from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.liquidator import dispatcher
 from keeper.liquidator.borrowers import MAX_NEAR, MAX_UNREAD, ROTATION_SIZE, BorrowerSet
@@ -25,7 +25,7 @@ from keeper.network.runners.auction.market_view import desired_bids_of
 from keeper.policy_runtime.reload import non_updatable_changes
 from keeper.settings import config as configs
 from keeper.settings import template
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.deployments import section_of

@@ -8,7 +8,7 @@ import pytest
 
 from keeper.chain.port import BlockRef, Log, Simulation
 from keeper.common.abi import calldata
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.liquidator.block_times import BlockTimes, block_times
 from keeper.liquidator.scoreboard import (
     BACKRUN,
@@ -19,7 +19,7 @@ from keeper.liquidator.scoreboard import (
     Scoreboard,
 )
 from keeper.liquidator.scores import LiquidationScore, ScoreboardStore, monthly
-from keeper.venues.observed_liquidations import ObservedLiquidation
+from keeper.venues.lending.observed_liquidations import ObservedLiquidation
 from keeper.venues.reverts import HEALTHY, explain_revert
 from tests.support.shared_data import ROOT
 

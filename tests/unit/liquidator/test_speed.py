@@ -7,13 +7,13 @@ import trio
 
 from keeper.chain.port import Fees
 from keeper.chain.preflight import Preflight
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.liquidator.execution import ActResult
 from keeper.liquidator.price_pushes import sockets_of
 from keeper.liquidator.reaction import EndpointTiming
 from keeper.liquidator.speed import SIGNING_STATE_S, Haste, Hastener
 from keeper.transactions.request import Status, TaskOutcome
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 from keeper.venues.settings import Speed
 from tests.support.stub_lenders import DOLLAR, GWEI, WAD, StubChain
 

@@ -10,10 +10,10 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.margin import cascade, positions, stress
+from keeper.margin.audit.report import report
 from keeper.margin.batch import NUMPY, PYTHON, evaluate_book
 from keeper.margin.columns import Margins
 from keeper.margin.marks import Marks, RateKey
-from keeper.margin.report import report
 from keeper.settings.parameters import Parameters
 from tests.support import margin_books as support
 

@@ -8,11 +8,12 @@ from xml.etree import ElementTree
 import numpy as np
 import pytest
 
+from keeper.common.formulas.liquidation_size import close_to_target
 from keeper.common.legs import LegKind
-from keeper.common.liquidation_size import close_to_target
 from keeper.common.units import PPM, symbol
-from keeper.margin import plot, positions
+from keeper.margin import positions
 from keeper.margin.adl import pro_rata
+from keeper.margin.audit import plot
 from keeper.margin.cascade import market_depth
 from keeper.margin.latency import time_to_act
 from keeper.margin.marks import Marks

@@ -5,8 +5,8 @@ from xml.etree import ElementTree
 import pytest
 
 from keeper.common.metrics import Metrics
-from keeper.margin.plot import compact_dollars, svg
-from keeper.margin.report import export, report
+from keeper.margin.audit.plot import compact_dollars, svg
+from keeper.margin.audit.report import export, report
 from tests.support.round_margins import (
     COIN,
     DEVNET,

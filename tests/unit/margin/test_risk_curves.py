@@ -18,13 +18,14 @@ from keeper.common.errors import LocalError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.margin import dump, positions, stress
+from keeper.margin import positions, stress
+from keeper.margin.audit import dump
+from keeper.margin.audit.plot import compact_dollars, svg
+from keeper.margin.audit.report import Report, cascade_reading, export, report
 from keeper.margin.batch import evaluate_book
 from keeper.margin.breaker import next_board
 from keeper.margin.marks import Marks
-from keeper.margin.plot import compact_dollars, svg
 from keeper.margin.readings import ScopePaused
-from keeper.margin.report import Report, cascade_reading, export, report
 from keeper.network.status.risk import AGE_TOLERANCE_S, gives_same_report
 from keeper.settings.parameters import Parameters
 

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
+from keeper.common.crypto.merkle import hash_pair as node
+from keeper.common.crypto.merkle import merkle_proof, merkle_root
+from keeper.common.crypto.merkle import verify_proof as verify
 from keeper.common.hashing import keccak
-from keeper.common.merkle import hash_pair as node
-from keeper.common.merkle import merkle_proof, merkle_root
-from keeper.common.merkle import verify_proof as verify
 from keeper.common.units import symbol
 from keeper.margin.tree import (
     ZERO,

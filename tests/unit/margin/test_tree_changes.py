@@ -2,9 +2,9 @@
 
 import pytest
 
+from keeper.common.crypto.merkle import merkle_root, verify_proof
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root, verify_proof
-from keeper.margin.proof import Struct
+from keeper.margin.audit.proof import Struct
 from keeper.margin.tree import (
     PRICE_TYPE,
     STATE_TYPE,

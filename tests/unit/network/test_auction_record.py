@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.network.auction_record import SKIPPED_VIEWS, auctions_of
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
 from policies.records.auction import AuctionRecord, AuctionRules
 from policies.records.format import DUTIES, ORDERS

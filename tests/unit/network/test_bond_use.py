@@ -3,7 +3,7 @@
 from keeper.contracts.records.bonds import bonds
 from keeper.network import bond_use
 from keeper.network.runners.auction.market_view import market_view
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from policies import api
 from tests.support.clearing_model import ETH, UNIT, USD, A, B, address, trader
 from tests.support.order_model import KEEPERS, OrderEnv

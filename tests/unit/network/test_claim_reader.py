@@ -15,7 +15,7 @@ from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import utc_time
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.contracts.records.positions import SystemAccount, system_account

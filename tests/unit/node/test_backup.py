@@ -12,10 +12,10 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from keeper.common.clock import CLOCK
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.network.epoch.session import ConsensusSession
 from keeper.node import backup, backup_file
 from keeper.node.backed_up import is_backed_up

@@ -12,7 +12,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 import keeper.cli.run
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.guard.loans.protocols import lending_protocol
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, home
@@ -79,7 +79,7 @@ def test_everyday_commands_start_without_the_slowest_libraries():
     [
         ("status", {"eth_abi", "eth_utils", "numpy"}),
         ("policy new", {"eth_abi", "eth_utils", "numpy"}),
-        ("trade account show", {"keeper.guard.setup.page_server", "web3"}),
+        ("trade account show", {"keeper.guard.setup.signing.page_server", "web3"}),
     ],
 )
 def test_a_quick_command_does_not_load_what_the_import_contracts_exempt(command, unused):

@@ -9,9 +9,9 @@ import trio
 from msgspec.structs import replace
 
 from keeper.chain.port import Fees
-from keeper.common.clock import CLOCK
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import CLOCK
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.wiring import open_store
 from keeper.node.monitoring import gas_balance

@@ -15,7 +15,7 @@ import trio
 from keeper.chain.rpc import endpoint_down
 from keeper.common.errors import ConfigError, StoreBlockedError
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network import node
 from keeper.node import standalone, startup, supervisor

@@ -7,7 +7,7 @@ import msgpack
 import pytest
 
 from keeper.common.errors import LocalError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.address_store import StoredAddresses
 from p2p.addresses import (
     RECORDS_MAX,

@@ -8,7 +8,7 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import Instant
 from p2p.gater import (
     BURST_FRAME_COST,

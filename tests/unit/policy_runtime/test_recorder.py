@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.recorder import CompetitionRecorder
 from keeper.node.income.ledger import IncomeLedger
 from keeper.policy_runtime.recorder import MAX_QUEUED

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.policy_runtime.results import PolicyResults
 from policies.api import Act, Skip, Wide
 from policies.records.auction import AuctionBid, AuctionRecord

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError, KeyFileError
 from keeper.settings import config, keys
 from keeper.settings.api_keys import encrypt_api_keys, read_api_key

@@ -6,7 +6,7 @@ from collections import defaultdict
 
 import pytest
 
-from keeper.common import disk_reserve
+from keeper.common.storage import disk_reserve
 from keeper.settings.home_files import Backup, backup_of
 from tests.support.shared_data import ROOT
 

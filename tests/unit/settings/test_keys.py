@@ -8,7 +8,7 @@ from eth_account import Account
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import KeyFileError
 from keeper.settings import keys
 from p2p.identity import peer_id_text

@@ -6,9 +6,9 @@ import pytest
 
 from keeper.contracts.records.pool import BorrowingIndex
 from keeper.margin.cover import PoolCover
-from keeper.snapshot.account_cover import account_cover
 from keeper.snapshot.clearing.valuation import COVER_KEY, encode_covers
 from keeper.snapshot.competition.state import AwardState, BrokenHedge
+from keeper.snapshot.queries.account_cover import account_cover
 from tests.support.auction_cases import award_of, task_of
 from tests.support.clearing_model import (
     BTC,

@@ -8,13 +8,13 @@ import pytest
 from coincurve import PrivateKey
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.leaves import seal_message
-from keeper.margin.proof import dumps, fault, loads
+from keeper.margin.audit.proof import dumps, fault, loads
 from keeper.snapshot.archive import HISTORY_VIEWS, Archive
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.queries.summary import account_of, prove_account, summary
 from keeper.snapshot.seals import is_sealed
-from keeper.snapshot.summary import account_of, prove_account, summary
 from tests.support.shared_data import FORMAT_1
 from tests.support.snapshots import (
     NETWORK,

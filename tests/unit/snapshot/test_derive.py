@@ -8,8 +8,9 @@ from keeper.chain.index.table import FOLDING
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.network.epoch.member import rules
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import forgery, rotation
+from keeper.snapshot import forgery
 from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
+from keeper.snapshot.committee import rotation
 from keeper.snapshot.competition import award, open_awards, payout, penalties
 from keeper.snapshot.decisions import MAX_NONCE, DecisionRule
 from keeper.snapshot.derive import MAX_DECISIONS, derive

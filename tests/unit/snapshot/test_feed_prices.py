@@ -17,7 +17,7 @@ from keeper.chain.index.observation import (
 from keeper.margin.feeds import FeedAnswer, compare, exclusion_scope, feeds_by_asset, next_gaps
 from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.competition.feed_checks import unhealthy_at_all_feeds
+from keeper.snapshot.competition.tasks.feed_checks import unhealthy_at_all_feeds
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.feed_prices import agree_feed_prices, differing_feeds, newest_prices
 from keeper.trader.connection.feed_prices import read_prices

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.index.table import FOLDING
 from keeper.network.epoch.member import rules
-from keeper.snapshot.rotation import rotation_of
+from keeper.snapshot.committee.rotation import rotation_of
 from tests.simulation.test_margin_breaker_rule import BreakerEnv
 from tests.support.clearing_model import A, ClearingEnv
 from tests.support.order_model import CURRENT

@@ -8,7 +8,7 @@ import pytest
 
 from keeper.chain.bitcoin.payments import fee_rates
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records import ledger
 from keeper.margin.breaker import Trip, TripRule
 from keeper.margin.feeds import EXCLUSION_PREFIX

@@ -10,11 +10,11 @@ from keeper.chain.index.observation import NextKey, ObservationBody
 from keeper.contracts.records.bonds import PEER_TOPIC, BondStatus
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, KEY_REVOKED
 from keeper.settings.network import ChainSpec
-from keeper.snapshot import rotation
-from keeper.snapshot.approvals import Approvals
+from keeper.snapshot.committee import rotation
+from keeper.snapshot.committee.approvals import Approvals
+from keeper.snapshot.committee.rotation import CommitteeRule, Rotation, next_members
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.forgery import Forgery, SealEffect
-from keeper.snapshot.rotation import CommitteeRule, Rotation, next_members
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.identity import PREFIX
 from p2p.types import Member

@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.common.crypto.merkle import verify_proof
 from keeper.common.hashing import keccak
-from keeper.common.merkle import verify_proof
-from keeper.common.store import Store
-from keeper.margin.proof import fault
+from keeper.common.storage.store import Store
+from keeper.margin.audit.proof import fault
 from keeper.snapshot import seals
 from keeper.snapshot.archive import MAX_REQUESTED, STATE_VIEWS, Archive
+from keeper.snapshot.queries.summary import account_of, prove_account, prove_decisions
 from keeper.snapshot.seals import SealedView, SealedViews, is_sealed, voted_view
-from keeper.snapshot.summary import account_of, prove_account, prove_decisions
 from tests.support.snapshots import (
     NETWORK,
     EchoRule,

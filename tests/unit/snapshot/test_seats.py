@@ -11,8 +11,8 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot import governance
-from keeper.snapshot.rotation import next_members
+from keeper.snapshot.committee import governance
+from keeper.snapshot.committee.rotation import next_members
 from tests.properties.test_rotation_safety import context
 
 FOUNDERS = tuple(bytes([number]) * 20 for number in range(1, 5))

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records import ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.snapshot.archive import STATE_VIEWS, Archive

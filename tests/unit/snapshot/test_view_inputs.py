@@ -14,7 +14,8 @@ from keeper.contracts.records.events import GIVEN_TOPIC, LEAF_USED_TOPIC
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.cover import PoolCover
 from keeper.settings.rules import RULE_SET
-from keeper.snapshot import forgery, governance
+from keeper.snapshot import forgery
+from keeper.snapshot.committee import governance
 from keeper.snapshot.decisions import (
     MAX_NONCE,
     AgreedPrice,

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from keeper.common.merkle import MerkleTree, merkle_root
+from keeper.common.crypto.merkle import MerkleTree, merkle_root
 from keeper.margin.tree import watch_leaf
 from keeper.snapshot import watch_tree as module
 from keeper.snapshot.watch_tree import watch_tree

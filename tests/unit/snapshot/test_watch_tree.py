@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.common.crypto.merkle import merkle_root, verify_proof
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root, verify_proof
 from keeper.margin.book import Book
 from keeper.margin.marks import Marks
 from keeper.margin.tree import watch_leaf

@@ -9,7 +9,7 @@ import pytest
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Receipt
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.gas_history import RECENT
 from keeper.transactions.ledger import (

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from keeper.chain.port import BlockRef, Fees, Log, Receipt
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.transactions import fees, lifecycle, modes
 from keeper.transactions.executor import Executor
@@ -39,7 +39,7 @@ from keeper.transactions.request import (
     TaskState,
     TransactionRequest,
 )
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 
 CHAIN = ChainId(7)
 GWEI = 10**9

@@ -5,12 +5,12 @@ import json
 import pytest
 from coincurve import PrivateKey
 
-from keeper.common import ecdsa
+from keeper.common.crypto import ecdsa
 from keeper.common.hashing import keccak
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Signer, UnsignedTransaction
-from keeper.transactions.web3signer import CURVE_ORDER, NotSigned, RemoteSigner
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.web3signer import CURVE_ORDER, NotSigned, RemoteSigner
 from tests.support.transport import json_response, replace_transport
 
 SECRET = b"\x07" * 32

@@ -17,7 +17,7 @@ from keeper.chain.sse import EventStream
 from keeper.common.errors import Failure, RemoteFault
 from keeper.common.schedule import Backoff
 from keeper.devnet.exchanges.ledger import API_KEY
-from keeper.transactions.web3signer import RemoteSigner
+from keeper.transactions.signing.web3signer import RemoteSigner
 from keeper.venues.exchanges import open_exchange
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.morpho_api import list_markets

@@ -15,16 +15,16 @@ from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.keeper_api import ask_keeper
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.common.errors import ConfigError
-from keeper.common.files import parse_json, read_text
 from keeper.common.formatting import truncated_dollars
-from keeper.common.store import Store
+from keeper.common.storage.files import parse_json, read_text
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM
 from keeper.flows.certified_state import account_id
-from keeper.margin.proof import SealedFact, fault, loads
+from keeper.margin.audit.proof import SealedFact, fault, loads
 from keeper.settings import config, network
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.queries.summary import summary
 from keeper.snapshot.seals import is_sealed
-from keeper.snapshot.summary import summary
 
 app = typer.Typer(no_args_is_help=True, help="Certified margin snapshots.")
 app.command("relay")(bring.bring)

@@ -24,7 +24,7 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import open_archive
 from keeper.network.duties.authorization import build_decision_call, needs_votes

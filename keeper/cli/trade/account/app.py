@@ -41,9 +41,9 @@ from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
 from keeper.margin.cover import cover_text
 from keeper.settings.keys import address_of
-from keeper.snapshot.account_basis import coin_payments
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.summary import margin_facts
+from keeper.snapshot.queries.account_basis import coin_payments
+from keeper.snapshot.queries.summary import margin_facts
 from keeper.trader.account.figure_text import dollars_down
 from keeper.trader.history.fills import DEFAULT_ENTRIES, MAX_ENTRIES
 

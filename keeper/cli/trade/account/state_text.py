@@ -4,12 +4,12 @@ from collections.abc import Callable, Sequence
 
 from keeper.cli.common.output import format_expiry, print_rows, print_table
 from keeper.common.amounts import dollars, format_units
-from keeper.common.clock import CLOCK
 from keeper.common.formatting import rate_text, utc_time
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.settings.waits import wait_text
-from keeper.snapshot.objects import AccountRequest, CoinPayment
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest, CoinPayment
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader import MarginAccountState, PerpPosition, TradeHistory
 from keeper.trader.account.figure_text import dollars_down, health_text
 from keeper.trader.account.figures import OPEN_STATES

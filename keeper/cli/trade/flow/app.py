@@ -40,7 +40,7 @@ from keeper.cli.common.output import (
 from keeper.cli.common.trader import Api, Key, NetworkFile, Rpc, connect, network_of
 from keeper.cli.trade.flow import check, plan, reduce
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.files import read_json
+from keeper.common.storage.files import read_json
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import escrow

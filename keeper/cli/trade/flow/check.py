@@ -21,7 +21,7 @@ from keeper.cli.common.options import percent_option
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.common.state import home_state
 from keeper.cli.trade.flow import plan as flow_plan
-from keeper.common.files import read_json
+from keeper.common.storage.files import read_json
 from keeper.common.units import PPM
 from keeper.contracts.records.escrow import Flow, FlowLeg
 from keeper.flows.offers import build_graph, read_offers

@@ -24,9 +24,9 @@ from keeper.cli.common.options import amount_option, health_ppm_option, percent_
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.cli.common.state import home_state
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_json
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
+from keeper.common.storage.files import read_json
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.records.escrow import STAGE_LOCKED, STAGE_PLEDGED, Flow
 from keeper.flows.certified_state import CertifiedState

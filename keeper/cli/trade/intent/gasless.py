@@ -24,8 +24,8 @@ from keeper.cli.trade.intent.order_file import (
     read_order,
     settler_of,
 )
-from keeper.common.ecdsa import sign as sign_digest
-from keeper.common.ecdsa import signer_of
+from keeper.common.crypto.ecdsa import sign as sign_digest
+from keeper.common.crypto.ecdsa import signer_of
 from keeper.common.errors import ConfigError
 from keeper.contracts import encode_call
 from keeper.contracts.order import GaslessOrder, OnchainOrder, ResolvedOrder, decode_order, resolve

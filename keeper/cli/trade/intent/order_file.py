@@ -16,8 +16,8 @@ from keeper.cli.common.output import print_json, print_rows
 from keeper.common.abi import word
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_json
 from keeper.common.hex_input import read_address, read_bytes
+from keeper.common.storage.files import read_json
 from keeper.contracts.order import OnchainOrder, OrderTerms, ResolvedOrder
 from keeper.contracts.records.events import address
 from keeper.flows.certified_state import load_state

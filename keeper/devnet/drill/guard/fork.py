@@ -18,18 +18,18 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.codec import to_hex
 from keeper.chain.rpc import Request, RpcError
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import ChainTraits, crash_fee
-from keeper.common.clock import CLOCK
+from keeper.common.chains.facts import ChainTraits, crash_fee
 from keeper.common.errors import LocalError
 from keeper.common.formatting import chain_name
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.timing.clock import CLOCK
 from keeper.devnet.chains import Anvil, AnvilSpec, run_anvil
 from keeper.devnet.drill.guard.gateway import ForkGateway
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.devnet.reaper import RegisterChild
-from keeper.transactions.session import Session
-from keeper.transactions.signer import unsigned_of
+from keeper.transactions.sessions.session import Session
+from keeper.transactions.signing.signer import unsigned_of
 
 BLOCK_MS = 1_000
 """Anvil copies its state for each block, so faster blocks would need much memory."""

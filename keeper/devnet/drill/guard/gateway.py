@@ -17,7 +17,7 @@ from keeper.chain.rpc import RpcError, malformed
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.units import ChainId
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 _WINDOW, _BEFORE = 64, 16
 """One call reads this many slots, from so many before the wanted one: a struct's are adjacent."""

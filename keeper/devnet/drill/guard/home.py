@@ -17,7 +17,7 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.wiring import open_store
 from keeper.settings.config import Config
 from keeper.settings.editing import change_settings
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 
 NOWHERE = "http://unused.invalid"
 """Stands where the settings require a URL that nothing requests."""

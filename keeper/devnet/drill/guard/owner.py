@@ -14,10 +14,10 @@ from keeper.common.units import ChainId
 from keeper.devnet.drill.guard.fork import KeylessFork
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.difference import OrderPlan
-from keeper.guard.setup.grant import grant_orders
 from keeper.guard.setup.intent import LoanIntent
-from keeper.guard.setup.wallet import WalletPage
-from keeper.transactions.session import Session
+from keeper.guard.setup.signing.grant import grant_orders
+from keeper.guard.setup.signing.wallet import WalletPage
+from keeper.transactions.sessions.session import Session
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
-from keeper.transactions.signer import unsigned_of
+from keeper.transactions.signing.signer import unsigned_of
 
 POLL_S = 0.25
 QUIET_S, PATIENCE_S = 1.25, 6.0

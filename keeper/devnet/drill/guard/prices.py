@@ -21,8 +21,8 @@ from keeper.common.units import ChainId
 from keeper.devnet.drill.forks import constant_code
 from keeper.devnet.drill.guard.crash import Crash
 from keeper.devnet.drill.guard.fork import KeylessFork, code_change, slot_change
+from keeper.venues.swaps.uniswap_v3 import FEES
 from keeper.venues.tokens import decode_symbol
-from keeper.venues.uniswap_v3 import FEES
 
 _SOURCE_SLOTS = 4
 """AaveOracle has its sources in the mapping at slot 0. A fork of it may declare an owner first."""

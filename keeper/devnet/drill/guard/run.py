@@ -12,10 +12,10 @@ import trio
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.common.background import background_tasks
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.formatting import chain_name, count
+from keeper.common.timing.background import background_tasks
 from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil
 from keeper.devnet.drill.guard.bridges import BridgeServices
@@ -39,7 +39,7 @@ from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.text import order_title
 from keeper.settings.config import Config
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from keeper.venues.tokens import balance_read
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import structlog
 
 from keeper.chain.port import Call
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import chain_name, short
 from keeper.common.units import ChainId

@@ -11,10 +11,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from keeper.chain.port import Chain, Log
-from keeper.common.clock import Instant
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
+from keeper.common.timing.clock import Instant
 from keeper.common.units import BlockNumber, ceil_div
 from keeper.guard.background import RECHECK
 from keeper.guard.formatting import approx_dollars

@@ -19,15 +19,15 @@ import trio
 
 from keeper.chain.port import BlockRef, Chain
 from keeper.chain.rate_limit import Priority, priority
-from keeper.common.chain_facts import FACTS
-from keeper.common.clock import CLOCK, Instant
+from keeper.common.chains.facts import FACTS
 from keeper.common.condition import Condition, Remedy, bad, check, ok, unknown
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, short
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import CHECK_ENDPOINTS
 from keeper.common.schedule import Backoff, Schedule
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK, Instant
 from keeper.common.units import ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket

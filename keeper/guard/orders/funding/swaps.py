@@ -28,10 +28,10 @@ from keeper.guard.orders.reads import price_of, price_read
 from keeper.guard.unwind.routes import ROUTE_TIMEOUT_S, optional_sources, tolerance
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.collateral_sales import Sales
 from keeper.venues.routes.onchain import UniswapSource
 from keeper.venues.routes.port import Route, RouteSource, Swap
-from keeper.venues.uniswap_v3 import quoted_amount, router_read
+from keeper.venues.swaps.collateral_sales import Sales
+from keeper.venues.swaps.uniswap_v3 import quoted_amount, router_read
 
 _SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
 _FIRM_DIVISORS = (1, 2, 4)

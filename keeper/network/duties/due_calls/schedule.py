@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from heapq import nlargest, nsmallest
 
 from keeper.common.pending_work import SEND_S, PendingWork
-from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.contracts.triggers import DUST_UUSD
 from keeper.network.duties.due_calls.call import TRIGGER_DELAYS, DueCall, DueFunction
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT

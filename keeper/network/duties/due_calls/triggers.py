@@ -16,7 +16,7 @@ from keeper.network.duties.due_calls.orders import Valuation
 from keeper.network.duties.venue_head import VenueHead
 from keeper.settings.network import ChainSpec
 from keeper.settings.parameters import BreakerParameters
-from keeper.snapshot.competition.feed_checks import Prices, closes_at_wrong_price
+from keeper.snapshot.competition.tasks.feed_checks import Prices, closes_at_wrong_price
 
 FIRE_GAS = 106_000
 NEAR_PPM = 10_000

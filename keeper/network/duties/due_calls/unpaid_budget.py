@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from keeper.common.clock import CLOCK
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId
 
 DAILY_UUSD = 20 * PPM

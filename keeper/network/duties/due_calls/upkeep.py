@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import Table
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.round_robin import TURN_S
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps, vault
@@ -30,8 +30,8 @@ from keeper.network.duties.due_calls.call import (
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import legitimate_leaves
+from keeper.snapshot.committee.rotation import Rotation, rotation_of
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.snapshot.rotation import Rotation, rotation_of
 
 MOVE_DELAY_S = 7 * TURN_S
 """The wait of a balance with a pending payment, enough for a sealed decision to arrive. Then the

@@ -7,7 +7,7 @@ from heapq import nlargest
 
 from keeper.chain.index.observation import SeenRound
 from keeper.chain.port import Fees
-from keeper.common.chain_facts import GWEI
+from keeper.common.chains.facts import GWEI
 from keeper.common.legs import Leg, LegKind
 from keeper.common.pending_work import PendingWork
 from keeper.common.units import PPM, ceil_div

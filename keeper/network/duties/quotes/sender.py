@@ -21,11 +21,11 @@ import trio
 from keeper.chain.index.observation import SeenOrder
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Fees
-from keeper.common.aligned_sleep import aligned_deadline
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.common.timing.aligned_sleep import aligned_deadline
+from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.quotes import DueTerms, LoggedDue, VotedQuote
 from keeper.contracts.triggers import DUST_UUSD

@@ -34,7 +34,7 @@ from keeper.snapshot.competition.bids import (
 )
 from keeper.snapshot.competition.orders import order_lock
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import bond_lock
+from keeper.snapshot.competition.tasks.task import bond_lock
 from policies.records.bid_steps import SentBid, within_bond
 
 MAX_ROUNDS = 8

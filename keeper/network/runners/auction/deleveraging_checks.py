@@ -1,7 +1,7 @@
 """Check what the agreed state cannot show, before this keeper bids for a deleveraging.
 
-Such a task is awarded only if f + 1 members bid for it (snapshot/competition/deleveraging.py), so
-a bid confirms one of these facts:
+Such a task is awarded only if f + 1 members bid for it
+(snapshot/competition/tasks/deleveraging.py), so a bid confirms one of these facts:
 
     a pool's own close           the venue's feed is near the agreed price (before version 7)
     the other side of a hedge    the awaited awards are executed, in blocks that need not be final
@@ -20,7 +20,7 @@ from keeper.contracts.records.awards import EXECUTED_TOPIC, closed_size
 from keeper.network.duties.used_leaves import LOOKBACK_BLOCKS, MAX_READ_S
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.older_venues.lagging_feeds import is_near
 

@@ -17,13 +17,13 @@ import trio
 
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Chain
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
 from keeper.common.observed import Observed
 from keeper.common.pending_work import PendingWork
 from keeper.common.schedule import Backoff, Schedule
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import WORD_BYTES, unsigned
@@ -32,7 +32,7 @@ from keeper.margin.columns import EQUITY, HEALTH, IMR, MMR, REQUIREMENT
 from keeper.network.runners.auction.bidder import DesiredBid
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing import breakers
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.venues.port import urgent_price
 from policies import api

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import LiquidationTask
+from keeper.snapshot.competition.tasks.task import LiquidationTask
 from policies.api import Act, Decision
 
 MAX_REMEMBERED = 4_096

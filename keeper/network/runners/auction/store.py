@@ -7,7 +7,7 @@ An unrevealed commitment is penalized, so a restart must not lose its vector.
 A vector is frozen once consensus has fixed it.
 """
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.runners.auction.bidder import MAX_ROUNDS
 from keeper.snapshot.competition.bids import BidVector, decode_reveal
 

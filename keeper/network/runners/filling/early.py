@@ -17,7 +17,7 @@ from keeper.common.abi import word
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.hashing import keccak
 from keeper.common.pending_work import PendingWork, pending_read
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import unsigned

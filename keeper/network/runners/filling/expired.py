@@ -5,8 +5,8 @@ from collections.abc import Callable, Collection, Iterable
 
 import structlog
 
-from keeper.common.clock import CLOCK, Clock
 from keeper.common.formatting import count
+from keeper.common.timing.clock import CLOCK, Clock
 from keeper.network.runners.skips import MAX_REASON
 from policies import api
 from policies.lib.skip_causes import TOO_LATE

@@ -34,7 +34,7 @@ from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork
-from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.common.timing.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.network.objects import FillingStatus
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
@@ -52,7 +52,7 @@ from keeper.network.runners.loop import Decider, PolicyLoop
 from keeper.network.runners.skips import RepeatedSkips
 from keeper.settings.network import NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import governance
+from keeper.snapshot.committee import governance
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAward, OrderTask
 from keeper.snapshot.competition.orders import TASK_VIEWS
 from keeper.snapshot.competition.state import decode

@@ -15,8 +15,8 @@ from keeper.network.runners.routing.runner import RoutingRunner
 from keeper.network.runners.standby.service import StandbyService
 from keeper.settings.config import Config
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.accounts import account_of
 from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.signing.accounts import account_of
 from policies import api
 from policies.records.auction import past_auctions
 from policies.records.format import ORDERS

@@ -46,11 +46,11 @@ from keeper.network.runners.stored_orders import StoredOrder, StoredOrders
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.profiles import HEDGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.signing.accounts import account_of
+from keeper.transactions.signing.key_derivation import role_address
 from policies import api
 from policies.api import Act, PlanStep
 from policies.hedging import is_blocked, task_of, underlying_of

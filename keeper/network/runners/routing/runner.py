@@ -36,13 +36,13 @@ from keeper.bridges.shipments import ChainAsset, Shipment, busy_chains, inventor
 from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef, Call, Chain
-from keeper.common.clock import CLOCK
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import PendingWork, pending_read
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.network.objects import RoutingStatus
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view
@@ -60,11 +60,11 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import RoutingLimits
 from keeper.settings.waits import expected_waits
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SHIPMENT_PROFILE
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome, TransactionRequest
 from keeper.transactions.reservations import DUTIES, TokenUse
+from keeper.transactions.signing.accounts import account_of
 from policies import api
 from policies.api import plan_of
 from policies.views import DEFINITIONS

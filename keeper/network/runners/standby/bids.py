@@ -28,7 +28,7 @@ import msgspec
 import trio
 
 from keeper.common.amounts import format_units
-from keeper.common.standby import DUTY_S, RENEWAL_S
+from keeper.common.formulas.standby import DUTY_S, RENEWAL_S
 from keeper.common.units import ChainId, symbol_text
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import ExecutionCosts, market_view

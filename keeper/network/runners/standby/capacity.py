@@ -5,7 +5,7 @@ A sender has at most `MAX_IN_FLIGHT` unmined transactions, so the fills are sent
 
 import math
 
-from keeper.common.chain_facts import ETHEREUM, FACTS
+from keeper.common.chains.facts import ETHEREUM, FACTS
 from keeper.common.units import ChainId
 from keeper.network.runners.standby.loan_chain import POLL_S
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT

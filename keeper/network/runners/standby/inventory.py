@@ -8,12 +8,12 @@ import trio
 
 from keeper.chain.port import Call, Chain
 from keeper.common.abi import calldata
-from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.chain_facts import crash_refusal
+from keeper.common.chains.facts import crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.formatting import chain_name
 from keeper.common.schedule import Backoff, Schedule
+from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import symbol_text
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.standby import FILL_GAS, MAX_AMOUNT, gas_of_fills

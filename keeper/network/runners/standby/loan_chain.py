@@ -21,9 +21,9 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Chain
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
+from keeper.common.formulas.standby import request_amount
 from keeper.common.reasons import Reason
 from keeper.common.schedule import ROUTINE, Backoff, Schedule
-from keeper.common.standby import request_amount
 from keeper.common.units import PPM, Wei, ceil_div
 from keeper.contracts import standby
 from keeper.contracts.port import Call as ContractCall

@@ -14,7 +14,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.failed_attempts import FailedAttempts
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call, standby
 from keeper.contracts.port import Call as ContractCall

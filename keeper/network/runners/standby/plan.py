@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.round_robin import TURN_S
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 
 HEAD_START_S = 8.0

@@ -8,10 +8,10 @@ import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.pending_work import PendingWork
-from keeper.common.round_robin import turn_of
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.aligned_sleep import aligned_sleep
+from keeper.common.timing.round_robin import turn_of
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.standby import MAX_AMOUNT, TYPICAL_GAS
 from keeper.network.duties.standby_allowance import StandbyAllowance

@@ -15,7 +15,7 @@ from keeper.chain.evm import codec
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.bridge_class import BridgeClass
 from keeper.common.errors import ConfigError
-from keeper.common.files import parse_toml, read_text
+from keeper.common.storage.files import parse_toml, read_text
 from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div, symbol, symbol_text
 from keeper.settings.network import Token
 from keeper.trader.connection import waits

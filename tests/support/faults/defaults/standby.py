@@ -13,7 +13,7 @@ from unittest.mock import patch
 import trio
 
 from keeper.cli.common.trader import BROWSER_PORT
-from keeper.common import chain_facts
+from keeper.common.chains import facts as chain_facts
 from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.faults.defaults.user import Holdings, SetUp, User
 from tests.support.faults.owner import Wallet

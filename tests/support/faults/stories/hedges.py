@@ -22,8 +22,8 @@ from keeper.devnet.exchanges.ledger import API_KEY, KEY_FILE, CoinListing, Stand
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.settings import config, keys
-from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.key_derivation import role_address
 from tests.support.cached_packages import CCXT, installed
 from tests.support.faults import clock
 from tests.support.faults.alerted import AlertedFault

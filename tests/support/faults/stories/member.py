@@ -30,8 +30,8 @@ from keeper.network.deploy.contracts import install_committee
 from keeper.network.deploy.creation import Delays
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.committee.rotation import NO_EXPIRY
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.rotation import NO_EXPIRY
 from p2p.types import block_digest
 from tests.support.anvil import pinned_anvil
 from tests.support.contracts import compact, vote_digest

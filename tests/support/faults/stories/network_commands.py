@@ -18,7 +18,7 @@ import trio
 import typer
 
 from keeper.cli.main import app
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import committee_of
 from keeper.devnet.batch_sender import BatchSender

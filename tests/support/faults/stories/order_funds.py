@@ -26,7 +26,7 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.orders.typed_data import typed_data
 from keeper.settings.home import write_settings
-from keeper.venues.uniswap_v4 import DEPLOYMENTS, NATIVE, TICK_SPACINGS
+from keeper.venues.swaps.uniswap_v4 import DEPLOYMENTS, NATIVE, TICK_SPACINGS
 from tests.support.aave_borrowers import compiled
 from tests.support.across_contracts import deploy_across
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE

@@ -15,7 +15,7 @@ import trio
 
 from keeper.bridges import known
 from keeper.bridges.port import BridgeCall
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM
 from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import automining

@@ -23,7 +23,7 @@ import typer
 from msgspec import json
 
 from keeper.cli.main import app
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.contract_harness import automining
 from keeper.guard.orders import calls
 from keeper.guard.orders.model import Order, SignedProtectOrder

@@ -23,7 +23,7 @@ import typer
 from keeper.cli import portfolio
 from keeper.cli.main import app
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import FACTS
+from keeper.common.chains.facts import FACTS
 from keeper.common.errors import FlowkeeperError
 from keeper.contracts import encode_call, standby
 from keeper.contracts.leaves import STANDBY_WITHDRAWAL
@@ -35,7 +35,7 @@ from keeper.devnet.contract_harness import automining
 from keeper.devnet.lending import deploy_lending
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.objects import KeeperCapacity, SealedDuty, SealedStandby
+from keeper.snapshot.queries.objects import KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader.connection.session import hex_of
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE

@@ -24,7 +24,7 @@ from keeper.trader import Client, RefusedError
 from keeper.trader.connection import session as connection
 from keeper.trader.connection.session import hex_of
 from keeper.trader.intents.intent import TraderIntent
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.faults.blocking import in_loop, run_blocking
 from tests.support.faults.chain import ARBITRUM_RULES, BASE_RULES

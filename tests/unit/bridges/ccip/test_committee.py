@@ -17,11 +17,11 @@ from keeper.bridges.port import BridgeCall, Crossing
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log, Simulation
 from keeper.common.abi import decode_output
-from keeper.common.ecdsa import CURVE_ORDER, sign
+from keeper.common.crypto.ecdsa import CURVE_ORDER, sign
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, Timestamp, Wei
 from keeper.settings.keys import address_of
 from tests.support.ccip_lane import HERE, LANE, MESSAGE, THERE, TOKENS, sent_log, told

@@ -31,12 +31,12 @@ from keeper.bridges.port import (
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import RECENT_STATES, BlockRef, Header, Level, Log, Simulation
 from keeper.common.abi import word
-from keeper.common.ecdsa import CURVE_ORDER, sign, signer_of
+from keeper.common.crypto.ecdsa import CURVE_ORDER, sign, signer_of
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.settings.keys import address_of
 

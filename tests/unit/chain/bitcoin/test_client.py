@@ -13,7 +13,7 @@ from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.rpc import RpcError, endpoint_down
 from keeper.common.errors import RemoteFault
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, daemon_at, mined
 from tests.support.bitcoin_vault import COINS, HUB, Hub
 

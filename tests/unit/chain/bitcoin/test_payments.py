@@ -10,7 +10,7 @@ from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import NewKey
 from keeper.chain.bitcoin.payments import MAX_INPUTS, fee_rates
 from keeper.chain.bitcoin.transactions import Transaction
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from tests.support.bitcoin_fee_rise import blocks_until_mined

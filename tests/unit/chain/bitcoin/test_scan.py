@@ -9,7 +9,7 @@ from unittest.mock import patch
 from keeper.chain.bitcoin import scan
 from keeper.chain.bitcoin.headers import BitcoinHeader
 from keeper.chain.bitcoin.ledger import BitcoinLedger, NewKey, NewOwner, WithdrawalRequest
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from tests.support.bitcoin_daemon import NETWORK, mined
 from tests.support.bitcoin_model import ACCOUNTS, CHAIN, COIN, KEYS, LTC, OWNERS, VAULT, CoinEnv
 

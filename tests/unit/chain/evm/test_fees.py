@@ -5,7 +5,7 @@ import pytest
 from keeper.transactions.executor import FEE_SCHEDULES
 from keeper.transactions.fees import first_offer
 from keeper.transactions.request import SenderRole
-from keeper.transactions.signer import Signer, UnsignedTransaction
+from keeper.transactions.signing.signer import Signer, UnsignedTransaction
 from tests.unit.chain.test_malicious_responses import BLOCK, CHAIN, OURS, Scripted, chain_of
 
 GWEI = 10**9

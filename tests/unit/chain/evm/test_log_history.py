@@ -14,7 +14,7 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.chain.rpc import Request, RpcError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.settings.network import ChainSpec
 from tests.support.light_client import execution_block

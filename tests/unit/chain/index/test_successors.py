@@ -14,7 +14,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockNumber, BlockRef, Log
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.hashing import type_hash
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.records.vault import BALANCE_TOPIC, SUCCEEDED_TOPIC, balances, totals, vaults
 from keeper.settings.network import ChainSpec, Token

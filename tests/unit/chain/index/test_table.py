@@ -9,7 +9,7 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import FOLDING, IndexedLog, initial_table
 from keeper.chain.port import BlockRef, Log
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records.escrow import PAID_TOPIC, PREPARED_TOPIC
 from keeper.contracts.records.intents import CLOSED_TOPIC, OPEN_TOPIC
 from keeper.contracts.records.terminal_events import ENDED_TOPICS

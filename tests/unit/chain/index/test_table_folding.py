@@ -15,7 +15,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log as ChainLog
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.terminal_events import HEADER_TOPICS

@@ -22,7 +22,7 @@ from keeper.chain.port import BlockRef, Call, Header, Log, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.network.epoch.observer import ChainObserver
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec

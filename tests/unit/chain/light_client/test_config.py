@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.light_client.service import light_client_of
 from keeper.common.errors import ConfigError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.settings import config, template
 from keeper.settings.sections import LightClientConfig, Root, Version

@@ -13,7 +13,7 @@ from keeper.chain.light_client.ssz import Bootstrap, Update
 from keeper.chain.light_client.trust import TrustedState, TrustStore
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from tests.support.light_client import CHAIN, BeaconEnv
 
 

@@ -15,7 +15,7 @@ from keeper.cli.audit import view as explain
 from keeper.cli.audit.evidence import from_json, slash_call, to_json
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.network.epoch.session import ConsensusSession

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from keeper.cli.common.plain_log import plain_renderer
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.live.income import liquidation_entry
 from keeper.network.recorder import CompetitionRecorder
 from keeper.node.income.ledger import IncomeLedger, native_cost

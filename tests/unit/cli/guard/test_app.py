@@ -16,9 +16,9 @@ from keeper.guard.status import AccountStatus
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import grade_account
 from keeper.settings import keys
-from keeper.transactions.accounts import account_of
-from keeper.transactions.addresses import account_addresses
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of
+from keeper.transactions.signing.addresses import account_addresses
 
 
 def test_venues_and_assets_are_read_in_any_letter_case(tmp_path):

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from keeper.cli.guard.choices import PlanEditor, decided_plan
 from keeper.guard.setup.drafts import draft_file
 from keeper.guard.setup.edits import IntentEdit
-from keeper.guard.setup.form import funds_id
-from keeper.guard.setup.grant import resumed
+from keeper.guard.setup.signing.form import funds_id
+from keeper.guard.setup.signing.grant import resumed
 from keeper.guard.setup.text import order_title
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import ARBITRUM, USD, held, token

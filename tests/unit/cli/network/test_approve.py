@@ -9,14 +9,14 @@ from typer.testing import CliRunner
 
 from keeper.chain.index.observation import MAX_APPROVALS
 from keeper.cli.network.approve import app
-from keeper.common.clock import CLOCK
-from keeper.common.encrypted_file import TEST_KDF_COST
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
+from keeper.common.timing.clock import CLOCK
 from keeper.margin.feeds import exclusion_scope
 from keeper.network.epoch import own_approvals
 from keeper.network.epoch.own_approvals import FILE, LIFETIME_S, OwnApprovals
 from keeper.settings import home as homes
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import approvals
+from keeper.snapshot.committee import approvals
 from tests.support.clearing_model import ETH, NETWORK, A, B
 
 KEEPER = b"\x12" * 20

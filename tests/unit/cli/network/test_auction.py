@@ -12,7 +12,7 @@ from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import truncated_dollars
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts import abi_type, artifact
 from keeper.flows import certified_state
 from keeper.snapshot.archive import Archive

@@ -12,8 +12,8 @@ from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.route import lanes
 from keeper.cli.route.app import app
-from keeper.common.clock import CLOCK
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
+from keeper.common.timing.clock import CLOCK
 from keeper.route.congestion import MIN_DELIVERIES
 from keeper.settings import config, template
 from tests.support.warp_chains import AWAY, HOME, USDC, WarpEnv

@@ -6,7 +6,7 @@ from contextlib import closing
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.income.ledger import IncomeLedger
 from policies.records.income import IncomeEntry, IncomeKind
 

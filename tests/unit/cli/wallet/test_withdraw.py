@@ -13,7 +13,7 @@ from keeper.network.claims import ClaimKind, KeeperClaim
 from keeper.network.margin_requests import MarginRequest
 from keeper.node.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances, WalletToken
 from keeper.settings import keys
-from keeper.transactions.accounts import account_of
+from keeper.transactions.signing.accounts import account_of
 
 
 @pytest.mark.parametrize(

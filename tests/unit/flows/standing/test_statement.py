@@ -12,8 +12,8 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 from py_ecc.secp256k1 import secp256k1 as curve
 
+from keeper.common.crypto.merkle import merkle_root, multiproof, multiproof_root
 from keeper.common.hashing import keccak
-from keeper.common.merkle import merkle_root, multiproof, multiproof_root
 from keeper.flows.standing.file import (
     AccountStatement,
     fault,

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.adapters.hyperliquid_agents import MISSING_APPROVAL_S, check_approval
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes

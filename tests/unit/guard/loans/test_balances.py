@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import trio
 
 from keeper.chain.head_age import HeadAge
-from keeper.common.chain_facts import FACTS, crash_fee
+from keeper.common.chains.facts import FACTS, crash_fee
 from keeper.common.formatting import CHAINS
 from keeper.guard.loans import balances as module
 from keeper.guard.loans.balances import Balances

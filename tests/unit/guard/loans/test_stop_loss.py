@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.known_loan import CHANGED, MOSTLY_REPAID, REPAID, KnownLoan, KnownToken
 from keeper.guard.loans.stop_loss import Repayment, StopLoans, StopReading, stop_source
 from keeper.guard.orders.typed_data import digest

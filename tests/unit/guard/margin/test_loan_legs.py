@@ -9,7 +9,7 @@ from msgspec import structs
 
 from keeper.cli.guard.groups import _check_loans, _Found
 from keeper.common.errors import ConfigError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.formatting import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup, leg_state
 from keeper.guard.margin.hedging import HedgeMonitor

@@ -17,9 +17,9 @@ from keeper.guard.setup.adoption import adopted, from_options
 from keeper.guard.setup.comparison import OrderChange
 from keeper.guard.setup.difference import plan_orders
 from keeper.guard.setup.drafts import forget_draft
-from keeper.guard.setup.grant import resumed
 from keeper.guard.setup.intent import Intent, LoanIntent
-from keeper.guard.setup.page import sale_warnings
+from keeper.guard.setup.signing.grant import resumed
+from keeper.guard.setup.signing.page import sale_warnings
 from keeper.guard.setup.text import order_title
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (

@@ -4,8 +4,8 @@ from decimal import Decimal
 
 import pytest
 
-from keeper.guard.setup.form import form_of
 from keeper.guard.setup.outlook import outlooks
+from keeper.guard.setup.signing.form import form_of
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (
     A_TOKEN,

@@ -14,7 +14,7 @@ from keeper.bridges.quotes import GasFunds, check_routes
 from keeper.bridges.settings import bridges_of
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef
-from keeper.common.chain_facts import GWEI, crash_fee
+from keeper.common.chains.facts import GWEI, crash_fee
 from keeper.guard.formatting import USD
 from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.gas_reserve import GasNeed

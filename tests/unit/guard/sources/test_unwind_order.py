@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.position import Position, TokenPosition

@@ -11,7 +11,7 @@ from keeper.common.abi import decode_output
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.order import UNLIMITED, SignedOrder, UnwindOrder, helper_of, permit_call
 from keeper.guard.unwind.signing import read_signing_inputs
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 from tests.support.stub_lenders import (
     CHAIN,
     DOLLAR,

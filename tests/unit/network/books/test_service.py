@@ -4,8 +4,8 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from keeper.common.clock import CLOCK
 from keeper.common.condition import State
+from keeper.common.timing.clock import CLOCK
 from keeper.common.units import symbol
 from keeper.devnet import stand_in_books
 from keeper.network.books.service import Books, medians

@@ -8,7 +8,7 @@ import pytest
 from keeper.chain.port import Simulation
 from keeper.common.errors import LocalError
 from keeper.network.deploy.vault_moves import MAX_UNLISTED_GAS, BalanceMove, move_balances
-from keeper.transactions.signer import Signer
+from keeper.transactions.signing.signer import Signer
 
 HOSTILE, SOUND, LISTED = (bytes([number]) * 20 for number in (1, 2, 3))
 MOVES = [

@@ -11,8 +11,8 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
 from keeper.network.duties.due_calls.upkeep import may_begin, upkeep_calls
+from keeper.snapshot.committee.rotation import NAME, Rotation
 from keeper.snapshot.derive import genesis
-from keeper.snapshot.rotation import NAME, Rotation
 from p2p.types import Member
 from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, ClearingEnv, address
 from tests.support.due_calls import StubChain, run_member

@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 from keeper.contracts.port import Call
 from keeper.network.duties import awards
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Status, TaskOutcome
 from tests.support.snapshots import CHAIN, SPEC, VAULT

@@ -7,7 +7,7 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.port import Call
 from keeper.network.duties.evidence import RETRY_DELAYS_S, EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher

@@ -9,7 +9,7 @@ import trio
 from keeper.chain.index.table import IndexedLog as Entry
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.round_robin import TURN_S
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC

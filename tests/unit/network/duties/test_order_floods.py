@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.round_robin import TURN_S
 from keeper.contracts.records.perps import MIN_CREDIT_LEFT_S, ORDERED_TOPIC
 from keeper.network.duties.due_calls import schedule
 from keeper.network.duties.due_calls.call import KINDS, NO_PRICE_YET, DueCall, GasCap

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import trio
 
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.round_robin import TURN_S
 from keeper.contracts.quotes import QUOTE_S
 from keeper.network.deploy.creation import Arguments
 from keeper.network.duties.due_calls.unpaid_budget import DAILY_UUSD

@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from keeper import contracts
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.network.duties import authorization
 from keeper.network.duties.authorization import Authorizations
@@ -26,7 +26,7 @@ from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowan
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, genesis
 from keeper.snapshot.seals import SealedView

@@ -7,7 +7,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.slashing import Slasher

@@ -11,18 +11,18 @@ import trio
 from keeper.chain.index.table import EMPTY_TABLE
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.leaves import AWARD_WITH_PRICE_LEAF
 from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
 from keeper.network.duties.relayer import DecisionRelayer
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.committee.rotation import Rotation
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
-from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.request import Status, TaskOutcome
 from tests.support.leaf_logs import LeafLogs

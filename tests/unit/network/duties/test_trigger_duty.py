@@ -9,7 +9,7 @@ from eth_abi.abi import decode, encode
 from keeper.chain.evm.multicall import MULTICALL3
 from keeper.chain.index.observation import SeenPrice
 from keeper.chain.port import BlockRef, Log, Simulation
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.contracts import encode_call, selector
 from keeper.contracts.records import perps

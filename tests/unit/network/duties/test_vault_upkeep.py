@@ -21,9 +21,9 @@ from keeper.network.duties.due_calls.call import KINDS
 from keeper.network.duties.due_calls.upkeep import MOVE_DELAY_S, min_pot
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import _CODEC
+from keeper.snapshot.committee.governance import STATE_KEY, GovernanceState
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import genesis
-from keeper.snapshot.governance import STATE_KEY, GovernanceState
 from tests.support.clearing_model import NETWORK, USD, USDC, A, B, ClearingEnv, address
 from tests.support.due_calls import StubChain, run_member
 

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from keeper.chain.bitcoin.ledger import COINS_TOPIC, decode_coins
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.epoch.frozen_coins import frozen_coins
 from keeper.node.earlier_home import mark_restored
 from keeper.transactions.bitcoin_lock import BitcoinLock

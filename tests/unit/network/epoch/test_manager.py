@@ -6,7 +6,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST
 from keeper.contracts.records.committee import committee_of
 from keeper.network.epoch import manager, waits
 from keeper.network.epoch.ceremony import terms_of

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST
-from keeper.common.store import Store
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST
+from keeper.common.storage.store import Store
 from keeper.network.epoch.next_committee import NextCommitteeKeygen
 from keeper.settings.keys import Keys
-from keeper.snapshot.rotation import NAME, Rotation
+from keeper.snapshot.committee.rotation import NAME, Rotation
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.consensus.journal import Journal
 from p2p.identity import peer_id_of

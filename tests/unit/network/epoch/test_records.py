@@ -8,8 +8,8 @@ import trio
 from eth_abi.abi import encode
 
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
-from keeper.common.encrypted_file import TEST_KDF_COST
-from keeper.common.store import Store
+from keeper.common.crypto.encrypted_file import TEST_KDF_COST
+from keeper.common.storage.store import Store
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED, Epoch, committee_of
 from keeper.network.duties.installed_keys import conflict_with_installed_key
 from keeper.network.epoch.ceremony import key_of, load_share, save_share
@@ -19,7 +19,7 @@ from keeper.network.epoch.pending_keys import NamedKey
 from keeper.network.epoch.records import CeremonyRecords
 from keeper.network.status.key_checks import KeyConditions
 from keeper.node.backed_up import mark_backed_up, records_in
-from keeper.snapshot.rotation import NAME, Rotation
+from keeper.snapshot.committee.rotation import NAME, Rotation
 from p2p.consensus.journal import Journal
 from tests.support.clearing_model import NETWORK, A, B, address
 from tests.support.committee_keys import KeyedCommittee

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records.committee import Epoch, committee_of
 from keeper.network.epoch.registry import CommitteeRegistry
 from p2p.types import Member

@@ -9,7 +9,7 @@ import trio
 from eth_abi.abi import encode
 
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
 from keeper.contracts.records.events import GIVEN_TOPIC
 from keeper.network.epoch.resume import POLL_S, Resumer

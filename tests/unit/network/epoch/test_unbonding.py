@@ -7,7 +7,7 @@ import trio
 from eth_abi import encode
 from trio.testing import wait_all_tasks_blocked
 
-from keeper.common.encrypted_file import PRODUCTION_KDF_COST
+from keeper.common.crypto.encrypted_file import PRODUCTION_KDF_COST
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.schedule import BACKGROUND

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.network.epoch.waits import SeatWaits
-from keeper.snapshot.approvals import STATE_KEY
-from keeper.snapshot.rotation import NAME, Rotation, next_members
+from keeper.snapshot.committee.approvals import STATE_KEY
+from keeper.snapshot.committee.rotation import NAME, Rotation, next_members
 from p2p.types import Member
 from tests.properties.test_rotation_safety import SPEC, context, peer_of
 

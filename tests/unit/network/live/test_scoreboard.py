@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts.records import bonds
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.network.auction_record import auctions_of
@@ -21,7 +21,7 @@ from keeper.network.live.scoreboard import MAX_KEPT, LiveScoreboard
 from keeper.node.api.status import json_response
 from keeper.node.income.ledger import IncomeLedger
 from keeper.snapshot.competition.payout import PayoutRule
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.derive import Snapshot, payload_bytes
 from tests.support.clearing_model import (
     BOND,

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.live.views import LATE_VIEWS, MAX_VIEWS, VOTER_AGE_MS, ViewTimeline
 from keeper.snapshot.archive import Archive
 from p2p.consensus.voting import leader_of

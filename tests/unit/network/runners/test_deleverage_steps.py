@@ -6,7 +6,7 @@ from typing import Any, cast
 from unittest.mock import Mock
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.network.runners.deleverage import DeleverageRunner
 from keeper.transactions.ledger import NewTask, TransactionLedger

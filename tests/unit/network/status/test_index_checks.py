@@ -12,7 +12,7 @@ from keeper.network.status.index_checks import REMEMBERED_S, IndexConditions
 from keeper.network.status.network_checks import NetworkConditions
 from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.rule_sets import MemberRuleSets
+from keeper.snapshot.committee.rule_sets import MemberRuleSets
 from tests.support.dashboard import DashboardFixture
 from tests.support.manual_clock import ManualClock
 

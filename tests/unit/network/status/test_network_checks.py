@@ -23,9 +23,9 @@ from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.running import check_status
 from keeper.node.monitoring.alerts import NEVER_S
 from keeper.settings.rules import RULE_SET
+from keeper.snapshot.committee.rotation import Rotation
 from keeper.snapshot.reports import facts
 from keeper.snapshot.reports.member import ChosenReport
-from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.state import OutdatedError
 from tests.support.clearing_model import NETWORK, A
 from tests.support.conditions import alerts

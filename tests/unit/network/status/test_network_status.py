@@ -11,7 +11,7 @@ from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.errors import RemoteFault
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.status import network_status
 from tests.support.bitcoin_daemon import FakeDaemon, mined
 from tests.support.bitcoin_vault import COINS, HUB, Hub

@@ -12,7 +12,7 @@ from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.chain.port import BlockRef, Log
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC, BALANCE_TOPIC

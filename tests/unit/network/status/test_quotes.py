@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from keeper.common.merkle import merkle_root, verify_proof
+from keeper.common.crypto.merkle import merkle_root, verify_proof
 from keeper.common.metrics import Metrics
 from keeper.contracts import encode_call
 from keeper.contracts.leaves import quote_leaf

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.status.rpc_costs import RpcCosts
 from keeper.node.income.ledger import IncomeLedger
 from tests.support.manual_clock import ManualClock

@@ -7,7 +7,7 @@ from keeper.network.epoch.member import rules
 from keeper.network.status.pending_work import waiting_withdrawals
 from keeper.network.status.snapshots import SnapshotRoutes
 from keeper.snapshot.forgery import BLOCK_RELEASES_S
-from keeper.snapshot.outcomes import blocked_text
+from keeper.snapshot.queries.outcomes import blocked_text
 from tests.support.clearing_model import USD, A, ClearingEnv, trader
 from tests.support.order_model import CURRENT
 

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.event_log import (
     MAX_EVENTS,

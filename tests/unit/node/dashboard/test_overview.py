@@ -2,7 +2,7 @@
 
 from keeper.common.condition import Condition, State
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.overview import Overview
 from keeper.node.monitoring.conditions import Alert

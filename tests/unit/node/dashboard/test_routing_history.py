@@ -6,7 +6,7 @@ from dataclasses import replace
 from keeper.bridges.port import Crossing
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import symbol
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.routing_history import RoutingHistory

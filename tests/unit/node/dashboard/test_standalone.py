@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.receipts import record_liquidation

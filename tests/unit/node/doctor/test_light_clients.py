@@ -9,7 +9,7 @@ import pytest
 from keeper.chain.light_client.rest import SSZ_MEDIA_TYPE
 from keeper.chain.light_client.service import spec_of
 from keeper.chain.light_client.trust import TrustStore
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.chains import free_port
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.light_clients import check_gloas, check_trust

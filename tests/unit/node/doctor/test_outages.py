@@ -7,7 +7,7 @@ from keeper.chain.rpc import HttpStatusError, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.outages import CheckedEndpoint
-from keeper.transactions.session import Session
+from keeper.transactions.sessions.session import Session
 from tests.support.scripted_node import ScriptedNode
 
 DOWN, UNKNOWN = HttpStatusError("node", 503), RpcError("node", -1, "E4012")

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.dashboard.earnings import LABELS, Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.policies import PolicyDashboard

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from keeper.common.condition import Condition, Remedy, SeenSize, State, ok, unknown
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alert_tracker import (
     RESOLVE_AFTER_S,

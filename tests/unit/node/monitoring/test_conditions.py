@@ -22,8 +22,8 @@ from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, home, network
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import Notify
-from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
+from keeper.transactions.signing.accounts import account_of
 from keeper.venues.deployments import section_of
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.clearing_model import NETWORK, A, B

@@ -5,7 +5,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.failed_attempts import FailedAttempts
 from keeper.common.pending_work import PendingWork
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.conditions import alerts_of, readiness
 from keeper.node.monitoring.overdue import MAX_CAUSES, OverdueWork

@@ -10,7 +10,7 @@ import trio
 
 from keeper.common.condition import bad
 from keeper.common.errors import StoreBlockedError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring import node_checks
 from keeper.node.monitoring.conditions import alerts_of

@@ -8,7 +8,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict, Wrong
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (

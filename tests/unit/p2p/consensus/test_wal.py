@@ -10,7 +10,7 @@ import pytest
 
 from keeper.common.errors import StoreError
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.consensus.effects import Noted
 from p2p.consensus.history import answer_need, answer_sync, finalized_since, verify_history
 from p2p.consensus.journal import Journal

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.common.units import Instant
 from p2p.frost import messages, signer
 from p2p.frost.aggregate import verify_share

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from keeper.common.errors import StoreError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from p2p.frost.signlock import LOCKS_KEPT, SqliteSignLock
 
 A, B = b"\x0a" * 32, b"\x0b" * 32

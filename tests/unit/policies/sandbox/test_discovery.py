@@ -9,9 +9,9 @@ import pytest
 from policies.api import Fault, Kind
 from policies.authoring import scaffold
 from policies.authoring.check import nondeterministic_calls
-from policies.backtest import sweep_runs
 from policies.backtest.parallel import Run
-from policies.backtest.sweep_sources import SweepSource
+from policies.backtest.sweeps import runs as sweep_runs
+from policies.backtest.sweeps.sources import SweepSource
 from policies.backtest.worker import PolicyCaller
 from policies.sandbox.audit import AuditHook
 from policies.sandbox.discovery import describe, source_of, spec_of

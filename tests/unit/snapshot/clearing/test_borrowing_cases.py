@@ -8,7 +8,7 @@ from keeper.chain.index.observation import ObservationBody, SeenPrice
 from keeper.common.units import PPM
 from keeper.contracts.records.pool import BorrowingIndex
 from keeper.margin.borrowing import YEAR_S
-from keeper.snapshot.clearing.borrowing import MAX_CHARGED, PoolUse, charge_borrowing
+from keeper.snapshot.clearing.pools.borrowing import MAX_CHARGED, PoolUse, charge_borrowing
 from keeper.snapshot.decisions import AttachedObservation
 from tests.support.clearing_model import (
     ETH,

@@ -89,4 +89,4 @@ def test_no_rule_computes_free_collateral_without_the_budget():
     }
     # The first defines the function, and the last only reports its result.
     users.remove("breaker_levels.py")  # it only names the reason of a refusal
-    assert users == {"clearing/outstanding.py", "clearing/budget.py", "summary.py"}
+    assert users == {"clearing/outstanding.py", "clearing/budget.py", "queries/summary.py"}

@@ -9,9 +9,9 @@ from keeper.contracts.records.pool import Lender, PoolRequest, PoolShares
 from keeper.margin.cover import PoolCover
 from keeper.snapshot.bounds import MAX_EVALUATED
 from keeper.snapshot.clearing.balances import available_balances
-from keeper.snapshot.clearing.lenders import Lenders, overdue_withdrawals, with_prices
 from keeper.snapshot.clearing.outstanding import reserved_tokens
-from keeper.snapshot.clearing.pool_value import PoolValue
+from keeper.snapshot.clearing.pools.lenders import Lenders, overdue_withdrawals, with_prices
+from keeper.snapshot.clearing.pools.pool_value import PoolValue
 from tests.support.clearing_model import (
     E8,
     ETH,
@@ -245,7 +245,7 @@ def test_a_withdrawal_from_an_exposed_pool_is_priced_a_finality_period_later(
 def test_a_public_chain_that_is_final_at_once_prices_shares_after_15_minutes(
     scene, monkeypatch, age_s, waits
 ):
-    monkeypatch.setattr("keeper.snapshot.clearing.lenders.LOCAL_CHAINS", ())
+    monkeypatch.setattr("keeper.snapshot.clearing.pools.lenders.LOCAL_CHAINS", ())
     scene.position(CAROL, UNIT)
     scene.request_pool(BOB, part=PPM, age_s=age_s)
     committed = [request.at for request in serve(scene)[1].committed]

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.bitcoin.payments import BitcoinPayment
 from keeper.chain.bitcoin.transactions import BitcoinOutput
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
 from keeper.contracts.records.ledger import PendingTransfer, decode
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clock import NEVER

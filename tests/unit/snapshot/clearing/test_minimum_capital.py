@@ -8,7 +8,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import backoff
-from keeper.snapshot.clearing.pool_value import pool_holdings
+from keeper.snapshot.clearing.pools.pool_value import pool_holdings
 from keeper.snapshot.clearing.release import SMALL_SAMPLE, SMALL_SLOTS
 from keeper.snapshot.derive import NO_BOOK
 from keeper.snapshot.dust import MAX_SMALL

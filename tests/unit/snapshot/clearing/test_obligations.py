@@ -14,8 +14,8 @@ from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import conservation, exit_challenge, transfer
 from keeper.snapshot.clearing.outstanding import worst_requirement
-from keeper.snapshot.clearing.pool_value import deficits
-from keeper.snapshot.summary import account_of
+from keeper.snapshot.clearing.pools.pool_value import deficits
+from keeper.snapshot.queries.summary import account_of
 from tests.support import margin_books
 from tests.support.clearing_model import (
     CREDIT_LIFE_S,

@@ -10,7 +10,7 @@ from keeper.snapshot.clearing.open_interest import (
     usable_within_bonds,
     within_bonds,
 )
-from keeper.snapshot.competition.task import bond_lock
+from keeper.snapshot.competition.tasks.task import bond_lock
 from tests.support.clearing_model import USD, A, B
 from tests.support.logged_context import MEMBERS, PARAMETERS, WEI, bond, context, log
 

@@ -11,7 +11,12 @@ from keeper.margin.breaker import (
 )
 from keeper.snapshot.clearing.balances import available_balances
 from keeper.snapshot.clearing.heartbeat import heartbeats
-from keeper.snapshot.clearing.pool_credit import PoolRoom, pool_room, serve_pools, zero_credits
+from keeper.snapshot.clearing.pools.pool_credit import (
+    PoolRoom,
+    pool_room,
+    serve_pools,
+    zero_credits,
+)
 from keeper.snapshot.decision_fields import (
     CreditFields,
     fields_of,

@@ -9,11 +9,11 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import pool_account
 from keeper.network.status.pools import pool_statuses
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.clearing.valuation import covers_in
 from keeper.snapshot.clearing.veto import VetoRule
-from keeper.snapshot.outcomes import RecentOutcomes
-from keeper.snapshot.token_warnings import token_warnings
+from keeper.snapshot.queries.account_basis import account_basis
+from keeper.snapshot.queries.outcomes import RecentOutcomes
+from keeper.snapshot.queries.token_warnings import token_warnings
 from keeper.trader.account.rates import volatile_warning
 from tests.support.clearing_model import (
     CREDIT_LIFE_S,

@@ -8,7 +8,7 @@ from keeper.common.units import PPM
 from keeper.contracts.records.pool import PoolRequest, PoolShares
 from keeper.margin.book import Book
 from keeper.margin.cover import PoolCover
-from keeper.snapshot.clearing.pool_value import (
+from keeper.snapshot.clearing.pools.pool_value import (
     PoolValue,
     deficits,
     holdings_at,

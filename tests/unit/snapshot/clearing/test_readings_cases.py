@@ -31,7 +31,6 @@ from keeper.margin.readings import (
     TimedPause,
 )
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.approvals import Approvals
 from keeper.snapshot.clearing import outflow
 from keeper.snapshot.clearing.readings import (
     ChainLevel,
@@ -43,6 +42,7 @@ from keeper.snapshot.clearing.readings import (
     readings_of,
     sample,
 )
+from keeper.snapshot.committee.approvals import Approvals
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.reports.facts import Unfinalized
 from tests.support.clearing_model import (

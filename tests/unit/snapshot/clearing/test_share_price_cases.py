@@ -2,8 +2,8 @@
 
 import pytest
 
-from keeper.snapshot.clearing.pool_value import PoolHoldings, PoolValue
-from keeper.snapshot.clearing.share_price import book_at, sampled, share_value
+from keeper.snapshot.clearing.pools.pool_value import PoolHoldings, PoolValue
+from keeper.snapshot.clearing.pools.share_price import book_at, sampled, share_value
 from tests.support.clearing_model import (
     BTC,
     E8,

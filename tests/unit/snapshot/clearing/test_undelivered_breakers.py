@@ -6,9 +6,9 @@ import pytest
 
 from keeper.margin.breaker import GLOBAL_SCOPE, RestrictedAction, TripRule, chain_scope
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
-from keeper.snapshot import approvals
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.release import ReleaseRule
+from keeper.snapshot.committee import approvals
 from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded
 from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, fields, trader
 

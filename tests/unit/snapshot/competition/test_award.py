@@ -13,7 +13,7 @@ from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.decisions import award_decision
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, REVEAL_VIEWS
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target, bond_lock
 from keeper.snapshot.decisions import Context, Decision
 from keeper.snapshot.outstanding import REPEAT_VIEWS
 from tests.support.clearing_model import (
@@ -466,7 +466,7 @@ def test_standing_bid_on_a_healthy_account_clears_in_one_view() -> None:
 
 
 def test_a_winner_of_most_awards_yields_to_a_close_rival() -> None:
-    from keeper.common.second_price import EligibleBid, settle
+    from keeper.common.formulas.second_price import EligibleBid, settle
 
     rules = ClearingEnv().parameters.competition
     recent = (K[0],) * rules.recent_awards

@@ -24,7 +24,7 @@ from keeper.snapshot.competition.bids import (
     verify_commit,
 )
 from keeper.snapshot.competition.state import AwardState, OpenAward, Round
-from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target, bond_lock
 from p2p.consensus.signing import EcdsaSigner
 
 NETWORK, CONFIG = keccak(b"n"), keccak(b"c")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.settings.parameters import VenueParameters
-from keeper.snapshot.competition.close_plan import (
+from keeper.snapshot.competition.tasks.close_plan import (
     ClosePlan,
     PositionClose,
     after_close,

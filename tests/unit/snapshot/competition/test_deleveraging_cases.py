@@ -8,14 +8,14 @@ import pytest
 from keeper.chain.index.observation import ObservationBody, SeenPrice
 from keeper.margin.cover import PoolCover
 from keeper.margin.feeds import FeedGap
-from keeper.snapshot.competition.deleveraging import (
+from keeper.snapshot.competition.state import AwardState, BrokenHedge
+from keeper.snapshot.competition.tasks.deleveraging import (
     MAX_TASKS,
     Deleveraging,
     broken_hedges,
     needs_members,
     without_failed_closes,
 )
-from keeper.snapshot.competition.state import AwardState, BrokenHedge
 from keeper.snapshot.decisions import AttachedObservation
 from keeper.snapshot.older_venues.lagging_feeds import awaits_feed, is_near, lagging_markets
 from tests.support.auction_cases import (

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.common.formulas.standby import DUTY_S, RENEWAL_S
 from keeper.common.hashing import keccak
-from keeper.common.standby import DUTY_S, RENEWAL_S
 from keeper.contracts.standby import REQUEST_LIFE_S
 from keeper.settings.parameters.capacity import MAX_IN_FLIGHT
 from keeper.snapshot import breaker_levels

@@ -11,17 +11,17 @@ import trio.testing
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.network.duties.evidence import EvidenceSubmitter
 from keeper.network.duties.false_heads import REJECTED_PAUSE_S, FalseHeadReporter
+from keeper.snapshot.committee.rotation import CommitteeRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.false_heads import (
     PREVIOUS_COMMITTEE_S,
     FalseHead,
     find_false_heads,
 )
-from keeper.snapshot.rotation import CommitteeRule
 from keeper.transactions.request import Status, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation

@@ -16,7 +16,7 @@ from keeper.snapshot.competition.missed_turns import (
     unexpired_records,
 )
 from keeper.snapshot.competition.state import AwardState, decode
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.state import EMPTY_STATE
 from tests.support.clearing_model import (

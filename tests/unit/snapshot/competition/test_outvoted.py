@@ -7,13 +7,13 @@ import pytest
 
 from keeper.contracts.records.awards import Execution
 from keeper.margin.feeds import FeedGap
-from keeper.snapshot.account_basis import account_basis
 from keeper.snapshot.competition.open_awards import with_prices
 from keeper.snapshot.competition.state import AwardState
-from keeper.snapshot.competition.task_size import TaskSizer
+from keeper.snapshot.competition.tasks.task_size import TaskSizer
 from keeper.snapshot.older_venues.outvoted import advantage, first_prices
 from keeper.snapshot.older_venues.outvoted_charges import chargeable_accounts
-from keeper.snapshot.outcomes import RecentOutcomes
+from keeper.snapshot.queries.account_basis import account_basis
+from keeper.snapshot.queries.outcomes import RecentOutcomes
 from tests.support.auction_cases import (
     NOW,
     OWNER,

@@ -4,7 +4,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.release import ReleaseRule

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.index.observation import ObservationBody
-from keeper.common.codec import Codec
-from keeper.common.rewards import pool_shares
+from keeper.common.formulas.rewards import pool_shares
+from keeper.common.storage.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.payout_state import PayoutState, refunds_owed

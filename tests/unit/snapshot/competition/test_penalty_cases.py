@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.common.codec import Codec
-from keeper.snapshot import rotation
+from keeper.common.storage.codec import Codec
+from keeper.snapshot.committee import rotation
 from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.penalties import Penalties

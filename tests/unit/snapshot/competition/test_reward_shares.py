@@ -8,7 +8,7 @@ import pytest
 
 from keeper.chain.index.observation import ObservationBody
 from keeper.chain.index.table import initial_table
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balance
 from keeper.margin.breaker import RestrictedAction

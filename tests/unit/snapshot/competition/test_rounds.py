@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.snapshot.competition.rounds import COMMIT_VIEWS, REVEAL_VIEWS
-from keeper.snapshot.competition.task import Target
+from keeper.snapshot.competition.tasks.task import Target
 from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, ClearingEnv, address, trader
 
 OUTSIDER, SECOND, RIVAL = (bytes([50 + at]) * 20 for at in range(3))

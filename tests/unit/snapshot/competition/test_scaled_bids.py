@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from keeper.common.second_price import EligibleBid, scaled_bid, settle
+from keeper.common.formulas.second_price import EligibleBid, scaled_bid, settle
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.award import auction_parameters
 from tests.support.clearing_model import E8, ETH, UNIT, USD, A, B, trader

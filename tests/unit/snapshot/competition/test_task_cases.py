@@ -9,10 +9,15 @@ from keeper.common.units import PPM
 from keeper.margin.book import Book
 from keeper.margin.cover import PoolCover
 from keeper.margin.feeds import FeedGap
-from keeper.snapshot.competition import selection
-from keeper.snapshot.competition.selection import liquidatable_markets, required_closes
-from keeper.snapshot.competition.standing_bids import MAX_STANDING, standing_tasks
-from keeper.snapshot.competition.task import RequiredClose, bond_lock, covered_price, make_task
+from keeper.snapshot.competition.tasks import selection
+from keeper.snapshot.competition.tasks.selection import liquidatable_markets, required_closes
+from keeper.snapshot.competition.tasks.standing_bids import MAX_STANDING, standing_tasks
+from keeper.snapshot.competition.tasks.task import (
+    RequiredClose,
+    bond_lock,
+    covered_price,
+    make_task,
+)
 from tests.support.auction_cases import (
     ACCOUNTS,
     FIRST_NETWORK,

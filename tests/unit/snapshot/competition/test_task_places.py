@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.competition import selection
+from keeper.snapshot.competition.tasks import selection
 from tests.support.clearing_model import BTC, ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.chain.index.observation import ObservationBody
-from keeper.common.codec import Codec
+from keeper.common.storage.codec import Codec
 from keeper.contracts.records.perps import (
     CREDIT_REQUESTED_TOPIC,
     CREDIT_SET_TOPIC,

@@ -7,7 +7,7 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.reports.answers import VenueChange, judged_legs
 from tests.support.clearing_model import BTC, E8, ETH, UNIT, USD, USDC, WETH, A, B
 

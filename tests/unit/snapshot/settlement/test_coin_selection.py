@@ -18,7 +18,7 @@ from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.cli.trade.account.state_text import print_coin_payments
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.account_basis import coin_payments
+from keeper.snapshot.queries.account_basis import coin_payments
 from keeper.snapshot.settlement import bitcoin
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
 from tests.support.bitcoin_model import CHAIN, KEYS, LTC, OWNERS

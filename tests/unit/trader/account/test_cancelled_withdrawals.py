@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader.account.cancelled_withdrawals import cancelled_withdrawals
 from keeper.trader.account.sealed import balance_key
 from keeper.trader.connection.reader import Head

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.snapshot.objects import AwardCharge
+from keeper.snapshot.queries.objects import AwardCharge
 from keeper.trader.account.sealed import checked_charges
 from tests.support.clearing_model import UNIT, USD, B
 from tests.support.statements import cash, connection_to, position, statement_of

@@ -8,8 +8,8 @@ from keeper.chain.port import BlockRef, Log
 from keeper.common.abi import word
 from keeper.contracts.records.pool import WISHED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC, DEPOSITED_TOPIC, WITHDRAW_REQUESTED_TOPIC
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import Refusal, RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import Refusal, RequestKind, RequestState
 from keeper.trader.account.logs import ChainLogs
 from keeper.trader.account.sealed import Missing
 from keeper.trader.connection.reader import Head

@@ -12,14 +12,14 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault, UnreachableError
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.devnet.hyperliquid.server import serve
 from keeper.flows import certified_state
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
 from keeper.trader import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.trader.connection.session import Connection
-from keeper.transactions.session import open_session, read_chain
+from keeper.transactions.sessions.session import open_session, read_chain
 from tests.support.stub_providers import ClockedNode
 
 

@@ -20,8 +20,8 @@ from keeper.contracts.records.vault import (
     WITHDRAW_REQUESTED_TOPIC,
 )
 from keeper.settings.network import Feed, Token
-from keeper.snapshot.objects import AccountLoan, AccountRequest, AwardCharge
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountLoan, AccountRequest, AwardCharge
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader import HistoryEntry, RefusedError, TradeHistory
 from keeper.trader.account.discount import discount_on, payment_text
 from keeper.trader.account.logs import ChainLogs

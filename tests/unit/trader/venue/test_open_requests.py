@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.snapshot.objects import AccountRequest
-from keeper.snapshot.outcomes import RequestKind, RequestState
+from keeper.snapshot.queries.objects import AccountRequest
+from keeper.snapshot.queries.outcomes import RequestKind, RequestState
 from keeper.trader.venue.open_withdrawals import conflict_warning
 from tests.support.clearing_model import USD, B, address
 from tests.support.statements import cash, statement_of

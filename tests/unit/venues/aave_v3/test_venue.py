@@ -11,16 +11,18 @@ from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
 from keeper.transactions.profit import NATIVE, Price
-from keeper.venues import close_contract, indexed, uniswap_v3
+from keeper.venues import close_contract
 from keeper.venues.aave_v3 import calls, rules
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_reader import PoolReader
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.collateral_sales import Sales
-from keeper.venues.observed_liquidations import valued_liquidations
+from keeper.venues.lending import indexed
+from keeper.venues.lending.observed_liquidations import valued_liquidations
 from keeper.venues.port import Near, account_of, user_of
+from keeper.venues.swaps import uniswap_v3
+from keeper.venues.swaps.collateral_sales import Sales
 from tests.support.stub_lenders import (
     ALICE,
     BLUE,

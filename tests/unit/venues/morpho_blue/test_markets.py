@@ -11,11 +11,11 @@ from keeper.common.abi import decode_output, word
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei
-from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.morpho_blue.venue import MorphoVenue
-from keeper.venues.uniswap_v3 import Dex
+from keeper.venues.swaps.collateral_sales import Sales
+from keeper.venues.swaps.uniswap_v3 import Dex
 
 CHAIN, AT = ChainId(1), BlockRef(ChainId(1), BlockNumber(1), bytes(32))
 HEAD = Header(AT, bytes(32), Timestamp(1_000), b"", b"", Wei(1), 0, 0)

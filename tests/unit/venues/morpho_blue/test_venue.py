@@ -7,11 +7,11 @@ from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
 from keeper.transactions.profit import NATIVE, Price
 from keeper.venues import close_contract
-from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue import calls, events
 from keeper.venues.morpho_blue.contracts import MorphoContracts
 from keeper.venues.morpho_blue.venue import MorphoVenue
 from keeper.venues.port import Near
+from keeper.venues.swaps.collateral_sales import Sales
 from policies.api import legs_of
 from tests.support.stub_lenders import (
     ALICE,

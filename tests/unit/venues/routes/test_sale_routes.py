@@ -8,12 +8,12 @@ import trio
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.units import symbol
-from keeper.venues import uniswap_v3
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.collateral_sales import Sales, with_router_version
 from keeper.venues.routes import zerox
 from keeper.venues.routes.onchain import UniswapRoute
 from keeper.venues.routes.port import Swap
+from keeper.venues.swaps import uniswap_v3
+from keeper.venues.swaps.collateral_sales import Sales, with_router_version
 from tests.support.stub_lenders import (
     BOB,
     CHAIN,

@@ -10,7 +10,7 @@ from keeper.chain.rpc import Request, RpcError
 from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.drill.guard.gateway import ForkGateway
-from keeper.transactions.session import open_session
+from keeper.transactions.sessions.session import open_session
 
 CHAIN, BLOCK, CONTRACT = ChainId(42161), 100, "0x" + "11" * 20
 pytestmark = pytest.mark.usefixtures("autojump_clock")

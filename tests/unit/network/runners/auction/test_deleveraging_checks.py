@@ -14,7 +14,7 @@ from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.network.runners.auction.deleveraging_checks import DeleveragingChecks
 from keeper.settings.contract_versions import CONTRACTS_6, CONTRACTS_7
 from keeper.snapshot.competition.state import AwardState, OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice
 
 TARGET = Target(2, b"a" * 32, b"v" * 20, b"m" * 32)

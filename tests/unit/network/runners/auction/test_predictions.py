@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from keeper.network.runners.auction.predictions import ProfitPredictions
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import LiquidationTask, Target
+from keeper.snapshot.competition.tasks.task import LiquidationTask, Target
 from policies.api import USD, Act, Wide
 
 TARGET = Target(1, bytes(32), bytes(20), bytes(32))

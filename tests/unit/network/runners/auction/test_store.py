@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from keeper.common.hashing import keccak
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.runners.auction.bidder import MAX_ROUNDS, Bidder, DesiredBid
 from keeper.network.runners.auction.store import BidStorage
 from keeper.settings.parameters import Parameters

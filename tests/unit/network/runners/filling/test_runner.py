@@ -13,7 +13,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.network.runners.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid
 from keeper.network.runners.auction.market_view import market_view

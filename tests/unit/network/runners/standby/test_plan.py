@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.common.round_robin import TURN_S
+from keeper.common.timing.round_robin import TURN_S
 from keeper.network.runners.standby.plan import HEAD_START_S, DueOrder, plan
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 

@@ -18,12 +18,12 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Fees, Simulation
 from keeper.chain.reads import ReadResults
 from keeper.common.abi import balance_of
-from keeper.common.chain_facts import FACTS, crash_fee, crash_refusal
+from keeper.common.chains.facts import FACTS, crash_fee, crash_refusal
 from keeper.common.errors import RemoteFault
+from keeper.common.formulas.standby import DUTY_S, request_amount
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.common.standby import DUTY_S, request_amount
-from keeper.common.store import Store
+from keeper.common.storage.store import Store
 from keeper.contracts import selector, standby
 from keeper.contracts.standby import FILL_GAS, StandbyProgress, StandbyTerms
 from keeper.guard.position import Position, TokenPosition

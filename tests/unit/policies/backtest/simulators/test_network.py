@@ -11,7 +11,8 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.cli.policy.app import app
 from keeper.margin.latency import latency_haircut, time_to_act
 from keeper.network.deploy.margin_terms import with_margin_terms
-from keeper.snapshot.competition import award, bids, close_plan, standing_bids
+from keeper.snapshot.competition import award, bids
+from keeper.snapshot.competition.tasks import close_plan, standing_bids
 from policies.api import COLLATERAL, PERP, USD, LiquidationPolicy
 from policies.backtest import network_terms
 from policies.backtest.assumptions import UNLIMITED_BOND

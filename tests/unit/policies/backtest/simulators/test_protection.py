@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 import policies
-from keeper.common.standby import NOTICE_S, RENEWAL_S, fill_fee, request_amount
+from keeper.common.formulas.standby import NOTICE_S, RENEWAL_S, fill_fee, request_amount
 from keeper.common.units import PPM
 from policies.api import COLLATERAL, DEBT, Account, Act, Answer, Kind, Leg, Skip, Wide, pack_legs
 from policies.authoring.check import find_unexecutable_act, shifted

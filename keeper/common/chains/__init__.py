@@ -1,0 +1,1 @@
+"""What is known about each built-in chain before it is read."""

@@ -1,0 +1,1 @@
+"""The formulas that the network's rules share with backtests and clients."""

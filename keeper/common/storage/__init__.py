@@ -1,0 +1,1 @@
+"""Files, databases and the encodings of what they store."""

@@ -1,0 +1,1 @@
+"""Clocks, queues and timeouts, which decide when work runs."""

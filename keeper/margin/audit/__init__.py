@@ -1,0 +1,1 @@
+"""The files and reports of `keeper audit`."""

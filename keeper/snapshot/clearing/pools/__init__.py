@@ -1,0 +1,1 @@
+"""The rules of the liquidity pools: their value, their shares, their credit and their fees."""

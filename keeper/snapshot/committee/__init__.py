@@ -1,0 +1,1 @@
+"""The rules by which the committee, its parameters and its rule set change."""

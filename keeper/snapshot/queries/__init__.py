@@ -1,0 +1,1 @@
+"""Answer questions about a snapshot, for the HTTP API and the trader's client."""

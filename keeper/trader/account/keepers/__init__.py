@@ -1,0 +1,1 @@
+"""Learn what the keepers say about an account, and how they judge it."""

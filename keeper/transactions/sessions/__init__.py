@@ -1,0 +1,1 @@
+"""Send the transactions of a command or a client, so that it can be repeated safely."""

@@ -1,0 +1,1 @@
+"""The account of each sender role, and its local or remote signer."""

@@ -1,0 +1,1 @@
+"""What all lending venues share: the borrowers' book, its prices and its tasks."""

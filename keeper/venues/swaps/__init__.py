@@ -1,0 +1,1 @@
+"""Find and quote the routes over which collateral is sold."""

@@ -1,0 +1,1 @@
+"""Search for a policy's most profitable settings."""
