@@ -17,9 +17,9 @@ from keeper.cli.common.options import PERCENT, Api
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import approx_dollars, duration
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.portfolio import Portfolio, PortfolioOptions, fetch_portfolio, view
 from keeper.guard.portfolio.sources import PUBLIC_RPC

@@ -26,6 +26,10 @@ Instant = NewType("Instant", float)
 Wei = NewType("Wei", int)
 
 PPM = 1_000_000
+USD = 1_000_000
+"""One dollar in µUSD."""
+NO_DEBT = 1 << 62
+"""The health factor of a loan without debt."""
 PRICE_DECIMALS = 8
 QUOTE_DECIMALS = 6
 WEI_PRICE_PER_MICRO_USD = 10**20

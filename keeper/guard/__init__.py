@@ -15,7 +15,7 @@ then DONE or FAILED. Values are µUSD, and ratios are ppm.
 `planner/`, `protection.py` and `history.py` do no I/O and do not depend on chains.
 `venue_loop.py` runs them against any `GuardedVenue`, and `service.py` assembles the loops. `loans/`
 implements that interface for lending markets on EVM chains, with one module per funding source in
-`sources/`, and `margin/` for exchanges. Each protocol has a module in `adapters/`. A rescue is
+`sources/`, and `margin/` for exchanges. Each exchange has a module in `adapters/`. A rescue is
 stored before any part of it is sent, so a crash never duplicates it.
 
 Terms:

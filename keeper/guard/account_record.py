@@ -81,7 +81,7 @@ class AccountRecord:
         """Return the reading, with the sources marked that earlier rescues show to be unusable."""
         assert self.reading is not None
         state, sources = self.reading.state, []
-        trigger, _ = state.rule.trigger_and_target(self.account.settings, 0)
+        trigger, _ = self.account.settings.trigger_and_target(state.rule, 0)
         lacks = bool(routes.last_resort) and state.health_ppm < trigger
         missing = max(state.needs(ANY_OWN_FUNDS, trigger), 1) if lacks else 0
         blocked = routes.obstacles(self.reading.sources, reserves, missing)

@@ -3,12 +3,12 @@
 import secrets
 from collections.abc import Iterator, Sequence
 
+from keeper.common.formatting import ratio
 from keeper.guard.account_record import AccountRecord
-from keeper.guard.formatting import ratio
 from keeper.guard.planner import Action, describe
-from keeper.guard.position import Position, adds_collateral
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.status import AccountStatus
+from keeper.venues.loans.position import Position, adds_collateral
 
 
 def in_batches(records: Sequence[AccountRecord]) -> Iterator[list[tuple[AccountRecord, Action]]]:

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from keeper.bridges.port import REFUND_S
+from keeper.common.formatting import duration
 from keeper.common.formulas.quantile import P95, quantile
 from keeper.common.schedule import ROUTINE
-from keeper.guard.formatting import USD, duration
+from keeper.common.units import USD
 from keeper.guard.port import FundingSource, Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.route.congestion import RETAINED_DELIVERIES

@@ -21,12 +21,13 @@ from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard
-from keeper.guard.wiring import Markets, open_store
+from keeper.guard.wiring import open_store
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask, TransactionLedger
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
 from keeper.transactions.sessions.session import Session
+from keeper.venues.loans.configured import Markets
 
 RECEIPT_TIMEOUT_S = 5.0
 """Bounds the wait for a transfer's origin, so that the position is still read if it is down."""

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from keeper.guard.position import Position, TokenPosition, find_token
+from keeper.venues.loans.position import Position, TokenPosition, find_token
 
 REPAID, MOSTLY_REPAID = "its loan was repaid", "most of its loan was repaid"
 CHANGED = "the keeper cannot show that this is the loan that it was signed for"

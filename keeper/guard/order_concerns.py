@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 from keeper.common.condition import Remedy
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position
 from keeper.guard.protection import Concern, ConcernKind, ProtectionState
 from keeper.guard.status import AccountStatus
 from keeper.guard.unwind.order import SIGN_AGAIN
+from keeper.venues.loans.position import Position
 
 USED_UP_DIVISOR = 100
 """A stop loss has done its work once less than the debt over this is left of its limit."""

@@ -6,8 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 import trio
 
 from keeper.common.schedule import Backoff
-from keeper.common.units import PPM
-from keeper.guard.formatting import USD
+from keeper.common.units import PPM, USD
 from keeper.guard.port import Phase, RescueProgress, Reserve, VenueReading
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import Rescue, RescueMethod

@@ -13,16 +13,17 @@ from enum import StrEnum
 from typing import Protocol
 
 from keeper.common.errors import RemoteFault
-from keeper.common.units import PPM, ppm_ceil
-from keeper.guard.formatting import NO_DEBT
-from keeper.guard.loans.gas_reserve import GasNeed
-from keeper.guard.loans.trigger import TriggerRule
+from keeper.common.units import NO_DEBT, PPM, ppm_ceil
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.venues.loans.balances import NOT_READ
+from keeper.venues.loans.gas_reserve import GasNeed
+from keeper.venues.loans.position import DisplayedLeg
+from keeper.venues.loans.trigger import TriggerRule
 from keeper.venues.trading import MarketBook
 
-NOT_READ, NOT_CHECKED = "it has not been read yet", "it was not checked yet"
+NOT_CHECKED = "it was not checked yet"
 NOT_SIMULATED = "was not simulated yet"
-"""These end the reason or the warning of a source whose first check has no result yet."""
+"""These and `NOT_READ` end a source's reason or warning until its first check has a result."""
 
 
 class KeyRefused(RemoteFault):
@@ -131,19 +132,14 @@ class FundingSource:
         """The collateral that an unwind takes beyond its amount."""
         return self.cost_ppm + self.surplus_ppm
 
+    @property
+    def sells_collateral(self) -> bool:
+        """Whether it is an unwind."""
+        return self.method is RescueMethod.UNWIND
+
     def cost(self, amount: int) -> int:
         """Return the cost of using it for an amount, rounded up."""
         return self.fixed_cost + ppm_ceil(amount, self.cost_ppm)
-
-
-@dataclass(frozen=True, slots=True)
-class DisplayedLeg:
-    """One holding of an account, for display. `value` is negative for a debt or a short."""
-
-    place: str
-    kind: str
-    amount: str
-    value: int
 
 
 class AccountState(Protocol):

@@ -9,16 +9,16 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from keeper.common.condition import Remedy, SeenSize
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, percent, ratio
+from keeper.common.formatting import approx_dollars, duration, percent, ratio
+from keeper.common.units import NO_DEBT, PPM, USD
 from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s, failure_of
-from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import NOT_SIMULATED, AccountState, RescueProgress
-from keeper.guard.position import REPAID_PPM, Position
 from keeper.guard.protection_state import ProtectionState as ProtectionState
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.gas_reserve import GasNeed
+from keeper.venues.loans.position import REPAID_PPM, Position
 
 STALE_S = 15
 """The age at which a reading no longer counts: three missed readings."""

@@ -13,6 +13,7 @@ import msgspec
 from keeper.bridges.port import BridgeCall, Crossing
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
+from keeper.venues.loans.trigger import TriggerRule
 
 AUTO = 0
 """As a target: restore the health factor to a fixed step above the trigger."""
@@ -31,6 +32,18 @@ class GuardSettings(msgspec.Struct, frozen=True, rename={"daily_limit": "most"})
     floor_ppm: int
     target_ppm: int
     daily_limit: int
+
+    def trigger_and_target(self, rule: TriggerRule, seconds: int) -> tuple[int, int]:
+        """Return (trigger, target) for an account whose slowest needed funds take `seconds`.
+
+        The owner's floor and target can raise both values and never lower them.
+        """
+        automatic = rule.level(seconds)
+        trigger = max(self.floor_ppm, automatic)
+        if self.target_ppm == AUTO:
+            return trigger, trigger + rule.step_ppm
+        lowest = max(automatic + rule.step_ppm, trigger + rule.step_ppm // 2)
+        return trigger, max(self.target_ppm, lowest)
 
 
 class GuardedAccount(msgspec.Struct, frozen=True, dict=True, rename={"settings": "wish"}):

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from keeper.common.formatting import approx_dollars, ratio
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.port import AccountState, FundingSource
-from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.position import Position
 
 MIN_SLIPPAGE_PPM, MAX_SLIPPAGE_PPM = 10_000, 50_000
 """Bound a sale's default slippage, which is also what a thief with the keeper's key can take."""

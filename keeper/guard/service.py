@@ -10,12 +10,12 @@ from contextlib import closing
 import trio
 
 from keeper.chain.rate_limit import Priority, priority
+from keeper.common.formatting import approx_dollars
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.pending_work import READ_S
 from keeper.common.timing.clock import CLOCK, Clock, Instant
 from keeper.guard.account_record import AccountRecord, VenueFeed
-from keeper.guard.formatting import approx_dollars
 from keeper.guard.hedges import Hedges
 from keeper.guard.history import phase_of
 from keeper.guard.journal import Blocking, RescueJournal

@@ -7,15 +7,15 @@ from typing import Any
 
 from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import ratio
 from keeper.common.json_object import ApiObject, Json
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
-from keeper.guard.formatting import ratio
-from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.port import SignedOrderStatus
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount
+from keeper.venues.loans.gas_reserve import GasNeed
 
 FALLS_PPM = (100_000, 200_000, 300_000)
 """The price falls that `keeper guard explain` and the dashboard show."""

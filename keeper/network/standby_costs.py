@@ -8,10 +8,10 @@ from keeper.common.chains.facts import GWEI
 from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM
-from keeper.guard.setup.plan import OPEN_FEE_PPM, OPEN_FIXED_FEE
 from keeper.trader import StandbyQuote
 from keeper.trader.connection.session import Connection
 from keeper.trader.standby.forecast import DAYS, BidForecast, forecast_bid, forecast_bids
+from keeper.venues.loans.gas_reserve import OPEN_FEE_PPM, OPEN_FIXED_FEE
 
 OWN_CALLS_PER_DAY = 21_000
 """The goals of `scripts/bench guard_cost` for the loan's chain and the funds' chain together."""

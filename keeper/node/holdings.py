@@ -23,14 +23,12 @@ from keeper.chain.port import Call, Fees
 from keeper.common.abi import balance_of, calldata, decode_output
 from keeper.common.chains.facts import FACTS, crash_fee
 from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.formatting import approx_dollars, round_up
 from keeper.common.hex_input import read_address
 from keeper.common.storage.store import Store
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.formatting import approx_dollars, round_up
 from keeper.guard.inspection import open_ledger
-from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
-from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.orders.model import Order
 from keeper.guard.rescue import Rescue, RescueState
 from keeper.guard.setup.routes import routes_to_exchange
@@ -44,6 +42,8 @@ from keeper.transactions.ledger import TransactionLedger, stored_gas_estimates
 from keeper.transactions.sessions.session import Session
 from keeper.transactions.signing.accounts import ACCOUNT_NAMES
 from keeper.venues.kinds import kind_of
+from keeper.venues.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
+from keeper.venues.loans.protocols import lending_protocol
 from keeper.venues.port import outputs
 
 ROLE_BY_ACCOUNT_NAME = {name: role for role, name in ACCOUNT_NAMES.items()}

@@ -40,7 +40,7 @@ class Kind:
         open: (result of `parse`, chain, keeper's address) → the venue; raises `ValueError` if a
             contract does not match the section. None if the kind has no liquidator.
         section: the declaration of its keys, if it was made by `declared`.
-        lending: a plug-in's `keeper.guard.market.LendingProtocol`, if its loans can be guarded.
+        lending: a plug-in's `LendingProtocol` (loans/market.py), if its loans can be guarded.
         missing_choice: (result of `parse`) → the risk that the section does not accept, with the
             key that would, or an empty text. Until then the liquidator sends nothing.
     """

@@ -19,7 +19,7 @@ import structlog
 import trio
 import trio.testing
 
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.margin.closing import default_limit
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup

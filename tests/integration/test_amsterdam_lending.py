@@ -14,11 +14,11 @@ from keeper.chain.sequence import in_sequence
 from keeper.common.abi import calldata, word
 from keeper.common.units import symbol
 from keeper.devnet.cctp_attester import CctpAttester
-from keeper.guard.loans import repay_helper
 from keeper.guard.loans.funding import UNLIMITED, approvals
 from keeper.guard.unwind.order import permit_call, unwind_call
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import FeeSchedule, dependent_gas
+from keeper.venues.loans import repay_helper
 from tests.support.across_contracts import spoke
 from tests.support.amsterdam import (
     Machine,

@@ -13,7 +13,6 @@ from keeper.bridges.port import LaneTiming
 from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import ContractHarness
-from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.loans.funding import approvals
 from keeper.guard.loans.simulation import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
@@ -21,6 +20,7 @@ from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import permit_call
 from keeper.venues.aave_v3.calls import AaveDeployment
 from keeper.venues.aave_v3.events import repaid_shares
+from keeper.venues.loans.aave_v3 import AaveMarket
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import (

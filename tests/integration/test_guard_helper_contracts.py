@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from keeper.devnet.chains import free_port
-from keeper.guard.loans import helper_contracts, repay_helper
+from keeper.guard.loans import helper_contracts
 from keeper.guard.orders.typed_data import contract_address
 from keeper.guard.setup.context import GuardContext
 from keeper.node.standalone import StandaloneNode
@@ -17,6 +17,7 @@ from keeper.settings import config, keys
 from keeper.settings.editing import change_settings
 from keeper.settings.sections import Http
 from keeper.venues.close_contract import CREATE2_DEPLOYER
+from keeper.venues.loans import repay_helper
 from tests.integration.test_guard_cli import OWNER, create_home, keeper
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD, Lending, lending

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from keeper.common.storage.store import Store
-from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.market import read_position
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
+from keeper.venues.loans.market import read_position
+from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.swaps import uniswap_v3
 from tests.support.anvil import anvil_binary

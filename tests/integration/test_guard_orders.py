@@ -25,10 +25,8 @@ from keeper.common.units import PPM, symbol
 from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
-from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.discovery.funds import find_funds
 from keeper.guard.drafts import draft_of
-from keeper.guard.loans.balances import Balances
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding import transfers
 from keeper.guard.orders.funding.published import MAX_PER_OWNER, PublishedOrderService
@@ -59,6 +57,8 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode
 from keeper.transactions.sessions.session import open_session
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.support.across_contracts import deploy_across, fill, spoke

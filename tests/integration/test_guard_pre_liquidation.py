@@ -7,13 +7,13 @@ import pytest
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.devnet.hyperliquid.server import serve
-from keeper.guard.adapters import morpho_pre_liquidations
-from keeper.guard.market import read_position
 from keeper.guard.setup.context import GuardContext
-from keeper.guard.wiring import Markets
 from keeper.transactions.sessions.session import open_session
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
+from keeper.venues.loans import morpho_pre_liquidations
+from keeper.venues.loans.configured import Markets
+from keeper.venues.loans.market import read_position
 from tests.integration.test_guard_orders import prepared
 from tests.integration.test_guard_setup import (
     ONLY_THE_KEEPER_IS_MISSING,

@@ -12,8 +12,8 @@ from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import topic
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
-from keeper.guard.loans import repay_helper
 from keeper.transactions.sessions.session import read_chain
+from keeper.venues.loans import repay_helper
 from keeper.venues.port import outputs
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of

@@ -12,7 +12,7 @@ from eth_account.messages import encode_typed_data
 from vyper import compile_code
 
 from keeper.common.errors import LocalError
-from keeper.guard.formatting import NO_DEBT
+from keeper.common.units import NO_DEBT
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.routes import QUOTE_LIFETIME_S, SaleAttempt
 from keeper.settings import keys

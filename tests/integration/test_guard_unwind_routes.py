@@ -6,14 +6,13 @@ import trio
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.storage.store import Store
-from keeper.common.units import symbol
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.formatting import NO_DEBT
+from keeper.common.units import NO_DEBT, symbol
 from keeper.guard.rescue import GuardedAccount, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import unwind_call
 from keeper.venues.aave_v3.calls import AaveDeployment
 from keeper.venues.close_contract import sandbox_address, with_swaps
+from keeper.venues.loans.aave_v3 import AaveMarket
 from keeper.venues.routes import sources
 from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap

@@ -3,8 +3,8 @@
 import pytest
 
 from keeper.devnet.hyperliquid.server import serve
-from keeper.guard import market
 from keeper.guard.portfolio import PortfolioOptions, fetch_portfolio
+from keeper.venues.loans import market
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, ETHER, USD, lending
 from tests.support.morpho import deploy_morpho

@@ -15,11 +15,11 @@ from msgspec import structs
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
+from keeper.common.units import USD
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid import ledger
 from keeper.guard.adapters import exchange_order_tests
-from keeper.guard.formatting import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod

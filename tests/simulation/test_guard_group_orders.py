@@ -9,9 +9,9 @@ from msgspec import structs
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.units import USD
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.hyperliquid.ledger import Listing
-from keeper.guard.formatting import USD
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.venues.exchanges.trading import ExchangeTrading

@@ -7,10 +7,10 @@ import pytest
 import trio
 from msgspec import structs
 
+from keeper.common.units import USD
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import MAX_READS
-from keeper.guard.formatting import USD
 from keeper.guard.margin.venue import with_action
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState

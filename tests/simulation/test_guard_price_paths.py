@@ -2,7 +2,7 @@
 
 import random
 
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.rescue import RescueMethod
 from tests.support.guard_chains import GUARD_SETTINGS
 from tests.support.guard_price_paths import draw, play, shares

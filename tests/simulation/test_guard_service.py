@@ -14,13 +14,10 @@ from keeper.chain.port import Level
 from keeper.common.chains.facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.units import USD
 from keeper.guard import polling
-from keeper.guard.formatting import USD
 from keeper.guard.loans import lending, liquidation_watch
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.protocols import PlugInMarket
 from keeper.guard.loans.transfers import FIRST_FINALITY_POLL_S
-from keeper.guard.market import LendingProtocol
 from keeper.guard.port import Phase
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
@@ -30,6 +27,9 @@ from keeper.node.api.status import json_response
 from keeper.node.monitoring.alerts import Readiness, Urgency
 from keeper.node.monitoring.kinds import ALERT_KINDS
 from keeper.transactions.request import Mode
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.market import LendingProtocol
+from keeper.venues.loans.protocols import PlugInMarket
 from tests.support import guard_memory_chains
 from tests.support.guard_memory_chains import (
     AWAY,

@@ -8,7 +8,7 @@ from keeper.chain.port import Call, Simulation
 from keeper.common.abi import balance_of
 from keeper.common.condition import check
 from keeper.common.formatting import short
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.loans import directory
 from keeper.guard.loans.funding import approvals
 from keeper.guard.port import NOT_CHECKED, FundingSource, Reserve

@@ -14,9 +14,7 @@ from keeper.common.storage.store import Store
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import Contract, ContractHarness
-from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.loans.directory import LendingVenues
-from keeper.guard.market import LendingMarket
 from keeper.guard.rescue import GuardSettings, Rescue, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
@@ -25,6 +23,8 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.calls import AaveDeployment
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.market import LendingMarket
 from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.support.lending import Lending
 from tests.support.timeouts import fail_after

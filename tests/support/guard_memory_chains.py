@@ -32,11 +32,8 @@ from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
-from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
-from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.loans import repay_helper
+from keeper.common.units import NO_DEBT, USD, BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.guard.loans.directory import LendingVenues
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
@@ -62,6 +59,8 @@ from keeper.transactions.request import (
     TransactionRequest,
 )
 from keeper.transactions.reservations import Reservations
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.manual_clock import TrioClock
 
 HOME, AWAY = ChainId(1001), ChainId(1002)

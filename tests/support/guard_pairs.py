@@ -15,11 +15,10 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.common.units import PPM
+from keeper.common.units import PPM, USD
 from keeper.devnet.exchanges.ledger import KEY_FILE, StandInAccount
 from keeper.guard.adapters.exchange import ExchangeVenue
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
-from keeper.guard.formatting import USD
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.delta_advice import sold_size
 from keeper.guard.margin.group_status import GroupStatus

@@ -7,11 +7,8 @@ from typing import Any, cast
 from keeper.bridges.port import Bridge
 from keeper.chain.port import Call
 from keeper.common.units import ChainId
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.execution import RescueTracker
 from keeper.guard.loans.quotes import RouteQuotes
-from keeper.guard.market import LendingMarket
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.port import (
     GuardedLoan,
@@ -21,6 +18,9 @@ from keeper.guard.sources.port import (
     SourceServices,
 )
 from keeper.transactions.request import Mode
+from keeper.venues.loans.balances import Balances, ChainFunds
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import Position
 from tests.support.guard_memory_chains import AWAY, GWEI, HOME, KEEPER, SETTINGS, MemoryExecutor
 from tests.support.manual_clock import ManualClock
 

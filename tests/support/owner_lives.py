@@ -25,7 +25,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.service import Guard
 from keeper.node.dashboard.guard_alerts import AccountConditions

@@ -6,14 +6,14 @@ from typing import Any, cast
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Chain
+from keeper.common.units import NO_DEBT
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import Contract
-from keeper.guard.formatting import NO_DEBT
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import SignedOrder
 from keeper.guard.unwind.quote import UnwindQuote
 from keeper.transactions.sessions.session import read_chain
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.swaps.uniswap_v3 import Dex
 from tests.support.guard_chains import order_of
 from tests.support.lending import E8, Lending

@@ -119,7 +119,7 @@ def test_shrinking_keeps_only_the_faults_that_the_failure_needs():
 
 
 def test_a_refusal_for_good_keeps_its_site_and_takes_the_calls_that_replace_an_aggregated_one():
-    text = "unknown-error@base@eth_call:many-1@20+inf@guard/market.py:read"
+    text = "unknown-error@base@eth_call:many-1@20+inf@venues/loans/market.py:read"
     fault = Fault.parse(text)
     assert (str(fault), fault.is_for_good) == (text, True)
     assert fault.strikes("eth_call:70a08231", has_begun=True)

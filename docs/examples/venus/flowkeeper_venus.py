@@ -17,11 +17,10 @@ from keeper.chain.port import Call, Chain, Log
 from keeper.common.abi import address, calldata, decode_output
 from keeper.common.hashing import type_hash
 from keeper.common.sections import Section, about
-from keeper.common.units import PPM, ChainId
-from keeper.guard.formatting import NO_DEBT
-from keeper.guard.market import LendingProtocol, read_outputs
-from keeper.guard.position import Position, TokenPosition
+from keeper.common.units import NO_DEBT, PPM, ChainId
 from keeper.venues.kinds import Kind, address_of
+from keeper.venues.loans.market import LendingProtocol, read_outputs
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.tokens import decode_symbol
 
 WAD = 10**18

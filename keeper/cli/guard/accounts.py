@@ -12,12 +12,11 @@ from keeper.cli.guard.options import (
     settings_of,
 )
 from keeper.common.errors import ConfigError
-from keeper.common.units import ChainId, symbol
+from keeper.common.formatting import ratio, round_up
+from keeper.common.units import NO_DEBT, USD, ChainId, symbol
 from keeper.guard.chain_names import chain_id
-from keeper.guard.formatting import NO_DEBT, USD, ratio, round_up
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import ANY_OWN_FUNDS, needed_limit
-from keeper.guard.position import Position
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext, read_status
@@ -26,6 +25,7 @@ from keeper.guard.setup.search import (
     new_account,
 )
 from keeper.guard.status import AccountStatus
+from keeper.venues.loans.position import Position
 
 AUTO_TARGET_RESCUES = 3
 CRASH_PPM = 300_000

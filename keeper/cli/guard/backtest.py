@@ -38,8 +38,8 @@ from keeper.cli.policy.options import (
     user_errors,
 )
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import approx_dollars, ratio
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.loans.backtest import (
     BLOCK_S,
     FIXED_RULE,

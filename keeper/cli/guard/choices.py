@@ -16,7 +16,7 @@ from keeper.cli.common.amounts import parse_number
 from keeper.cli.guard.owner_wallet import OwnerWallet
 from keeper.common.amounts import may_have_thousands_point
 from keeper.common.errors import ConfigError
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.difference import OrderPlan, plan_orders
 from keeper.guard.setup.drafts import draft_file, read_draft

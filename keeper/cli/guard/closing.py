@@ -19,9 +19,9 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.guard.groups import GroupName, named_group
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import approx_dollars, duration
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ceil_div
-from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.margin.closing import default_limit, estimate
 from keeper.guard.margin.group_status import CostLimit
 from keeper.guard.margin.groups import (

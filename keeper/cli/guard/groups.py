@@ -22,10 +22,10 @@ from keeper.cli.guard.options import parse_millionths
 from keeper.common.amounts import may_have_decimal_comma
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import approx_dollars, percent
 from keeper.common.hex_input import parse_address_option
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars, percent
 from keeper.guard.margin.groups import (
     GRACE_S,
     GroupLeg,

@@ -13,8 +13,8 @@ from keeper.cli.common.amounts import parse_number
 from keeper.cli.common.options import AMOUNT, HEALTH
 from keeper.common.amounts import may_have_thousands_point
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import ratio
 from keeper.common.units import PPM
-from keeper.guard.formatting import ratio
 from keeper.guard.rescue import AUTO, GuardSettings
 
 Address = Annotated[str, typer.Argument(help="The owner's address.")]

@@ -24,11 +24,10 @@ from keeper.cli.guard.owner_wallet import hex_option
 from keeper.cli.guard.unwind_helper import deploy_unwind_helper
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import ratio
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.guard.formatting import ratio
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup.context import GuardContext
@@ -48,6 +47,7 @@ from keeper.guard.unwind.signing import SigningInputs, read_signing_inputs
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.addresses import account_addresses
 from keeper.venues.aave_v3.section import AaveSpec
+from keeper.venues.loans.position import Position
 from keeper.venues.settings import venues_of
 
 DEFAULT_VALID_DAYS, HEDGE_SLIPPAGE_BPS = 30, 100

@@ -25,11 +25,9 @@ from keeper.common.formatting import chain_name
 from keeper.common.hex_input import parse_address_option
 from keeper.common.text import printable
 from keeper.guard.known_loan import KnownLoan
-from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.orders.condition import condition_text
 from keeper.guard.orders.model import ProtectionOrder
 from keeper.guard.orders.typed_data import digest
-from keeper.guard.position import find_token
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.copies import exported_accounts
 from keeper.guard.setup.facts import is_stop_loss
@@ -39,6 +37,8 @@ from keeper.guard.setup.text import loan_row, publication_warnings
 from keeper.settings.editing import change_settings
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.addresses import account_addresses
+from keeper.venues.loans.position import find_token
+from keeper.venues.loans.protocols import BUILT_IN
 
 PAIR_ID_LENGTH = 18
 """A text of at most this length is taken for a pair's id, and not for an address."""

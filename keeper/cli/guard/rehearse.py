@@ -22,8 +22,8 @@ from keeper.cli.guard.accounts import AccountOptions
 from keeper.cli.guard.add import parse_choices
 from keeper.cli.guard.options import Address, OneVenue
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import approx_dollars, duration
 from keeper.common.hex_input import parse_address_option
-from keeper.guard.formatting import approx_dollars, duration
 from keeper.guard.planner import covered_fall
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.service import Guard

@@ -13,11 +13,10 @@ from eth_utils.address import to_checksum_address
 from keeper.cli.common.keeper_api import ask_if_running, is_running
 from keeper.cli.common.output import print_json, print_rows
 from keeper.common.condition import Remedy
+from keeper.common.formatting import approx_dollars, duration, percent, ratio
 from keeper.common.timing.clock import CLOCK
-from keeper.common.units import PPM
+from keeper.common.units import PPM, USD
 from keeper.guard.drafts import draft_of
-from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
-from keeper.guard.loans.trigger import VOLATILE_RULE, TriggerRule
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
 from keeper.guard.planner import (
@@ -42,8 +41,10 @@ from keeper.guard.setup.context import GuardContext, read_status
 from keeper.guard.setup.review import review_once
 from keeper.guard.setup.text import date_text
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported
-from keeper.node.dashboard.guard_alerts import gas_remedy, remedy_of
+from keeper.node.dashboard.guard_alerts import remedy_of
 from keeper.node.monitoring.notifier import setup_steps
+from keeper.venues.loans.gas_reserve import gas_remedy
+from keeper.venues.loans.trigger import VOLATILE_RULE, TriggerRule
 
 Rows = list[tuple[str, str]]
 _LABELS = {

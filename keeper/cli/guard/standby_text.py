@@ -7,11 +7,10 @@ from eth_utils.address import to_checksum_address
 
 from keeper.cli.common.output import print_rows
 from keeper.common.amounts import dollars, format_units
-from keeper.common.formatting import chain_name, count, gas, utc_time
+from keeper.common.formatting import chain_name, count, duration, gas, percent, ratio, utc_time
 from keeper.common.formulas.standby import owner_share
 from keeper.common.units import symbol_text
 from keeper.contracts.standby import StandbyProgress, StandbyTerms
-from keeper.guard.formatting import duration, percent, ratio
 from keeper.settings.network import Token
 from keeper.trader import Client, LockedOrder, Release, StandbyQuote
 from keeper.trader.standby.evidence import UNKNOWABLE

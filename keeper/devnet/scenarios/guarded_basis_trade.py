@@ -31,7 +31,8 @@ from eth_account.messages import encode_typed_data
 from eth_utils.address import to_checksum_address
 
 from keeper.common.errors import LocalError
-from keeper.common.units import ChainId
+from keeper.common.formatting import ratio
+from keeper.common.units import NO_DEBT, ChainId
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import KeeperProcess, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness, automining
@@ -52,7 +53,6 @@ from keeper.devnet.scenarios.lending_chains import (
     command,
     deploy_stage,
 )
-from keeper.guard.formatting import NO_DEBT, ratio
 from keeper.guard.margin.trigger import health_at
 from keeper.settings import home as home_folder
 from keeper.transactions.request import SenderRole

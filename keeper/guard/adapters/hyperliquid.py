@@ -29,14 +29,13 @@ from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.observed import Observed
 from keeper.common.schedule import URGENT
-from keeper.common.units import ChainId
+from keeper.common.units import NO_DEBT, ChainId
 from keeper.guard.adapters import hyperliquid_users as reads
 from keeper.guard.adapters.hyperliquid_agents import check_approval, derive_agent
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits, built_in_origins
 from keeper.guard.adapters.hyperliquid_isolated import REMEDY, retained_by_cross
 from keeper.guard.adapters.hyperliquid_outcomes import EXPIRY_S, HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_unguarded import UnguardedAccounts
-from keeper.guard.formatting import NO_DEBT
 from keeper.guard.margin import venue as base
 from keeper.guard.margin.settings import TradingSection, section_of
 from keeper.guard.margin.state import MarginState

@@ -28,13 +28,12 @@ from keeper.common.abi import calldata, word
 from keeper.common.errors import UnreachableError
 from keeper.common.hex_input import read_address
 from keeper.common.observed import Observed
-from keeper.common.units import ChainId, ppm_ceil, symbol
-from keeper.guard.formatting import USD
+from keeper.common.units import USD, ChainId, ppm_ceil, symbol
 from keeper.guard.loans.directory import LendingVenues
-from keeper.guard.loans.gas_reserve import GasNeed, transfer_gas
 from keeper.guard.margin.settings import StrictSection
 from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve, SignedOrderStatus
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
+from keeper.venues.loans.gas_reserve import GasNeed, transfer_gas
 from keeper.venues.renewals import Renewals
 
 if TYPE_CHECKING:

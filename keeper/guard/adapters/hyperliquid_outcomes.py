@@ -17,8 +17,8 @@ from decimal import Decimal
 from typing import Any
 
 from keeper.common.schedule import Schedule
+from keeper.common.units import USD
 from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
-from keeper.guard.formatting import USD
 from keeper.guard.margin.venue import ActionResponse, action_of, withdrawn
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.portfolio.view import micro

@@ -18,7 +18,16 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import type_hash
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.guard.discovery.search import (
+from keeper.guard.orders.reads import vault_v2_read
+from keeper.transactions.receiver import is_contract_code
+from keeper.transactions.sessions.session import Session
+from keeper.venues import morpho_api
+from keeper.venues.aave_v3 import calls as aave_v3
+from keeper.venues.aave_v3.calls import first_word
+from keeper.venues.aave_v3.reserves import read_reserves
+from keeper.venues.loans.market import read_outputs
+from keeper.venues.loans.position import TokenPosition
+from keeper.venues.loans.search import (
     Section,
     code_at,
     known_name,
@@ -27,15 +36,6 @@ from keeper.guard.discovery.search import (
     on_each_chain,
     venues_on,
 )
-from keeper.guard.market import read_outputs
-from keeper.guard.orders.reads import vault_v2_read
-from keeper.guard.position import TokenPosition
-from keeper.transactions.receiver import is_contract_code
-from keeper.transactions.sessions.session import Session
-from keeper.venues import morpho_api
-from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.calls import first_word
-from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.pricing import MAX_DECIMALS, bounded_price
 from keeper.venues.settings import venues_of
 from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read

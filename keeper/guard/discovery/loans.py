@@ -12,7 +12,12 @@ from keeper.chain.reads import read
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.guard.discovery.search import (
+from keeper.transactions.sessions.session import Session
+from keeper.venues import morpho_api
+from keeper.venues.loans.market import LendingMarket, LendingProtocol, read_outputs
+from keeper.venues.loans.position import REPAID_PPM, Position
+from keeper.venues.loans.protocols import lending_protocol
+from keeper.venues.loans.search import (
     Section,
     known_name,
     logs_about,
@@ -20,11 +25,6 @@ from keeper.guard.discovery.search import (
     on_each_chain,
     venues_on,
 )
-from keeper.guard.loans.protocols import lending_protocol
-from keeper.guard.market import LendingMarket, LendingProtocol, read_outputs
-from keeper.guard.position import REPAID_PPM, Position
-from keeper.transactions.sessions.session import Session
-from keeper.venues import morpho_api
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC, decode_position, position_read
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import venues_of

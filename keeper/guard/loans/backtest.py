@@ -23,15 +23,22 @@ from itertools import chain
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.chains.facts import BASE
-from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div, ppm_ceil
-from keeper.guard.formatting import NO_DEBT, USD
+from keeper.common.units import (
+    NO_DEBT,
+    PPM,
+    USD,
+    WEI_PRICE_PER_MICRO_USD,
+    ChainId,
+    ceil_div,
+    ppm_ceil,
+)
 from keeper.guard.history import DAY_S, route_health, usage_of
-from keeper.guard.loans.balances import DEFAULT_NATIVE_PRICE
-from keeper.guard.loans.trigger import VOLATILE_RULE, TriggerRule
 from keeper.guard.planner import REACTION_S, Action, PlannedAccount, has_reached, plan
 from keeper.guard.port import FundingSource, Phase, RescueProgress
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardSettings, Rescue, RescueMethod, RescueState
+from keeper.venues.loans.balances import DEFAULT_NATIVE_PRICE
+from keeper.venues.loans.position import Position, TokenPosition
+from keeper.venues.loans.trigger import VOLATILE_RULE, TriggerRule
 
 LIQUIDATION_THRESHOLD_PPM = 830_000
 BLOCK_S = 2
@@ -136,7 +143,7 @@ def highest_trigger(
     settings: GuardSettings, block_s: int, rule: TriggerRule = VOLATILE_RULE
 ) -> int:
     """Return the health factor above which the guard never acts in this model."""
-    return rule.trigger_and_target(settings, BRIDGE_S + 2 * block_s + REACTION_S)[0]
+    return settings.trigger_and_target(rule, BRIDGE_S + 2 * block_s + REACTION_S)[0]
 
 
 class _Loan:

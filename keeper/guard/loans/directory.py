@@ -17,12 +17,10 @@ from keeper.common.schedule import keep_running
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.common.units import ChainId
 from keeper.guard.background import TICK_S, repeat
-from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.execution import RescueTracker
 from keeper.guard.loans.lending import LendingChain, LendingServices
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
 from keeper.guard.loans.quotes import RouteQuotes
-from keeper.guard.market import LendingMarket
 from keeper.guard.permits import held_orders, order_key, task_keys
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.own_bridge import OwnBridge
@@ -32,6 +30,8 @@ from keeper.guard.sources.unwind_order import UnwindOrders
 from keeper.guard.store import GuardStore
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode, SenderRole
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.market import LendingMarket
 
 if TYPE_CHECKING:
     from keeper.guard.orders.funding.service import OrderFunding

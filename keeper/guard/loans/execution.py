@@ -24,7 +24,6 @@ from keeper.common.errors import RemoteFault
 from keeper.common.timing.clock import Instant
 from keeper.common.units import ChainId
 from keeper.guard.history import MIN_LATE_S
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.loans.tasks import LIFETIME_S, MINED, RescueTasks, had_no_effect
 from keeper.guard.loans.transfers import SLOW_POLL_S, RescueTransfers
@@ -35,6 +34,7 @@ from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.lifecycle import OUT_OF_GAS
 from keeper.transactions.request import Mode, SenderRole, Status, TaskState
 from keeper.transactions.reservations import Reservation, TokenUse
+from keeper.venues.loans.balances import Balances, ChainFunds
 from keeper.venues.reverts import explain_rescue_revert
 
 _KINDS = {

@@ -7,9 +7,9 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId
-from keeper.guard.loans.balances import Balances
 from keeper.guard.port import FundingSource
-from keeper.guard.position import TokenPosition
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.position import TokenPosition
 
 UNLIMITED = 2**256 - 1
 EXPIRY_WARNING_S = 7 * 86_400

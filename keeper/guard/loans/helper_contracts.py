@@ -10,14 +10,13 @@ import structlog
 
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
-from keeper.common.units import ChainId
+from keeper.common.units import USD, ChainId
 from keeper.guard.background import RECHECK
-from keeper.guard.formatting import USD
-from keeper.guard.loans import repay_helper
-from keeper.guard.loans.protocols import PlugInMarket
 from keeper.guard.port import AccountReading, Phase, RescueProgress
 from keeper.guard.sources.port import LendingReading, SourceOffer, SourceServices
 from keeper.venues.helper_deployment import HelperContract
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.protocols import PlugInMarket
 
 log = structlog.get_logger(__name__)
 

@@ -20,18 +20,13 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.common.chains.facts import FACTS, crash_refusal
 from keeper.common.condition import State
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import short
+from keeper.common.formatting import duration, short
 from keeper.common.reasons import Reason
 from keeper.common.timing.clock import NEVER
 from keeper.common.units import ChainId, ceil_div
-from keeper.guard.formatting import duration
-from keeper.guard.loans import repay_helper
-from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas
 from keeper.guard.loans.helper_contracts import HelperContracts
 from keeper.guard.loans.liquidation_watch import LiquidationWatch
-from keeper.guard.loans.protocols import PlugInMarket
 from keeper.guard.loans.tasks import had_no_effect
-from keeper.guard.market import LendingMarket
 from keeper.guard.port import AccountReading, Phase, RescueProgress, Reserve, VenueReading
 from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.sources.keeper_funds import keep_for
@@ -45,6 +40,10 @@ from keeper.guard.sources.port import (
     SourceServices,
     simulated_gas,
 )
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.gas_reserve import GasNeed, rescue_gas
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.protocols import PlugInMarket
 
 CONFIRMATION_BLOCKS, MIN_CONFIRMATION_S = 2, 2
 SAMPLE_BLOCKS, MAX_BLOCK_S = 100, 15

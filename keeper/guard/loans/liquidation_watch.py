@@ -15,15 +15,15 @@ import msgspec
 
 from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault, StoreBlockedError
+from keeper.common.formatting import approx_dollars
 from keeper.common.schedule import Schedule
 from keeper.common.storage.store import Store
 from keeper.common.timing.clock import Clock
 from keeper.common.units import BlockNumber
-from keeper.guard.formatting import approx_dollars
-from keeper.guard.market import LendingMarket
 from keeper.guard.port import LiquidationEvent
 from keeper.guard.sources.port import GuardedLoan
 from keeper.guard.store import encode
+from keeper.venues.loans.market import LendingMarket
 
 SEARCH_PAGE_BLOCKS = 200
 """Blocks searched at a time, since free plans allow ten blocks per call."""

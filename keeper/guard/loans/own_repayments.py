@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from keeper.chain.port import Receipt
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.background import RECHECK
 from keeper.guard.loans.execution import RescueTracker
 from keeper.guard.loans.stop_loss import Repayment
-from keeper.guard.market import LendingMarket
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.morpho_blue import MorphoMarket
 
 MAX_KEPT = 16
 """An account's ended rescues are dropped beyond this number. A gap holds only the last few."""

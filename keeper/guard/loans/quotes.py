@@ -22,9 +22,9 @@ from keeper.common.schedule import Schedule
 from keeper.common.timing.clock import NEVER, Instant
 from keeper.common.units import ChainId, symbol_text
 from keeper.guard.background import RECHECK
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.trigger import VOLATILE_RULE
 from keeper.guard.planner.sources import REACTION_S
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.trigger import VOLATILE_RULE
 
 ROUTE_PREFIX = "bring "
 ROUTE_IDLE_S, ROUTE_URGENT_S = 1_800, 60

@@ -15,11 +15,11 @@ from msgspec import structs
 
 from keeper.common.units import PPM
 from keeper.guard.known_loan import CHANGED, REPAID, KnownLoan
-from keeper.guard.loans.trigger import MARGIN_PPM
 from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position
 from keeper.guard.store import GuardStore, OrderKey
+from keeper.venues.loans.position import Position
+from keeper.venues.loans.trigger import MARGIN_PPM
 
 GAP_S, GAP_BLOCKS = 30, 2
 """Between readings that are further apart in both, a loan may have been replaced by another."""

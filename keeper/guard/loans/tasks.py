@@ -11,13 +11,13 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Chain
 from keeper.common.timing.clock import NEVER
 from keeper.common.units import ChainId, Wei
-from keeper.guard.loans.balances import Balances
 from keeper.guard.rescue import Rescue
 from keeper.guard.stored_time import StoredTime
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import SenderRole, TaskState, TransactionRequest
 from keeper.venues.helper_deployment import HelperContract, deploy_if_missing
+from keeper.venues.loans.balances import Balances
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""

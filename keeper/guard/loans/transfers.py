@@ -24,13 +24,13 @@ from keeper.common.observed import Observed
 from keeper.common.timing.clock import NEVER, Instant
 from keeper.common.units import ChainId
 from keeper.guard.history import due_s
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.quotes import RouteQuotes, route_id
 from keeper.guard.loans.tasks import MINED, RescueTasks, had_no_effect
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode
+from keeper.venues.loans.balances import Balances, ChainFunds
 
 log = structlog.get_logger(__name__)
 

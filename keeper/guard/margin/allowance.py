@@ -9,8 +9,8 @@ from collections.abc import Collection
 from dataclasses import replace
 from decimal import Decimal
 
+from keeper.common.formatting import percent
 from keeper.common.units import PPM
-from keeper.guard.formatting import percent
 from keeper.guard.margin.causes import AFTER_A_MOVE
 from keeper.guard.margin.group_status import GroupStatus, HedgeInputs
 from keeper.guard.margin.groups import GroupSide, HedgeGroup, LegState

@@ -14,8 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT, USD
+from keeper.common.units import NO_DEBT, PPM, USD
 from keeper.guard.history import paused_sources, usage_of
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.margin.matching import GroupStatus, HedgeInputs, plan_hedged

@@ -21,8 +21,8 @@ from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import VenueDirectory
 from keeper.guard.portfolio.loans import with_interest
 from keeper.guard.portfolio.view import micro
-from keeper.guard.position import Position
 from keeper.guard.status import AccountStatus
+from keeper.venues.loans.position import Position
 from keeper.venues.margin_account import MarginHolding, yearly_carry
 
 log = structlog.get_logger(__name__)

@@ -13,16 +13,16 @@ from decimal import Decimal
 
 from msgspec import structs
 
+from keeper.common.formatting import duration
 from keeper.common.units import PPM
-from keeper.guard.formatting import duration
 from keeper.guard.margin.group_status import HedgeInputs
 from keeper.guard.margin.groups import GroupSide, HedgeGroup, LegState
 from keeper.guard.margin.net_delta import DRIFT, net_size
 from keeper.guard.margin.rule import CONFIRM_S, MOVED_SHARE, RECENT_S, SHRUNK_PPM
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.portfolio.view import micro, size_text
-from keeper.guard.position import Position
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.venues.loans.position import Position
 from keeper.venues.margin_account import ZERO
 
 ESTIMATE_TOLERANCE = Decimal("1.25")

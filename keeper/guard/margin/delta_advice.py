@@ -12,7 +12,7 @@ from dataclasses import replace
 from decimal import Decimal
 
 from keeper.common.condition import Remedy, SeenSize
-from keeper.guard.formatting import approx_dollars
+from keeper.common.formatting import approx_dollars
 from keeper.guard.margin.causes import Causes
 from keeper.guard.margin.group_status import GroupStatus
 from keeper.guard.portfolio.view import micro, size_text

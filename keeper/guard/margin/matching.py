@@ -18,8 +18,8 @@ from itertools import product
 
 from msgspec import structs
 
+from keeper.common.formatting import approx_dollars
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import due_s
 from keeper.guard.margin.allowance import allowed_reduction, follow_problem, obstacle_of
 from keeper.guard.margin.causes import Causes, is_order_for
@@ -33,8 +33,8 @@ from keeper.guard.margin.rule import CONFIRM_S, GROWTH_BANDS, MIN_ORDER, SHRUNK_
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import AccountPlan, Action, PlannedAccount, plan
 from keeper.guard.portfolio.view import micro, size_text
-from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.position import Position
 from keeper.venues.margin_account import ZERO
 
 __all__ = ["REVERSED", "GroupStatus", "HedgeInputs", "plan_hedged"]

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 
-from keeper.guard.loans.liquidation_price import price_group
 from keeper.guard.margin.group_status import HedgeInputs
 from keeper.guard.margin.groups import NAMESAKE_FACTOR, HedgeGroup
 from keeper.guard.margin.state import MarginState, margin_account_of
 from keeper.guard.planner import PlannedAccount
+from keeper.venues.loans.liquidation_price import price_group
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.underlyings import EARN_PREFIX
 

@@ -3,15 +3,16 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.units import USD
 from keeper.guard.budget import DailyBudget
-from keeper.guard.formatting import USD, approx_dollars, ratio
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.groups import GroupLeg
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, Action, PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource, ProfitRoute
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState, reserve_id
+from keeper.venues.loans.position import Position
 
 MIN_WITHDRAWAL = 50 * USD
 PAUSE_S, FAILURE_PAUSE_S = 6, 120

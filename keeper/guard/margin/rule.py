@@ -14,7 +14,7 @@ Danger (`allowance.py`): a leg is reduced only as far as the other side can foll
 
 from decimal import Decimal
 
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 
 MAX_COST = Decimal("0.02")
 """An order's limit is this far from the reference price in a calm market."""

@@ -13,15 +13,14 @@ from decimal import Decimal
 from functools import cached_property
 
 from keeper.common.condition import Remedy
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT
-from keeper.guard.loans.trigger import TriggerRule
+from keeper.common.units import NO_DEBT, PPM
 from keeper.guard.margin.trigger import distance_at, health_at, rule_for
-from keeper.guard.port import AccountState, DisplayedLeg, FundingSource
+from keeper.guard.port import AccountState, FundingSource
 from keeper.guard.portfolio.loans import loan_account
 from keeper.guard.portfolio.view import holding_text, liquidation_text, micro
-from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.position import DisplayedLeg, Position
+from keeper.venues.loans.trigger import TriggerRule
 from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 
 REDUCE_S, REDUCE_PPM = 3, 1_500

@@ -14,7 +14,7 @@ from decimal import Decimal
 from functools import lru_cache
 
 from keeper.common.units import PPM
-from keeper.guard.loans.trigger import TriggerRule
+from keeper.venues.loans.trigger import TriggerRule
 
 WINDOW_S, HALF_LIFE_S = 60, 600
 REDUCE_BASE, SWING_FACTOR, REDUCE_MIN, REDUCE_MAX, REDUCE_STEP = 0.02, 2.5, 0.03, 0.14, 0.005

@@ -31,8 +31,7 @@ from keeper.common.condition import Remedy
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.timing.clock import CLOCK, NEVER, Instant
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT
+from keeper.common.units import NO_DEBT, PPM
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.margin.market_watch import MarketWatch
 from keeper.guard.margin.settings import MoveProfit, TradingSection

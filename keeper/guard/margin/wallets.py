@@ -17,12 +17,12 @@ from keeper.common.errors import RemoteFault
 from keeper.common.formatting import CHAINS, chain_name, short
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
-from keeper.guard.loans.liquidation_price import price_group
 from keeper.guard.margin.groups import HedgeGroup
 from keeper.guard.margin.rule import RECENT_S
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.port import AccountState
-from keeper.guard.position import Position
+from keeper.venues.loans.liquidation_price import price_group
+from keeper.venues.loans.position import Position
 from keeper.venues.margin_account import ZERO, MarginHolding
 from keeper.venues.underlyings import underlying_of
 

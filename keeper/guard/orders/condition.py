@@ -2,9 +2,9 @@
 
 from decimal import Context, Decimal
 
-from keeper.guard.formatting import ratio
+from keeper.common.formatting import ratio
 from keeper.guard.orders.model import PRICE_SCALE, BridgeOrder, Order, ProtectionOrder
-from keeper.guard.position import Position, TokenPosition, find_token
+from keeper.venues.loans.position import Position, TokenPosition, find_token
 
 
 def stop_price_text(order: ProtectionOrder, sold: TokenPosition, debt: TokenPosition) -> str:

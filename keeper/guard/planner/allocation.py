@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from keeper.guard.formatting import USD, approx_dollars, ratio
+from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.units import USD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.arrivals import (
     can_wait,

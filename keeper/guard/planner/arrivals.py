@@ -8,13 +8,12 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from keeper.common.units import PPM
-from keeper.guard.formatting import USD
+from keeper.common.units import PPM, USD
 from keeper.guard.planner.model import ANY_OWN_FUNDS, PlanInProgress
 from keeper.guard.planner.sources import MIN_COST_MULTIPLE, REACTION_S, funds_of
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.position import Position
 
 REST_DIVISOR = 10
 """A rescue that lacks less than this fraction gets no further transfer, since prices move."""

@@ -6,14 +6,13 @@ less each time, and a short's rescues use up more of the daily limit, which is i
 
 from dataclasses import dataclass, replace
 
-from keeper.common.units import PPM, ceil_div, ppm_ceil
-from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.loans.liquidation_price import MAX_FALL_PPM
+from keeper.common.units import NO_DEBT, PPM, USD, ceil_div, ppm_ceil
 from keeper.guard.planner.model import ANY_OWN_FUNDS, AccountPlan, PlannedAccount
 from keeper.guard.planner.sources import ceiling
 from keeper.guard.port import AccountState, FundingSource
-from keeper.guard.position import Position, adds_collateral, find_token, to_unwind
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.liquidation_price import MAX_FALL_PPM
+from keeper.venues.loans.position import Position, adds_collateral, find_token, to_unwind
 
 DUST_DIVISOR = 100
 """A loan counts as repaid below this fraction of its debt. Partial sales never reach zero."""

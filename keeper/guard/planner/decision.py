@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, ratio
+from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.units import NO_DEBT, PPM, USD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner.model import AccountPlan, Action, PlanInProgress, Shortage, tolerated
 from keeper.guard.planner.sources import MIN_COST_MULTIPLE, MINOR_DIVISOR, funds_of, refusal_of

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import StrEnum
 
+from keeper.common.units import NO_DEBT
 from keeper.guard.budget import DailyBudget
-from keeper.guard.formatting import NO_DEBT
 from keeper.guard.history import Usage
 from keeper.guard.port import AccountState, FundingSource
 from keeper.guard.rescue import GuardSettings, RescueMethod

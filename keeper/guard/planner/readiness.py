@@ -3,8 +3,8 @@
 from collections import defaultdict
 from collections.abc import Mapping
 
-from keeper.common.units import PPM, ceil_div
-from keeper.guard.formatting import NO_DEBT, USD, duration, ratio, round_up
+from keeper.common.formatting import duration, ratio, round_up
+from keeper.common.units import NO_DEBT, PPM, USD, ceil_div
 from keeper.guard.planner.model import (
     ANY_OWN_FUNDS,
     AccountPlan,
@@ -23,8 +23,8 @@ from keeper.guard.planner.sources import (
     unpaid_debt,
 )
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position, to_unwind
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.position import Position, to_unwind
 
 
 def set_levels(
@@ -32,7 +32,7 @@ def set_levels(
 ) -> None:
     """Set trigger and target by the slowest source that the account needs for one full rescue."""
     state, settings = draft.account.state, draft.account.settings
-    draft.trigger, draft.target = state.rule.trigger_and_target(settings, 0)
+    draft.trigger, draft.target = settings.trigger_and_target(state.rule, 0)
     unused: dict[str, int] = {}
     repaid: dict[bytes, int] = {}
     by_bound: dict[int, int] = defaultdict(int)
@@ -48,7 +48,7 @@ def set_levels(
             continue
         if by_bound.get(NO_DEBT, 0) < min(_full_rescue(draft), draft.budget.left):
             seconds = source.seconds + REACTION_S
-            draft.trigger, draft.target = state.rule.trigger_and_target(settings, seconds)
+            draft.trigger, draft.target = settings.trigger_and_target(state.rule, seconds)
         funds, price_ppm = unused.get(source.reserve, whole), _price_at_trigger(draft, source)
         limits = (left[key] for key, _ in source.shared_limits)
         today = min(funds, max(source.backing, source.capacity), *limits)

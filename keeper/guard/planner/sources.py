@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping
 
-from keeper.common.units import PPM
-from keeper.guard.formatting import USD, approx_dollars
+from keeper.common.formatting import approx_dollars
+from keeper.common.units import PPM, USD
 from keeper.guard.planner.model import PlanInProgress, PlannedAccount
 from keeper.guard.port import AccountState, FundingSource
-from keeper.guard.position import Position, find_token
 from keeper.guard.rescue import RescueMethod
+from keeper.venues.loans.position import Position, find_token
 
 REACTION_S = 5
 """The time to notice a price, which is added to the time of every source."""

@@ -11,10 +11,10 @@ from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM
-from keeper.guard.loans.protocols import lending_protocol
-from keeper.guard.market import LendingMarket, Survey, read_position
-from keeper.guard.position import Position, TokenPosition
 from keeper.venues.kinds import kind_of
+from keeper.venues.loans.market import LendingMarket, Survey, read_position
+from keeper.venues.loans.position import Position, TokenPosition
+from keeper.venues.loans.protocols import lending_protocol
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.underlyings import underlying_of
 

@@ -14,7 +14,6 @@ from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
-from keeper.guard.loans.protocols import lending_protocol
 from keeper.guard.portfolio import loans
 from keeper.guard.portfolio.view import Portfolio
 from keeper.settings.api_keys import read_api_key
@@ -23,6 +22,7 @@ from keeper.venues import deployments, exchanges, gmx
 from keeper.venues.hyperliquid import accounts as hyperliquid
 from keeper.venues.hyperliquid.client import MAINNET_URL, HyperliquidClient
 from keeper.venues.lighter import LighterReader
+from keeper.venues.loans.protocols import lending_protocol
 from keeper.venues.margin_account import MarginAccount
 from keeper.venues.network_accounts import read_network
 from keeper.venues.public_api import PublicApi

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
 
+from keeper.common.formatting import approx_dollars
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars
 from keeper.venues.margin_account import (
     MarginAccount,
     MarginHolding,

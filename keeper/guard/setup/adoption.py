@@ -11,12 +11,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from keeper.common.hex_input import parse_address_option
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.history import DAY_S
 from keeper.guard.orders.model import PRICE_SCALE, Order, ProtectionOrder
-from keeper.guard.position import TokenPosition, find_token
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale, ChosenTerms, Intent, LoanIntent
+from keeper.venues.loans.position import TokenPosition, find_token
 
 ANYONE = "anyone"
 MIN_DAYS, MAX_DAYS = 8, 3_650

@@ -9,13 +9,11 @@ from itertools import product
 
 from keeper.common.condition import Remedy
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import chain_name
-from keeper.common.units import PPM, ChainId
+from keeper.common.formatting import approx_dollars, chain_name, round_up
+from keeper.common.units import PPM, USD, ChainId
 from keeper.guard.discovery.funds import OwnerFunds
-from keeper.guard.formatting import USD, approx_dollars, round_up
 from keeper.guard.orders.model import PRICE_SCALE, ProtectionOrder
 from keeper.guard.planner import MINOR_DIVISOR
-from keeper.guard.position import Position
 from keeper.guard.setup.comparison import Difference, OrderChange
 from keeper.guard.setup.difference import OrderPlan, plan_orders, planner_of
 from keeper.guard.setup.edits import NONE, IntentEdit
@@ -24,6 +22,7 @@ from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale
 from keeper.guard.setup.limits import fitted_limit, one_rescue
 from keeper.guard.setup.plan import PlannedOrder, stop_loss_problem
 from keeper.guard.status import OrderAdvice
+from keeper.venues.loans.position import Position
 
 SIGN = "Sign what has changed:"
 

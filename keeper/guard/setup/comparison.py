@@ -12,17 +12,18 @@ from enum import StrEnum
 from msgspec import structs
 
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import approx_dollars, duration, ratio
+from keeper.common.units import USD
 from keeper.guard.budget import DailyBudget
 from keeper.guard.discovery.funds import OwnerFunds
-from keeper.guard.formatting import USD, approx_dollars, duration, ratio
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
 from keeper.guard.orders.model import UNLIMITED, BridgeOrder, Order, OrderAction, ProtectionOrder
-from keeper.guard.position import find_token
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, is_sale, is_stop_loss
 from keeper.guard.setup.intent import AUTO_FUNDS, ChosenSale
 from keeper.guard.setup.limits import cover, fitted_limit, one_rescue
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, place_of, stop_loss_problem
 from keeper.guard.setup.text import order_title, token_text
+from keeper.venues.loans.position import find_token
 
 _OPEN_STOP = "a stop loss that anyone may execute can also close a later loan"
 _EXPIRES = "expires in"
@@ -247,7 +248,7 @@ class FundsComparison:
             return f"allows only {approx_dollars(wanted.funds.asset.value_of(left))} today"
         if isinstance(order, ProtectionOrder) and planner.position:
             assert isinstance(wanted.order, ProtectionOrder)
-            levels = planner.position.rule.trigger_and_target(planner.account.settings, 0)
+            levels = planner.account.settings.trigger_and_target(planner.position.rule, 0)
             trigger, target = map(planner.position.on_chain, levels)
             if order.below_ppm < (wanted.order.below_ppm if adds_bridge else trigger):
                 return f"acts only below {ratio(order.below_ppm)}"

@@ -21,16 +21,13 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.guard.chain_names import unread_text
 from keeper.guard.inspection import inspect
 from keeper.guard.loans.lending import LendingChain
-from keeper.guard.loans.protocols import BUILT_IN, lending_protocol
 from keeper.guard.margin.directory import exchange_section
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.market import LendingProtocol, read_position
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
-from keeper.guard.wiring import Markets, open_store
+from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.transactions.request import SenderRole
 from keeper.transactions.sessions.session import Session
@@ -41,6 +38,10 @@ from keeper.venues.deployments import (
     section_name,
     section_of,
 )
+from keeper.venues.loans.configured import Markets
+from keeper.venues.loans.market import LendingProtocol, read_position
+from keeper.venues.loans.position import Position
+from keeper.venues.loans.protocols import BUILT_IN, lending_protocol
 
 IS_MARKET_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 

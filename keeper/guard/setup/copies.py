@@ -12,7 +12,6 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.storage.files import read_text
 from keeper.common.timing.clock import CLOCK
-from keeper.guard.discovery.search import known_name
 from keeper.guard.known_loan import KnownLoan
 from keeper.guard.orders.model import Order, ProtectionOrder, SignedProtectOrder
 from keeper.guard.orders.typed_data import digest, dumps, loads
@@ -23,6 +22,7 @@ from keeper.guard.setup.intent import LoanIntent
 from keeper.guard.setup.search import loan_of, stored_intent
 from keeper.guard.setup.text import date_text
 from keeper.guard.store import GuardStore
+from keeper.venues.loans.search import known_name
 
 MAX_FILE_BYTES = 1 << 20
 """A file of orders has about 2,000 bytes for each."""

@@ -11,7 +11,6 @@ from msgspec import structs
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.guard.discovery.search import unsearched
 from keeper.guard.known_loan import REPAID
 from keeper.guard.orders.model import MAX_EXECUTORS, Order
 from keeper.guard.rescue import GuardedAccount
@@ -25,14 +24,9 @@ from keeper.guard.setup.comparison import (
 )
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts, is_sale
 from keeper.guard.setup.intent import FOLLOWS_LOAN, ChosenSale, ChosenTerms, Intent, LoanIntent
-from keeper.guard.setup.plan import (
-    DEFAULT_SLIPPAGE_PPM,
-    OPEN_FEE_PPM,
-    OPEN_FIXED_FEE,
-    OrderOptions,
-    OrderPlanner,
-    PlannedOrder,
-)
+from keeper.guard.setup.plan import DEFAULT_SLIPPAGE_PPM, OrderOptions, OrderPlanner, PlannedOrder
+from keeper.venues.loans.gas_reserve import OPEN_FEE_PPM, OPEN_FIXED_FEE
+from keeper.venues.loans.search import unsearched
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,10 @@ from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import UNLIMITED, Loan, Order, ProtectionOrder, Source
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import OrderRoute
+from keeper.venues.loans.position import Position
 
 
 def is_sale(order: Order) -> bool:

@@ -7,12 +7,12 @@ token can fall with the collateral before it is used.
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from keeper.common.units import PPM, ceil_div
+from keeper.common.formatting import round_up
+from keeper.common.units import PPM, USD, ceil_div
 from keeper.guard.discovery.funds import OwnerFunds
-from keeper.guard.formatting import USD, round_up
 from keeper.guard.orders.model import BridgeOrder, OrderAction, ProtectionOrder
-from keeper.guard.position import to_unwind
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder
+from keeper.venues.loans.position import to_unwind
 
 NEEDED_PERCENT, FITTED_PERCENT = 103, 110
 """The margins for fees and interest. A new limit has the larger one, so that it lasts."""
@@ -20,7 +20,7 @@ NEEDED_PERCENT, FITTED_PERCENT = 103, 110
 
 def _levels(planner: OrderPlanner) -> tuple[int, int]:
     assert planner.position is not None
-    return planner.position.rule.trigger_and_target(planner.account.settings, 0)
+    return planner.account.settings.trigger_and_target(planner.position.rule, 0)
 
 
 def one_rescue(planner: OrderPlanner) -> int:

@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 
 from keeper.common.units import PPM
-from keeper.guard.loans.liquidation_price import PricedToken
 from keeper.guard.loans.stop_loss import stop_source
 from keeper.guard.orders.model import (
     PRICE_SCALE,
@@ -21,9 +20,10 @@ from keeper.guard.orders.model import (
 from keeper.guard.planner import AccountPlan, PlannedAccount, plan
 from keeper.guard.planner.cover import forecast
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardSettings, RescueMethod
 from keeper.guard.setup.plan import PlannedOrder
+from keeper.venues.loans.liquidation_price import PricedToken
+from keeper.venues.loans.position import Position
 from keeper.venues.underlyings import underlying_of
 
 

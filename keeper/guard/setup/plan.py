@@ -11,12 +11,10 @@ from decimal import Context, Decimal
 from msgspec import structs
 
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import chain_name
-from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.common.formatting import chain_name, round_up
+from keeper.common.units import PPM, USD, ChainId, ceil_div
 from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
-from keeper.guard.discovery.search import unsearched
-from keeper.guard.formatting import USD, round_up
 from keeper.guard.orders.model import (
     ANY_HEALTH,
     DEFAULT_FEE_CAP_PPM,
@@ -32,14 +30,13 @@ from keeper.guard.orders.model import (
     Source,
     Terms,
 )
-from keeper.guard.position import REPAID_PPM, Position, TokenPosition, find_token
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup.intent import AUTO_FUNDS
 from keeper.guard.setup.routes import OrderRoute
+from keeper.venues.loans.position import REPAID_PPM, Position, TokenPosition, find_token
+from keeper.venues.loans.search import unsearched
 
-OPEN_FEE_PPM, OPEN_FIXED_FEE = 3_000, 2 * USD
-"""The default fee of an order that others may execute. It pays a rollup's gas on a calm day."""
 DEFAULT_SLIPPAGE_PPM = 10_000
 TOTAL_DAYS = 3
 """By default an order may use its daily limit this often, and no larger approval is asked for."""
@@ -368,7 +365,7 @@ class OrderPlanner:
         # The owner's keeper acts at its own trigger, which a slow bridge raises. Strangers act as
         # early as the order allows.
         seconds = _SLOW_BRIDGE_S if bridged and not options.anyone else _BRIDGE_S
-        below, target = position.rule.trigger_and_target(self.account.settings, seconds)
+        below, target = self.account.settings.trigger_and_target(position.rule, seconds)
         slippage_ppm = options.slippage_ppm
         if sells:
             slippage_ppm = self._sale_slippage_ppm(_SOURCES[funds.kind], funds.asset.token)

@@ -8,13 +8,11 @@ from dataclasses import replace
 
 from keeper.common.condition import Remedy
 from keeper.common.errors import FlowkeeperError, UnreachableError
-from keeper.common.formatting import short
+from keeper.common.formatting import approx_dollars, ratio, short
 from keeper.common.units import PPM, ChainId
 from keeper.guard.discovery.loans import find_loans
-from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.planner import Shortage
-from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
@@ -25,6 +23,7 @@ from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.search import new_account, read_facts, stored_intent
 from keeper.guard.setup.swap_routes import advise_with_quote
 from keeper.guard.status import AccountStatus, OrderAdvice
+from keeper.venues.loans.position import Position
 
 Loans = Mapping[str, Position]
 """Loans by their `--venue`."""

@@ -15,8 +15,6 @@ from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import is_contract_wallet
-from keeper.guard.discovery.search import noting, on_each_chain
-from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
 from keeper.guard.orders.model import Order
 from keeper.guard.rescue import GuardedAccount
@@ -30,6 +28,8 @@ from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind.order import SignedOrder
 from keeper.transactions.sessions.session import Session
 from keeper.venues.deployments import known_deployments, section_of
+from keeper.venues.loans.market import read_outputs
+from keeper.venues.loans.search import noting, on_each_chain
 
 REVOCATION_GAS = 100_000
 """About twice the gas of a revocation, because wallets offer more than the current fee."""

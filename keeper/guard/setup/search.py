@@ -16,21 +16,17 @@ from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
 from keeper.common.hex_input import read_address
 from keeper.common.timing.clock import CLOCK
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, USD, ChainId
 from keeper.guard.chain_names import chain_id
 from keeper.guard.discovery.funds import FoundFunds, find_funds
 from keeper.guard.discovery.loans import find_loans
-from keeper.guard.discovery.search import noting, unsearched
-from keeper.guard.formatting import USD
 from keeper.guard.history import usage_of
 from keeper.guard.known_loan import KnownLoan
-from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.orders import reads
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import Loan, Order, ProtectionOrder, SignedProtectOrder, Source
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.port import Phase, RescueProgress
-from keeper.guard.position import Position
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue, RescueState
 from keeper.guard.setup.adoption import adopted, from_options
 from keeper.guard.setup.context import GuardContext
@@ -40,6 +36,9 @@ from keeper.guard.setup.intent import Intent
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.setup.swap_routes import kept_debts
 from keeper.guard.store import UNCANCELLED, GuardStore, OrderKey
+from keeper.venues.loans.position import Position
+from keeper.venues.loans.protocols import BUILT_IN
+from keeper.venues.loans.search import noting, unsearched
 
 Chains = Mapping[ChainId, EvmChain]
 DEFAULT_SETTINGS = GuardSettings(PPM, 1_500_000, 10_000 * USD)

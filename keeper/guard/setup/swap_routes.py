@@ -7,15 +7,15 @@ from keeper.common.errors import RemoteFault
 from keeper.guard.discovery.funds import FoundFunds
 from keeper.guard.orders.funding import swaps
 from keeper.guard.orders.model import OrderAction, ProtectionOrder
-from keeper.guard.position import find_token
 from keeper.guard.setup.advice import AccountNeed, advise
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.difference import planner_of
 from keeper.guard.setup.facts import LoanFacts, OwnerFacts
 from keeper.guard.setup.plan import DEFAULT_SLIPPAGE_PPM
 from keeper.guard.status import OrderAdvice
-from keeper.guard.wiring import Markets
 from keeper.venues.block_reader import CachingReader
+from keeper.venues.loans.configured import Markets
+from keeper.venues.loans.position import find_token
 
 
 async def kept_debts(guard: GuardContext, loan: LoanFacts, found: FoundFunds) -> dict[bytes, bytes]:

@@ -10,9 +10,9 @@ from decimal import Decimal
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.quotes import amount_text
-from keeper.common.formatting import chain_name
+from keeper.common.formatting import approx_dollars, chain_name, ratio, round_up
+from keeper.common.units import USD
 from keeper.guard.discovery.funds import FundsKind, OwnerFunds
-from keeper.guard.formatting import USD, approx_dollars, ratio, round_up
 from keeper.guard.orders.condition import stop_price_text
 from keeper.guard.orders.model import (
     BridgeOrder,
@@ -21,9 +21,9 @@ from keeper.guard.orders.model import (
     ProtectionOrder,
     Source,
 )
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.setup.intent import LoanIntent
 from keeper.guard.setup.plan import OrderPlanner, PlannedOrder, number_text, place_of
+from keeper.venues.loans.position import Position, TokenPosition
 
 Rows = list[tuple[str, str]]
 MAX_SHOWN_FUNDS = 12

@@ -25,7 +25,6 @@ from keeper.common.schedule import BACKGROUND, Backoff, Schedule
 from keeper.common.timing.clock import CLOCK, NEVER, Instant
 from keeper.guard.background import repeat
 from keeper.guard.discovery.loans import SearchCache, find_loans
-from keeper.guard.discovery.search import unsearched
 from keeper.guard.history import DAY_S
 from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
@@ -36,6 +35,7 @@ from keeper.guard.setup.search import Chains, stored_intent
 from keeper.guard.status import AccountStatus, OrderAdvice
 from keeper.guard.store import GuardStore
 from keeper.transactions.sessions.session import SharedSession
+from keeper.venues.loans.search import unsearched
 
 SEARCH_S = 3_420.0
 """The time between two searches for loans. It leaves three minutes of an hour for the message."""

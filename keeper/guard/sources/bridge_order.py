@@ -19,8 +19,6 @@ from keeper.common.condition import Condition
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.guard.background import repeat
 from keeper.guard.history import DAY_S
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.gas_reserve import transfer_gas
 from keeper.guard.loans.quotes import BridgeRoute
 from keeper.guard.orders.funding.foreign import SEARCH_S, Departures, foreign_transfer
 from keeper.guard.orders.funding.loan_order import LoanOrder
@@ -38,7 +36,6 @@ from keeper.guard.orders.funding.unfound import SEARCHED_S
 from keeper.guard.orders.funding.watched import OrderRehearsal
 from keeper.guard.orders.model import BridgeOrder, Source
 from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
-from keeper.guard.position import find_token
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.sources import protection_order
 from keeper.guard.sources.own_bridge import crash_fill_fee, with_relayer_gas
@@ -51,6 +48,9 @@ from keeper.guard.sources.port import (
 )
 from keeper.guard.sources.signed_order import FAILED_PHASES, SignedOrders
 from keeper.route.risk import failure_ppm
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.gas_reserve import transfer_gas
+from keeper.venues.loans.position import find_token
 
 _Transfer = tuple[bytes, ChainId, int]
 """Names a transfer among those to one chain: its owner, its origin, and its number."""

@@ -18,15 +18,11 @@ from keeper.chain.concurrent import gather
 from keeper.chain.port import Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Schedule
-from keeper.common.units import ChainId
+from keeper.common.units import NO_DEBT, USD, ChainId
 from keeper.guard.background import RECHECK
-from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.loans.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S
 from keeper.guard.loans.simulation import NO_OVERRIDES, simulate_in_order
 from keeper.guard.port import FundingSource, Reserve
-from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import Rescue, reserve_id
 from keeper.guard.sources.port import (
     ORDER_IDLE_S,
@@ -36,6 +32,9 @@ from keeper.guard.sources.port import (
     SourceOffer,
     SourceServices,
 )
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.gas_reserve import gas_limit
+from keeper.venues.loans.position import TokenPosition
 
 _Place = tuple[str, str]
 """A venue's name and a source's id. All loans of that venue share one simulation."""

@@ -10,13 +10,11 @@ from keeper.bridges.quotes import RouteQuote, token_mismatch
 from keeper.bridges.services import FilledBridge
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
+from keeper.common.formatting import duration, round_up
 from keeper.common.timing.timeouts import AdaptiveTimeout
-from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
-from keeper.guard.formatting import USD, duration, round_up
+from keeper.common.units import PPM, USD, ChainId, ceil_div, symbol_text
 from keeper.guard.history import SLOW_S
 from keeper.guard.loans import funding
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.gas_reserve import transfer_gas
 from keeper.guard.loans.quotes import (
     CHECK_TIMED_OUT,
     MAX_PREPARE_S,
@@ -25,11 +23,13 @@ from keeper.guard.loans.quotes import (
     BridgeRoute,
 )
 from keeper.guard.port import NOT_CHECKED, FundingSource
-from keeper.guard.position import TokenPosition, find_token
 from keeper.guard.rescue import Rescue, RescueMethod, reserve_id
 from keeper.guard.sources.keeper_funds import KeeperFunds, for_debt
 from keeper.guard.sources.port import GuardedLoan, LendingReading, SourceOffer, SourceServices
 from keeper.route.risk import failure_ppm
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.gas_reserve import transfer_gas
+from keeper.venues.loans.position import TokenPosition, find_token
 
 Origin = tuple[ChainId, bytes]
 """A chain and an asset, as in `GuardedAccount.sources`."""

@@ -7,15 +7,15 @@ from keeper.bridges.known import chain_name
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
-from keeper.common.units import ChainId
-from keeper.guard.formatting import USD
-from keeper.guard.loans import funding, repay_helper
-from keeper.guard.market import LendingMarket
+from keeper.common.units import USD, ChainId
+from keeper.guard.loans import funding
 from keeper.guard.port import FundingSource, Phase, RescueProgress
-from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import Rescue, RescueMethod, reserve_id
 from keeper.guard.sources.keeper_funds import KeeperFunds, for_debt
 from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceOffer, SourceServices
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import TokenPosition
 
 _PREFIX = "repay "
 

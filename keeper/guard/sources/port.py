@@ -13,15 +13,15 @@ from keeper.common.condition import Condition
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.guard.background import repeat
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.execution import RescueTracker
-from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.guard.loans.quotes import RouteQuotes
-from keeper.guard.market import LendingMarket
 from keeper.guard.port import FundingSource, RescueProgress, Reserve, SignedOrderStatus
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.store import GuardStore
+from keeper.venues.loans.balances import Balances, ChainFunds
+from keeper.venues.loans.gas_reserve import GasNeed
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import Position
 
 log = structlog.get_logger(__name__)
 

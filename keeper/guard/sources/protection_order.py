@@ -10,17 +10,13 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.chain.sequence import in_sequence
 from keeper.common.condition import Condition
-from keeper.common.units import PPM, ceil_div
-from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.common.formatting import approx_dollars
+from keeper.common.units import NO_DEBT, PPM, USD, ceil_div
 from keeper.guard.background import repeat
-from keeper.guard.formatting import NO_DEBT, USD, approx_dollars
 from keeper.guard.known_loan import CHANGED
 from keeper.guard.loans import funding
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.loans.own_repayments import OwnRepayments
 from keeper.guard.loans.stop_loss import StopLoans, StopReading, stop_source
-from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import protect_call
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.funding import swaps
@@ -39,7 +35,6 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.planner.cover import stop_text
 from keeper.guard.port import NOT_CHECKED, FundingSource, Phase, RescueProgress
-from keeper.guard.position import find_token, to_unwind
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.sources.port import Debt, GuardedLoan, LendingReading, SourceOffer, SourceServices
 from keeper.guard.sources.signed_order import SignedOrders
@@ -47,6 +42,11 @@ from keeper.guard.store import GuardStore, OrderKey
 from keeper.guard.unwind.routes import lifetime_s, urgency_of
 from keeper.venues.aave_v3.calls import decode_debt_shares
 from keeper.venues.block_reader import BlockReader
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.gas_reserve import gas_limit
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import find_token, to_unwind
 from keeper.venues.underlyings import underlying_of
 
 MIN_CASH_DIVISOR = 100

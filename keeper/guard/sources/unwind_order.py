@@ -14,16 +14,13 @@ import structlog
 from keeper.chain.concurrent import gather
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
+from keeper.common.formatting import duration
 from keeper.common.schedule import URGENT, Schedule
 from keeper.common.units import PPM
 from keeper.guard.background import RECHECK
-from keeper.guard.formatting import duration
 from keeper.guard.loans import funding
-from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.loans.liquidity import CHANGED_S, compare, loss_text
-from keeper.guard.market import LendingMarket
 from keeper.guard.port import NOT_CHECKED, FundingSource
-from keeper.guard.position import Position, find_token
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.sources.port import (
     ORDER_FAULTY_S,
@@ -42,6 +39,9 @@ from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import CURRENT_VERSION, SIGN_AGAIN, SignedOrder
 from keeper.guard.unwind.quote import UnwindQuote, oracle_price
 from keeper.guard.unwind.routes import SaleAttempt, urgency_of
+from keeper.venues.loans.gas_reserve import gas_limit
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import Position, find_token
 from keeper.venues.underlyings import underlying_of
 
 log = structlog.get_logger(__name__)

@@ -15,11 +15,9 @@ from keeper.chain.port import BlockRef, Call, Chain
 from keeper.chain.reads import head_since
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
-from keeper.common.units import PPM, ceil_div, ppm_ceil
+from keeper.common.units import NO_DEBT, PPM, USD, ceil_div, ppm_ceil
 from keeper.contracts import encode_call
-from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.loans import liquidity
-from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.unwind.order import (
     UNLIMITED,
     SignedOrder,
@@ -41,6 +39,7 @@ from keeper.guard.unwind.routes import (
     optional_sources,
 )
 from keeper.venues.block_reader import BlockReader, CachingReader
+from keeper.venues.loans.position import Position, TokenPosition, find_token
 from keeper.venues.port import outputs
 from keeper.venues.reverts import explain_rescue_revert
 from keeper.venues.routes.onchain import UniswapRoute

@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from keeper.guard.formatting import NO_DEBT, round_up
+from keeper.common.formatting import round_up
+from keeper.common.units import NO_DEBT
 from keeper.guard.unwind.order import CURRENT_VERSION, SignedOrder, UnwindOrder
 from keeper.guard.unwind.signing import SigningInputs
 

@@ -14,9 +14,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from keeper.common.abi import calldata, eip712_fields
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import NO_DEBT, PPM, ChainId
 from keeper.contracts import deploy_data, encode_call
-from keeper.guard.formatting import NO_DEBT
 from keeper.venues.close_contract import SALT, create2_address
 
 UNLIMITED = 2**256 - 1

@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from keeper.bridges.port import BridgeCall
 from keeper.common.units import PPM, ChainId
 from keeper.guard.loans.liquidity import Liquidity
-from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.unwind.order import (
     UNLIMITED,
     SignedOrder,
@@ -20,6 +19,7 @@ from keeper.guard.unwind.order import (
     unwind_call,
 )
 from keeper.guard.unwind.routes import SaleAttempt, SaleOffer, SandboxSale
+from keeper.venues.loans.position import Position, TokenPosition, find_token, to_unwind
 
 _PRICE_MARGIN_PPM = 5_000
 """A sale may be this much cheaper than quoted without lifting the health factor over the limit."""

@@ -17,10 +17,10 @@ from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain
 from keeper.chain.reads import head_since
 from keeper.common.units import PPM, ceil_div, ppm_ceil
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.order import SignedOrder
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.close_contract import MAX_SWAPS, sandbox_address, with_swaps
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.routes.onchain import UniswapRoute, bounded
 from keeper.venues.routes.port import Route, RouteSource
 from keeper.venues.routes.sources import sources_of

@@ -14,7 +14,6 @@ from keeper.chain.port import Call
 from keeper.chain.reads import head_since
 from keeper.common.abi import calldata, decode_output
 from keeper.common.units import ChainId
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.order import (
     SignedOrder,
     UnwindOrder,
@@ -24,6 +23,7 @@ from keeper.guard.unwind.order import (
     permit_data,
 )
 from keeper.venues.aave_v3 import calls as aave_v3
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.port import outputs
 
 MAX_SIGNATURE = 2_048

@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.market import LendingMarket
-from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.unwind.check import SIZE_DIVISORS
 from keeper.guard.unwind.order import SignedOrder
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import Position, TokenPosition, find_token
 
 
 def reads(signed: SignedOrder, market: LendingMarket) -> list[Call]:

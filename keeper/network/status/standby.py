@@ -12,6 +12,7 @@ from keeper.common.condition import Condition, Remedy, bad, check, ok
 from keeper.common.formatting import (
     chain_name,
     count,
+    duration,
     gas,
     sentence,
     short,
@@ -23,18 +24,16 @@ from keeper.common.metrics import Metrics
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts.standby import FILL_GAS
-from keeper.guard.formatting import duration
-from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.network.objects import DutiesSection, OwnDutyRow, StandbyInventoryRow, StandbyStatus
 from keeper.network.runners.standby.capacity import max_fills
 from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.network.runners.standby.service import StandbyService
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
-from keeper.node.dashboard.guard_alerts import gas_remedy
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.competition.duty_state import DutyAward, DutyOutcome, DutyResult
 from keeper.transactions.request import Mode, TaskOutcome
+from keeper.venues.loans.gas_reserve import GasNeed, gas_remedy
 from policies.api import Kind
 from policies.records.income import IncomeEntry, IncomeKind
 

@@ -12,10 +12,12 @@ from keeper.common.condition import Condition, Remedy, Reporter, bad, check, gra
 from keeper.common.formatting import (
     CHAINS,
     MAX_HEALTH,
+    approx_dollars,
     chain_name,
     count,
     gas,
     health,
+    percent,
     sentence,
     short,
     title,
@@ -23,22 +25,18 @@ from keeper.common.formatting import (
 )
 from keeper.common.json_object import Json
 from keeper.common.timing.clock import CLOCK, Clock
-from keeper.common.units import PPM, ChainId
-from keeper.guard.formatting import USD, approx_dollars, percent
+from keeper.common.units import PPM, USD, ChainId
 from keeper.guard.history import phase_of
-from keeper.guard.loans.gas_reserve import GasNeed
-from keeper.guard.loans.repay_helper import NOT_NEEDED
 from keeper.guard.margin.directory import lending_of
 from keeper.guard.margin.venue import UNREPORTED
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import Phase, Reserve
-from keeper.guard.position import Position
 from keeper.guard.protection import ProtectionState, coverage_text, rise_of, rising_token
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
-from keeper.node.dashboard.guard_alerts import AccountConditions, gas_remedy
+from keeper.node.dashboard.guard_alerts import AccountConditions
 from keeper.node.dashboard.objects import (
     GuardFundsSection,
     GuardGasRow,
@@ -53,6 +51,9 @@ from keeper.node.dashboard.overview import SPARKLINE_POINTS
 from keeper.node.dashboard.portfolio import carry_conditions, portfolio_section
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GAS_GRADES
+from keeper.venues.loans.gas_reserve import GasNeed, gas_remedy
+from keeper.venues.loans.position import Position
+from keeper.venues.loans.repay_helper import NOT_NEEDED
 from policies.records.income import IncomeEntry, IncomeKind
 
 URGENCY = {

@@ -10,22 +10,20 @@ from dataclasses import replace
 from functools import lru_cache
 
 from keeper.common.condition import Condition, Remedy, State
-from keeper.common.formatting import chain_name, gas, sentence, short
-from keeper.guard.formatting import USD, round_up
-from keeper.guard.loans.gas_reserve import GasNeed
+from keeper.common.formatting import sentence, short
+from keeper.common.units import USD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.planner import Shortage, needed_limit
 from keeper.guard.port import KeyRefused
-from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, ConcernKind, ProtectionState
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.status import AccountStatus
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.kinds import ALERT_KINDS
+from keeper.venues.loans.gas_reserve import gas_remedy
+from keeper.venues.loans.position import Position
 
-SHOWN_WEI = 10**14
-"""Amounts of gas are shown rounded down to this."""
 _GRADES = (
     ("unread",),
     ("floor", "funds", "limit", "overdue", "slow_rescue", "rescuing"),
@@ -95,12 +93,6 @@ def _unblocking_step(status: AccountStatus) -> Remedy | None:
 def _key_step(status: AccountStatus) -> Remedy | None:
     state = status.planned.state if status.planned else None
     return state.key_step if isinstance(state, MarginState) else None
-
-
-def gas_remedy(need: GasNeed, funding_address: str) -> Remedy:
-    """Return the step that brings the guard's gas on one chain to the advised balance."""
-    missing = gas(round_up(need.advised_wei - need.balance + SHOWN_WEI - 1), need.chain)
-    return Remedy(f"Send {missing} as gas on {chain_name(need.chain)} to", funding_address)
 
 
 def _needed_tokens(status: AccountStatus) -> str:

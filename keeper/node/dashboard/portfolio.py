@@ -3,9 +3,8 @@
 from collections.abc import Iterator
 
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
-from keeper.common.formatting import count, short
+from keeper.common.formatting import count, duration, percent, short
 from keeper.common.json_object import Json
-from keeper.guard.formatting import duration, percent
 from keeper.guard.margin.state import margin_account_of
 from keeper.guard.portfolio import view
 from keeper.guard.service import Guard

@@ -9,9 +9,8 @@ timing with the liquidations that happened on the chain, and gives each a `Verdi
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from keeper.common.formatting import count, sentence, truncated_dollars
+from keeper.common.formatting import count, duration, sentence, truncated_dollars
 from keeper.common.json_object import Json
-from keeper.guard.formatting import duration
 from keeper.liquidator.scores import USD_PER_MILLION_CALLS, Verdict, monthly, timed_uusd
 from keeper.node.dashboard.objects import StateRow
 from keeper.node.monitoring.alerts import Urgency

@@ -4,10 +4,9 @@ from dataclasses import dataclass, replace
 
 from keeper.common.amounts import dollars
 from keeper.common.chains.facts import ASSUMED_DOLLARS, crash_fee
-from keeper.common.formatting import CHAINS
+from keeper.common.formatting import CHAINS, round_up
 from keeper.common.units import ChainId, ceil_div, ppm_ceil, symbol
 from keeper.contracts.standby import TYPICAL_GAS
-from keeper.guard.formatting import round_up
 from keeper.trader.account.newest import prices
 from keeper.trader.connection.session import Connection
 from keeper.trader.standby.quote import StandbyQuote

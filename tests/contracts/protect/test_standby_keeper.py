@@ -9,12 +9,12 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Simulation
 from keeper.chain.reads import ReadResults
 from keeper.common.units import symbol
-from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.network.runners.standby.inventory import Inventory
 from keeper.network.runners.standby.loan_chain import POLL_S, LoanChain
 from keeper.network.runners.standby.orders import KnownOrder
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.transactions.reservations import Reservations
+from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSection, parse
 from tests.support.contracts import NETWORK, Reverted
 from tests.support.order_chain import CHAIN, FALLEN, KEEPER, PRICE

@@ -8,7 +8,7 @@ UNSEARCHABLE = (
 
 PINNED: dict[str, tuple[str, ...]] = {
     "published-order": (
-        "unknown-error@base@eth_call:many-5d56@20+inf@guard/loans/balances.py:read",
+        "unknown-error@base@eth_call:many-5d56@20+inf@venues/loans/balances.py:read",
         "alternating-nodes@base@eth_feeHistory@20+60",
         "reserve-paused@*@*@0+60",
     ),

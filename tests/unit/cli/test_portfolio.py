@@ -14,11 +14,11 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
 from keeper.guard.portfolio import read_portfolio
 from keeper.guard.portfolio.loans import loan_account
-from keeper.guard.position import TokenPosition
 from keeper.node.api.status import StatusRoutes
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection
 from keeper.venues.hyperliquid.accounts import read_all
+from keeper.venues.loans.position import TokenPosition
 from tests.support import dashboard
 from tests.support.hyperliquid import LATENCY_S, Wire
 

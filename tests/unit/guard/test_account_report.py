@@ -10,19 +10,19 @@ import trio
 
 from keeper.common.errors import StoreError
 from keeper.common.storage.store import Store
+from keeper.common.units import USD
 from keeper.guard import inspection
-from keeper.guard.formatting import USD
 from keeper.guard.history import Usage
 from keeper.guard.loans.lending import LendingChain
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource, VenueReading
 from keeper.guard.portfolio.view import Portfolio
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod
 from keeper.guard.status import AccountStatus, status_row
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import SenderRole, TransactionRequest
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.margin_account import MarginAccount
 from tests.support.guard_memory_chains import GuardEnv
 

@@ -7,7 +7,7 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.common.storage.store import Store
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.inspection import ReadOnlyExecutor
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.rescue import reserve_id

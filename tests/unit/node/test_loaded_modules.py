@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 import keeper.cli.run
 from keeper.common.crypto.encrypted_file import TEST_KDF_COST
-from keeper.guard.loans.protocols import lending_protocol
+from keeper.venues.loans.protocols import lending_protocol
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, home
 from keeper.venues.deployments import section_of
@@ -41,7 +41,7 @@ UNUSED = {
     "keeper.venues.exchanges", "keeper.venues.hyperliquid", "keeper.venues.morpho_blue",
     "keeper.venues.perpetual_v2", "libp2p", "p2p.consensus", "p2p.frost", "web3",
 }  # fmt: skip
-GUARD = {"keeper.bridges.cctp.lane", "keeper.guard.adapters.aave_v3"}
+GUARD = {"keeper.bridges.cctp.lane", "keeper.venues.loans.aave_v3"}
 LIQUIDATOR = {"keeper.liquidator.runner", "keeper.venues.aave_v3.venue", "numpy"}
 
 
@@ -59,7 +59,7 @@ def test_a_keeper_loads_only_its_configured_parts(tmp_path):
 
 @pytest.mark.slow
 def test_the_search_for_loans_and_a_morpho_loan_load_no_liquidator():
-    modules = "keeper.guard.setup.watch, keeper.guard.adapters.morpho_blue"
+    modules = "keeper.guard.setup.watch, keeper.venues.loans.morpho_blue"
     code = f"import sys, {modules}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert {*LIQUIDATOR, "keeper.guard.adapters.hyperliquid", "tomlkit"} & {*loaded} == set()

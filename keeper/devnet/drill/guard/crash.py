@@ -10,9 +10,9 @@ from fractions import Fraction
 from math import floor
 
 from keeper.common.units import PPM
-from keeper.guard.loans.liquidation_price import price_group
-from keeper.guard.position import Position, TokenPosition
 from keeper.venues.aave_v3.rules import NEWEST_RULES, max_repay_value
+from keeper.venues.loans.liquidation_price import price_group
+from keeper.venues.loans.position import Position, TokenPosition
 
 BEYOND_PPM = 10_000
 """By default, the crash ends this far beyond a loan's liquidation price."""

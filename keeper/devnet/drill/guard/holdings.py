@@ -13,8 +13,8 @@ from keeper.common.units import ChainId
 from keeper.devnet.drill.guard.crash import Crash
 from keeper.devnet.drill.guard.fork import KeylessFork
 from keeper.devnet.drill.guard.prices import symbol_of
-from keeper.guard.loans.liquidation_price import price_group
-from keeper.guard.position import Position, TokenPosition
+from keeper.venues.loans.liquidation_price import price_group
+from keeper.venues.loans.position import Position, TokenPosition
 
 ChainToken = tuple[ChainId, bytes]
 Units = Counter[ChainToken]

@@ -11,13 +11,13 @@ from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
-from keeper.guard.loans.protocols import BUILT_IN
 from keeper.guard.rescue import RescueState
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.wiring import open_store
 from keeper.settings.config import Config
 from keeper.settings.editing import change_settings
 from keeper.transactions.sessions.session import Session
+from keeper.venues.loans.protocols import BUILT_IN
 
 NOWHERE = "http://unused.invalid"
 """Stands where the settings require a URL that nothing requests."""

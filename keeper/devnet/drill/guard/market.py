@@ -8,19 +8,18 @@ from keeper.bridges import known
 from keeper.bridges.settings import bridges_of_home
 from keeper.common.formatting import short
 from keeper.common.hex_input import read_address
-from keeper.common.units import ChainId
+from keeper.common.units import USD, ChainId
 from keeper.devnet.drill.guard.crash import Crash
 from keeper.devnet.drill.guard.fork import KeylessFork
 from keeper.devnet.drill.guard.holdings import ForkHoldings, Units, WatchedBalance
 from keeper.devnet.drill.guard.home import CopiedHome
 from keeper.devnet.drill.guard.prices import ForkPrices
-from keeper.guard.formatting import USD
-from keeper.guard.market import read_outputs, read_position
 from keeper.guard.orders.model import Order, ProtectionOrder, Source
 from keeper.guard.orders.reads import price_of, price_read
-from keeper.guard.position import REPAID_PPM, Position, find_token
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.wiring import Markets
+from keeper.venues.loans.configured import Markets
+from keeper.venues.loans.market import read_outputs, read_position
+from keeper.venues.loans.position import REPAID_PPM, Position, find_token
 
 
 class ForkMarket:

@@ -10,12 +10,11 @@ from collections.abc import Callable, Sequence
 import trio
 
 from keeper.common.errors import LocalError
-from keeper.common.formatting import chain_name
-from keeper.common.units import PPM
+from keeper.common.formatting import approx_dollars, chain_name, ratio
+from keeper.common.units import NO_DEBT, PPM
 from keeper.devnet.drill.guard.crash import liquidation, next_fall, plan_crash
 from keeper.devnet.drill.guard.market import ForkMarket
 from keeper.devnet.drill.guard.report import ForkTransaction, RehearsedLoan
-from keeper.guard.formatting import NO_DEBT, approx_dollars, ratio
 from keeper.guard.history import phase_of
 from keeper.guard.port import Phase
 from keeper.guard.protection import ProtectionState

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT, approx_dollars, ratio
+from keeper.common.formatting import approx_dollars, ratio
+from keeper.common.units import NO_DEBT, PPM
 
 NOT_SHOWN = (
     "a fall that is faster than a rescue: here the price waits for each one",

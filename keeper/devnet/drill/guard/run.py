@@ -32,7 +32,6 @@ from keeper.devnet.drill.guard.owner import grant_on_forks
 from keeper.devnet.drill.guard.play import CrashPlay
 from keeper.devnet.drill.guard.report import ForkReport
 from keeper.devnet.reaper import run_reaper
-from keeper.guard.market import read_outputs
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard
 from keeper.guard.setup.context import GuardContext
@@ -40,6 +39,7 @@ from keeper.guard.setup.difference import OrderPlan
 from keeper.guard.setup.text import order_title
 from keeper.settings.config import Config
 from keeper.transactions.sessions.session import Session
+from keeper.venues.loans.market import read_outputs
 from keeper.venues.tokens import balance_read
 
 

@@ -12,8 +12,8 @@ from keeper.common.chains.facts import FACTS
 from keeper.common.condition import Condition, Remedy, bad, ok, unknown
 from keeper.common.formatting import chain_name, short
 from keeper.common.units import ChainId
-from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.orders.ended import EndedOrder
+from keeper.venues.loans.balances import ChainFunds
 
 log = structlog.get_logger(__name__)
 

@@ -7,9 +7,9 @@ keeper's deposit as a foreign rescue, which is open until the account's ledger s
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from keeper.common.formatting import approx_dollars
 from keeper.common.hashing import keccak
-from keeper.common.units import ChainId, ppm_ceil
-from keeper.guard.formatting import USD, approx_dollars
+from keeper.common.units import USD, ChainId, ppm_ceil
 from keeper.guard.history import DAY_S
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.funding import transfers
@@ -19,8 +19,8 @@ from keeper.guard.orders.funding.transfers import RouteOrder
 from keeper.guard.orders.model import BridgeOrder
 from keeper.guard.orders.reads import LastTransfer
 from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve, SignedOrderStatus
-from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.venues.loans.position import TokenPosition
 
 _USDC = TokenPosition(b"", "USDC", 6, 0, 10**8)
 _NO_ROUTE = FundingSource(RescueMethod.TRANSFER, "deposit", "", capacity=0, seconds=0)

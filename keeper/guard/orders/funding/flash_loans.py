@@ -5,15 +5,15 @@ from functools import partial
 
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.formatting import approx_dollars
+from keeper.common.formatting import approx_dollars
 from keeper.guard.loans.funding import units_to_repay
 from keeper.guard.loans.liquidity import Liquidity, read_liquidity
 from keeper.guard.orders.model import UNLIMITED, ZERO
-from keeper.guard.position import TokenPosition
 from keeper.venues.aave_v3.calls import FLASH_LOANS, first_word
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.position import TokenPosition
 from keeper.venues.tokens import balance_read
 
 

@@ -12,17 +12,17 @@ from dataclasses import dataclass
 
 from keeper.chain.port import Chain, Log
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import approx_dollars
 from keeper.common.hashing import keccak
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.timing.clock import Instant
 from keeper.common.units import BlockNumber, ceil_div
 from keeper.guard.background import RECHECK
-from keeper.guard.formatting import approx_dollars
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.orders import reads
 from keeper.guard.orders.calls import contract_address
 from keeper.guard.orders.funding.transfers import RouteOrder
 from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.venues.loans.balances import Balances, ChainFunds
 
 SEARCH_S = 180
 """The guard does not wait for a foreign transfer that is not found within this time."""

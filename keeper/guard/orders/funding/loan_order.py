@@ -5,12 +5,10 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.port import Call
 from keeper.chain.reads import head_since
-from keeper.common.units import PPM
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.formatting import USD, approx_dollars
+from keeper.common.formatting import approx_dollars
+from keeper.common.units import PPM, USD
 from keeper.guard.loans import funding
 from keeper.guard.loans.liquidity import Liquidity
-from keeper.guard.market import LendingMarket
 from keeper.guard.orders.funding.flash_loans import measure_cash, read_cash
 from keeper.guard.orders.funding.swaps import NO_PRICE
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder, priced_by
@@ -21,10 +19,12 @@ from keeper.guard.orders.model import (
     ProtectionOrder,
     Source,
 )
-from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.rescue import GuardedAccount
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader, CachingReader
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import Position, TokenPosition, find_token
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,13 +28,9 @@ from keeper.common.pending_work import CHECK_ENDPOINTS
 from keeper.common.schedule import Backoff, Schedule
 from keeper.common.storage.store import Store
 from keeper.common.timing.clock import CLOCK, Instant
-from keeper.common.units import ChainId
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.common.units import NO_DEBT, USD, ChainId
 from keeper.guard.background import RECHECK, repeat
-from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, phase_of
-from keeper.guard.loans.balances import Balances
 from keeper.guard.loans.directory import LendingVenues
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.loan_order import loan_order
@@ -47,9 +43,12 @@ from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.sources.protection_order import source_of
 from keeper.guard.store import GuardStore
-from keeper.guard.wiring import Markets
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.configured import Markets
+from keeper.venues.loans.morpho_blue import MorphoMarket
 
 SCAN_S, RANK_S = 300, 3_600
 """The time between two scans of a chain's logs, and the age at which a candidate is read again."""

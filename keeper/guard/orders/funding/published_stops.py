@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.schedule import Backoff, Schedule
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.known_loan import CHANGED, KnownLoan
 from keeper.guard.orders.model import ProtectionOrder
 from keeper.guard.orders.reads import PUBLISHED
 from keeper.guard.orders.typed_data import contract_address
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.morpho_blue import MorphoMarket
 
 MAX_QUERIES = 20
 """Bounds the queries for logs of one pass, which all its stop losses share."""

@@ -7,11 +7,7 @@ from typing import Any
 from keeper.chain.port import Call
 from keeper.common.schedule import Schedule
 from keeper.common.units import ChainId
-from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.background import RECHECK
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.gas_reserve import rescue_gas
-from keeper.guard.market import LendingMarket
 from keeper.guard.orders.ended import EndedOrder
 from keeper.guard.orders.funding.cancellations import CancellationWatch
 from keeper.guard.orders.funding.loan_order import LoanOrder, loan_order
@@ -30,6 +26,10 @@ from keeper.guard.port import FundingSource
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.sources.port import GuardedLoan
 from keeper.guard.store import OrderKey
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.gas_reserve import rescue_gas
+from keeper.venues.loans.market import LendingMarket
 
 SUPERSEDED = "another keeper or the owner acted first"
 

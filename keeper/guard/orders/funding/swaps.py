@@ -21,13 +21,13 @@ from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ceil_div, ppm_ceil
 from keeper.guard.loans.liquidity import Liquidity, has_pools, read_pools
-from keeper.guard.market import LendingMarket
 from keeper.guard.orders.calls import sandbox_of
 from keeper.guard.orders.model import PRICE_SCALE, UNLIMITED, ZERO, ProtectionOrder, Source
 from keeper.guard.orders.reads import price_of, price_read
 from keeper.guard.unwind.routes import ROUTE_TIMEOUT_S, optional_sources, tolerance
 from keeper.venues.aave_v3.flash_cash import FlashCash
 from keeper.venues.block_reader import BlockReader
+from keeper.venues.loans.market import LendingMarket
 from keeper.venues.routes.onchain import UniswapSource
 from keeper.venues.routes.port import Route, RouteSource, Swap
 from keeper.venues.swaps.collateral_sales import Sales

@@ -5,11 +5,11 @@ from collections.abc import Iterable, Sequence
 from keeper.chain.port import Call, Chain
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId
-from keeper.guard.loans.gas_reserve import gas_limit
-from keeper.guard.market import read_outputs
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.rehearsal import REHEARSED_DIVISORS
 from keeper.guard.orders.model import BridgeOrder, Order, ProtectionOrder, Source
+from keeper.venues.loans.gas_reserve import gas_limit
+from keeper.venues.loans.market import read_outputs
 
 
 def served_loans(chain: ChainId, orders: Sequence[Order]) -> int:

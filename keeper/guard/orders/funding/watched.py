@@ -5,13 +5,11 @@ from dataclasses import dataclass, field, replace
 from keeper.bridges.known import chain_name, tokens
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
+from keeper.common.formatting import approx_dollars, duration
 from keeper.common.schedule import Schedule
 from keeper.common.text import printable
 from keeper.guard.background import RECHECK
-from keeper.guard.formatting import approx_dollars, duration
-from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.funding import EXPIRY_WARNING_S
-from keeper.guard.loans.gas_reserve import gas_limit
 from keeper.guard.loans.liquidity import Liquidity, compare, loss_text
 from keeper.guard.orders import reads
 from keeper.guard.orders.condition import condition_text
@@ -27,10 +25,12 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import digest
-from keeper.guard.port import NOT_READ, NOT_SIMULATED, FundingSource, SignedOrderStatus
-from keeper.guard.position import Position, TokenPosition
+from keeper.guard.port import NOT_SIMULATED, FundingSource, SignedOrderStatus
 from keeper.guard.rescue import reserve_id
 from keeper.guard.sources.port import ORDER_FAULTY_S
+from keeper.venues.loans.balances import NOT_READ, ChainFunds
+from keeper.venues.loans.gas_reserve import gas_limit
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.tokens import decode_symbol, symbol_read
 
 _EXTRA_DECIMALS = 18

@@ -3,9 +3,8 @@
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.formatting import health, sentence
+from keeper.common.formatting import approx_dollars, health, percent, sentence
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars, percent
 from keeper.guard.setup.outlook import Outlook
 
 _SCALE = 3

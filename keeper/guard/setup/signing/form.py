@@ -4,11 +4,10 @@ from collections.abc import Collection
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.formatting import short
+from keeper.common.formatting import approx_dollars, round_up, short
+from keeper.common.units import USD
 from keeper.guard.discovery.funds import OwnerFunds
-from keeper.guard.formatting import USD, approx_dollars, round_up
 from keeper.guard.loans.stop_loss import MIN_STOP_HEALTH_PPM
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.setup.difference import OrderPlan, planner_of
 from keeper.guard.setup.facts import LoanFacts, is_sale
 from keeper.guard.setup.intent import LoanIntent
@@ -17,6 +16,7 @@ from keeper.guard.setup.plan import number_text, place_of, stop_loss_problem
 from keeper.guard.setup.signing import charts
 from keeper.guard.setup.signing.page import outlooks_of
 from keeper.guard.setup.text import MAX_SHOWN_FUNDS, amounts_text, funds_text
+from keeper.venues.loans.position import Position, TokenPosition
 
 
 def funds_id(funds: OwnerFunds) -> str:

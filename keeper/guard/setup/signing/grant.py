@@ -11,7 +11,6 @@ from msgspec import structs
 
 from keeper.bridges.port import BridgeCall
 from keeper.common.timing.clock import CLOCK
-from keeper.guard.discovery.search import unsearched
 from keeper.guard.history import DAY_S
 from keeper.guard.orders import calls
 from keeper.guard.orders.funding.published import LOOKBACK_S
@@ -36,6 +35,7 @@ from keeper.transactions.calls import BatchCall
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.accounts import sender_for
+from keeper.venues.loans.search import unsearched
 
 PUBLISH_GAS = 200_000
 """A node that lags behind the contract's deployment estimates only the gas of a plain transfer."""

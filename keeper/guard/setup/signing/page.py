@@ -4,9 +4,7 @@ from collections.abc import Sequence
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.formatting import sentence
-from keeper.guard.discovery.search import unsearched
-from keeper.guard.formatting import approx_dollars, ratio
+from keeper.common.formatting import approx_dollars, ratio, sentence
 from keeper.guard.orders.model import ZERO, ProtectionOrder
 from keeper.guard.sale_cover import default_slippage_ppm
 from keeper.guard.setup import text
@@ -16,6 +14,7 @@ from keeper.guard.setup.facts import is_sale
 from keeper.guard.setup.outlook import Outlook, outlooks
 from keeper.guard.setup.plan import PlannedOrder
 from keeper.guard.setup.signing.wallet import WalletPage, WalletRequest
+from keeper.venues.loans.search import unsearched
 
 
 def outlooks_of(plan: OrderPlan) -> dict[str, Outlook]:

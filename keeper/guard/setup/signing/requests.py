@@ -20,14 +20,11 @@ from keeper.chain.reads import read
 from keeper.common.abi import calldata
 from keeper.common.chains.facts import FACTS
 from keeper.common.errors import RemoteFault
-from keeper.common.formatting import chain_name, count, gas
+from keeper.common.formatting import chain_name, count, gas, round_up
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import encode_call
 from keeper.guard.discovery.funds import FundsKind
-from keeper.guard.formatting import round_up
-from keeper.guard.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
-from keeper.guard.market import read_outputs
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.ended import (
     EndedOrder,
@@ -55,6 +52,8 @@ from keeper.guard.store import UNCANCELLED, GuardStore
 from keeper.guard.unwind import order as unwind_order
 from keeper.guard.unwind.signing import verified_signature
 from keeper.venues.aave_v3.calls import first_word
+from keeper.venues.loans.gas_reserve import GasNeed, rescue_gas, transfer_gas
+from keeper.venues.loans.market import read_outputs
 
 ENDED = (OrderProblem.EXPIRED, OrderProblem.CANCELLED, OrderProblem.TOTAL_LIMIT)
 """An order with one of these problems can never be used again."""

@@ -17,14 +17,14 @@ from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.units import symbol_text
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.standby import FILL_GAS, MAX_AMOUNT, gas_of_fills
-from keeper.guard.loans.balances import Balances, ChainFunds
-from keeper.guard.loans.gas_reserve import GasNeed
 from keeper.network.runners.attempts import submit_attempt
 from keeper.settings.network import Token
 from keeper.transactions.executor import Executor
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import STANDBY_PROFILE
 from keeper.transactions.request import Mode
+from keeper.venues.loans.balances import Balances, ChainFunds
+from keeper.venues.loans.gas_reserve import GasNeed
 
 TICK_S = 2.0
 EMPTY_S = 10.0

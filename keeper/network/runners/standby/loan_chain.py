@@ -29,9 +29,6 @@ from keeper.contracts import standby
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.standby import FILL_GAS, TYPICAL_GAS, StandbyProgress
-from keeper.guard.loans.balances import Balances, ChainFunds
-from keeper.guard.market import LendingMarket
-from keeper.guard.position import find_token
 from keeper.network.runners.attempts import submit_attempt
 from keeper.network.runners.standby.inventory import Inventory
 from keeper.network.runners.standby.loans import WatchedLoans
@@ -42,6 +39,9 @@ from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import STANDBY_PROFILE
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome, TransactionRequest
 from keeper.transactions.reservations import Reservation, TokenUse
+from keeper.venues.loans.balances import Balances, ChainFunds
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import find_token
 from policies.lib.duties import FEE_MULTIPLE, MAX_OVERPAYMENT
 
 log = structlog.get_logger(__name__)

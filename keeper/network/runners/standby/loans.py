@@ -11,8 +11,8 @@ from itertools import islice
 
 from keeper.chain.port import Call
 from keeper.common.units import PPM
-from keeper.guard.market import LendingMarket
-from keeper.guard.position import Position, TokenPosition
+from keeper.venues.loans.market import LendingMarket
+from keeper.venues.loans.position import Position, TokenPosition
 
 LOANS_PER_POLL = 200
 """At up to 120,000 gas each, this many fit under a gas cap of 30 million."""

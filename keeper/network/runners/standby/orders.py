@@ -12,8 +12,6 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import bonds
 from keeper.contracts.standby import StandbyTerms
-from keeper.guard.market import LendingMarket
-from keeper.guard.wiring import Markets
 from keeper.network.runners.standby.loans import LoanKey
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec, Token
@@ -25,6 +23,8 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.order_book import value_uusd
 from keeper.snapshot.settlement.standby_book import StandbyBook, StandbyStage
 from keeper.venues.deployments import known_deployments, qualified_section_name, section_of
+from keeper.venues.loans.configured import Markets
+from keeper.venues.loans.market import LendingMarket
 
 MAX_WATCHED = 2_000
 """Orders that a keeper watches besides its own duties. Each loan is then read once a minute.

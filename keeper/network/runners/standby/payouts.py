@@ -18,11 +18,11 @@ from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call, standby
 from keeper.contracts.port import Call as ContractCall
-from keeper.guard.market import read_outputs
 from keeper.network.runners.attempts import submit_attempt
 from keeper.network.runners.standby.orders import KnownOrders
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import VAULT_UPKEEP_PROFILE
+from keeper.venues.loans.market import read_outputs
 
 CHECK_S = 600.0
 QUICK_CHECK_S, QUICK_CHECKS = 15.0, 12

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from keeper.cli.guard.report import covered_text, explanation, time_to_liquidation_text
-from keeper.guard.formatting import USD
-from keeper.guard.loans.trigger import VOLATILE_RULE
+from keeper.common.units import USD
 from keeper.guard.planner import Shortage
 from keeper.guard.protection import ProtectionState
 from keeper.guard.status import OrderAdvice
+from keeper.venues.loans.trigger import VOLATILE_RULE
 from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
 from tests.unit.guard.planner.test_plan import HERE, decide, loan
 

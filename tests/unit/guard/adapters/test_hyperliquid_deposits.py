@@ -11,7 +11,7 @@ from keeper.bridges.cctp.fees import BURN_LIMIT
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Simulation
 from keeper.common.abi import calldata, decode_output, word
-from keeper.common.units import symbol
+from keeper.common.units import USD, symbol
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.adapters.hyperliquid_deposits import (
     FORWARDER,
@@ -21,8 +21,6 @@ from keeper.guard.adapters.hyperliquid_deposits import (
     hook_data,
 )
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
-from keeper.guard.formatting import USD
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.margin.venue import ActionResponse, with_action
 from keeper.guard.orders.calls import contract_address
 from keeper.guard.orders.funding.service import OrderFunding
@@ -38,6 +36,7 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
+from keeper.venues.loans.balances import Balances, ChainFunds
 from tests.support.guard_pairs import SHORT, PairEnv
 from tests.support.hyperliquid import now
 from tests.support.manual_clock import ManualClock

@@ -12,10 +12,10 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.guard.adapters.aave_v3 import CACHE_S, RELOAD_RETRY_S, AaveMarket
-from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.market import read_outputs, read_position
 from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, AaveDeployment
+from keeper.venues.loans.aave_v3 import CACHE_S, RELOAD_RETRY_S, AaveMarket
+from keeper.venues.loans.market import read_outputs, read_position
+from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.unit.venues.morpho_blue import test_markets as morpho
 

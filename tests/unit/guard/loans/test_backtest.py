@@ -11,11 +11,10 @@ from keeper.cli.guard.app import app
 from keeper.cli.guard.backtest import _tick_s
 from keeper.cli.main import app as every
 from keeper.common.errors import LocalError
-from keeper.common.units import PPM, symbol
-from keeper.guard.formatting import USD
+from keeper.common.units import PPM, USD, symbol
 from keeper.guard.loans.backtest import ModelLoan, random_loan, replay
-from keeper.guard.loans.trigger import VOLATILE_RULE
 from keeper.guard.rescue import GuardSettings, RescueMethod
+from keeper.venues.loans.trigger import VOLATILE_RULE
 from policies.api import MarketView, Price
 from policies.data.series import ReadOptions
 from policies.data.sources import prices_in

@@ -12,7 +12,6 @@ from keeper.chain.port import BlockRef, Log, Receipt
 from keeper.common.hashing import keccak
 from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
 from keeper.guard.history import MIN_LATE_S
-from keeper.guard.loans.balances import Balances, ChainFunds
 from keeper.guard.loans.execution import RescueTracker
 from keeper.guard.loans.quotes import RouteQuotes
 from keeper.guard.loans.tasks import LIFETIME_S
@@ -21,6 +20,7 @@ from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
+from keeper.venues.loans.balances import Balances, ChainFunds
 from tests.support.guard_memory_chains import (
     AWAY,
     BRIDGE,

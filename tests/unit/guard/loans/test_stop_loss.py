@@ -12,10 +12,10 @@ from keeper.guard.loans.stop_loss import Repayment, StopLoans, StopReading, stop
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.planner import PlannedAccount, plan
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.setup.records import save_stopped_loans
 from keeper.guard.store import GuardStore
+from keeper.venues.loans.position import Position
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import ACCOUNT, BASE, OWNER, USD, token
 

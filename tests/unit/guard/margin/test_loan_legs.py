@@ -10,7 +10,7 @@ from msgspec import structs
 from keeper.cli.guard.groups import _check_loans, _Found
 from keeper.common.errors import ConfigError
 from keeper.common.storage.store import Store
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup, leg_state
 from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.matching import HedgeInputs, plan_hedged
@@ -19,8 +19,8 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.planner.model import Usage
 from keeper.guard.port import AccountReading, ForcedFill, FundingSource, LiquidationEvent
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 LONG = GroupLeg(b"l", "aave", Decimal(50), "wstETH", Decimal("1.2"))

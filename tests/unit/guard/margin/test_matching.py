@@ -6,7 +6,7 @@ from decimal import Decimal
 import pytest
 from msgspec import structs
 
-from keeper.guard.formatting import USD
+from keeper.common.units import USD
 from keeper.guard.history import DAY_S, Usage
 from keeper.guard.margin.allowance import WAITING
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup

@@ -7,8 +7,7 @@ import pytest
 from msgspec import structs
 
 from keeper.cli.guard.groups import _aimed_at
-from keeper.common.units import PPM
-from keeper.guard.formatting import USD
+from keeper.common.units import PPM, USD
 from keeper.guard.history import Usage
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.margin.matching import HedgeInputs, plan_hedged

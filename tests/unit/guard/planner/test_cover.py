@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.common.units import PPM
-from keeper.guard.formatting import USD
+from keeper.common.units import PPM, USD
 from keeper.guard.history import Usage
 from keeper.guard.planner import PlannedAccount, Shortage, covered_fall, plan
 from keeper.guard.planner.cover import shocked_account

@@ -5,15 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.common.units import PPM, ChainId
-from keeper.guard.formatting import NO_DEBT, USD
+from keeper.common.units import NO_DEBT, PPM, USD, ChainId
 from keeper.guard.history import Usage
-from keeper.guard.loans.trigger import CORRELATED_RULE, VOLATILE_RULE, WORST_FALLS
 from keeper.guard.planner import ANY_OWN_FUNDS, PlannedAccount, Shortage, plan
 from keeper.guard.port import FundingSource
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import ProtectionState, assess
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
+from keeper.venues.loans.position import Position, TokenPosition
+from keeper.venues.loans.trigger import CORRELATED_RULE, VOLATILE_RULE, WORST_FALLS
 
 REPAY, TRANSFER, UNWIND = RescueMethod
 DEBT = 10_000 * USD
@@ -141,15 +140,15 @@ def test_the_slowest_needed_source_sets_the_trigger(sources, here, levels):
 
 
 def test_a_floor_or_a_target_never_lowers_the_automatic_levels():
-    assert VOLATILE_RULE.trigger_and_target(GuardSettings(1_050_000, 1_100_000, 0), 0) == (
+    assert GuardSettings(1_050_000, 1_100_000, 0).trigger_and_target(VOLATILE_RULE, 0) == (
         1_120_000,
         1_220_000,
     )
-    assert VOLATILE_RULE.trigger_and_target(GuardSettings(1_300_000, AUTO, 0), 0) == (
+    assert GuardSettings(1_300_000, AUTO, 0).trigger_and_target(VOLATILE_RULE, 0) == (
         1_300_000,
         1_400_000,
     )
-    assert VOLATILE_RULE.trigger_and_target(GuardSettings(PPM, 1_500_000, 0), 0) == (
+    assert GuardSettings(PPM, 1_500_000, 0).trigger_and_target(VOLATILE_RULE, 0) == (
         1_120_000,
         1_500_000,
     )

@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
+from keeper.common.units import NO_DEBT
 from keeper.guard.discovery.funds import FundsKind
-from keeper.guard.formatting import NO_DEBT
 from keeper.guard.orders.model import Loan
-from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.setup.edits import IntentEdit
 from keeper.guard.setup.facts import LoanFacts, OrderFacts, OwnerFacts
 from keeper.guard.setup.intent import Intent
+from keeper.venues.loans.position import Position
 from tests.unit.guard.setup.test_plan import (
     A_TOKEN,
     ACCOUNT,

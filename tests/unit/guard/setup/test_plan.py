@@ -11,11 +11,11 @@ from keeper.common.errors import ConfigError
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
 from keeper.guard.orders.model import PRICE_SCALE, BridgeKind, Loan
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.setup.plan import OrderOptions, OrderPlanner
 from keeper.guard.setup.routes import routes_to_chain, routes_to_exchange, takes_deposit_orders
 from keeper.guard.setup.text import funds_rows, order_rows, order_title, renewal_rows
+from keeper.venues.loans.position import Position, TokenPosition
 
 BASE, ARBITRUM, USD = 8453, 42161, 10**6
 OWNER, KEEPER, POOL, VAULT, A_TOKEN, WBTC = (bytes([number]) * 20 for number in range(1, 7))

@@ -15,16 +15,16 @@ from keeper.bridges.settings import bridges_of
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef
 from keeper.common.chains.facts import GWEI, crash_fee
-from keeper.guard.formatting import USD
-from keeper.guard.loans.balances import ChainFunds
-from keeper.guard.loans.gas_reserve import GasNeed
+from keeper.common.units import USD
 from keeper.guard.planner import PlannedAccount, plan
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import assess
 from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.sources.own_bridge import OwnBridge, crash_fee_rise
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.node.holdings import _prepaid_delivery
+from keeper.venues.loans.balances import ChainFunds
+from keeper.venues.loans.gas_reserve import GasNeed
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.loan_sources import SourceEnv
 from tests.unit.bridges.test_quotes import BASE, ME, chain_of, service
 from tests.unit.guard.planner.test_plan import AUTOMATIC, FAR, HERE, RICH, SELL, loan

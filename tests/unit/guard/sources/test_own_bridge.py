@@ -7,12 +7,12 @@ import pytest
 
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import symbol
-from keeper.guard.loans.balances import KEPT_S
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.sources.keeper_funds import keep_for
 from keeper.guard.sources.own_bridge import OwnBridge
 from keeper.guard.sources.own_funds import OwnFunds
+from keeper.venues.loans.balances import KEPT_S
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.guard_memory_chains import AWAY, HOME, SETTINGS, TERMS, USDC, MemoryBridge
 from tests.support.loan_sources import SourceEnv
 

@@ -7,10 +7,10 @@ import pytest
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Fees
 from keeper.common.abi import decode_output
-from keeper.guard.formatting import USD
-from keeper.guard.position import Position, TokenPosition
+from keeper.common.units import USD
 from keeper.guard.sources.own_funds import OwnFunds
 from keeper.transactions.reservations import Reservation, TokenUse
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.guard_memory_chains import GWEI, HOME, POOL, USDC
 from tests.support.loan_sources import SourceEnv
 

@@ -10,14 +10,14 @@ from structlog.testing import capture_logs
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call
 from keeper.common.storage.store import Store
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.position import Position, TokenPosition
+from keeper.common.units import NO_DEBT, USD
 from keeper.guard.sources.unwind_order import UnwindOrders
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
 from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.routes import SaleOffer
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.guard_memory_chains import HOME, POOL, USDC, WETH
 from tests.support.loan_sources import SourceEnv
 

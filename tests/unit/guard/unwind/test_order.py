@@ -1,9 +1,8 @@
 """The owner signs exactly the limits that the order has."""
 
-from keeper.common.units import ChainId
-from keeper.guard.formatting import NO_DEBT
-from keeper.guard.loans import repay_helper
+from keeper.common.units import NO_DEBT, ChainId
 from keeper.guard.unwind.order import UnwindOrder, helper_of, order_data
+from keeper.venues.loans import repay_helper
 
 
 def test_the_signed_message_has_the_orders_limits():

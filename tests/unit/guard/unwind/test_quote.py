@@ -8,12 +8,12 @@ import trio
 
 from keeper.chain.port import Simulation
 from keeper.common.abi import decode_output
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.check import quote_unwind
 from keeper.guard.unwind.order import UNLIMITED, SignedOrder, UnwindOrder, order_data
 from keeper.guard.unwind.quote import UnwindQuote
 from keeper.guard.unwind.routes import SaleAttempt
 from keeper.venues.close_contract import sandbox_address
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.stub_lenders import (
     ALICE,
     BOB,

@@ -8,10 +8,10 @@ from eth_abi.abi import encode
 from eth_account import Account
 
 from keeper.common.abi import decode_output
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind.order import UNLIMITED, SignedOrder, UnwindOrder, helper_of, permit_call
 from keeper.guard.unwind.signing import read_signing_inputs
 from keeper.transactions.signing.signer import Signer
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.stub_lenders import (
     CHAIN,
     DOLLAR,

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 import trio
 
+from keeper.common.units import USD
 from keeper.guard.drafts import draft_of
-from keeper.guard.formatting import USD
 from keeper.guard.planner import Action, PlannedAccount
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.guard import TOTAL_LABELS, can_sell_out, total_kind

@@ -2,10 +2,9 @@
 
 import pytest
 
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, USD, ChainId
 from keeper.devnet.drill.guard.crash import liquidation, next_fall, plan_crash
-from keeper.guard.formatting import USD
-from keeper.guard.position import Position, TokenPosition
+from keeper.venues.loans.position import Position, TokenPosition
 
 
 def loan(held: str, owed: str, debt: int, threshold_ppm: int = 800_000) -> Position:

@@ -11,12 +11,12 @@ from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard.history import DAY_S
-from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.orders.calls import contract_address
 from keeper.guard.orders.funding.foreign import SEARCH_S, Departures
 from keeper.guard.orders.funding.service import OrderFunding
 from keeper.guard.orders.reads import BRIDGED, LastTransfer
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.venues.loans.balances import ChainFunds
 from tests.support.manual_clock import ManualClock
 
 AMOUNT = 1_000

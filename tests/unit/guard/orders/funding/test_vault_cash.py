@@ -8,12 +8,12 @@ from eth_abi.abi import encode
 from keeper.chain.port import Call, Simulation
 from keeper.common.abi import balance_of, calldata, word
 from keeper.common.hashing import keccak
-from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.loans.liquidity import compare
 from keeper.guard.orders.funding.vault_cash import read_vault_cash
 from keeper.guard.orders.funding.watched import OrderRehearsal, OrderView, WatchedOrder
 from keeper.guard.orders.model import Funds, SignedProtectOrder, Source
 from keeper.guard.orders.reads import standing_read
+from keeper.venues.loans.balances import ChainFunds
 from tests.unit.guard.setup.test_plan import KEEPER, USD, in_vault, planned, planner
 
 USDC, VAULT, ADAPTER, INNER = (bytes([byte]) * 20 for byte in range(1, 5))

@@ -12,7 +12,6 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Fees, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
-from keeper.guard.loans.balances import ChainFunds
 from keeper.guard.orders import reads
 from keeper.guard.orders.funding.cancellations import CancellationWatch
 from keeper.guard.orders.model import SignedProtectOrder
@@ -20,6 +19,7 @@ from keeper.guard.setup.signing.grant import grant_orders
 from keeper.guard.setup.signing.requests import OwnerRequests
 from keeper.guard.store import MAX_ENDED, GuardStore
 from keeper.guard.unwind.order import SignedOrder, UnwindOrder
+from keeper.venues.loans.balances import ChainFunds
 from tests.unit.guard.setup.owner import Owner
 from tests.unit.guard.setup.test_plan import (
     ACCOUNT,

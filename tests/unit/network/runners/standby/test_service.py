@@ -26,7 +26,6 @@ from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
 from keeper.contracts import selector, standby
 from keeper.contracts.standby import FILL_GAS, StandbyProgress, StandbyTerms
-from keeper.guard.position import Position, TokenPosition
 from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.filling.wiring import connect_routing
 from keeper.network.runners.standby.bids import MAX_OFFERS, PERIOD_MS, DutyBidder
@@ -47,6 +46,7 @@ from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import UNPRICED_WEI
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.transactions.reservations import Reservations
+from keeper.venues.loans.position import Position, TokenPosition
 from policies.api import Act
 from policies.protection import Protection
 from tests.support import conditions

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from functools import cache
 
 from keeper.common.units import PPM, ceil_div
-from keeper.guard.rescue import AUTO, GuardSettings
 
 WORST_FALLS = ((60, 93_000), (180, 128_000), (1_200, 190_000))
 """(seconds, J in ppm) of ETH and BTC in one-minute candles, from October 2023 to December 2024."""
@@ -40,18 +39,6 @@ class TriggerRule:
     def level(self, seconds: int) -> int:
         """Return the automatic trigger for funds that need `seconds`."""
         return next((ppm for limit, ppm in self.levels if seconds <= limit), self.levels[-1][1])
-
-    def trigger_and_target(self, settings: GuardSettings, seconds: int) -> tuple[int, int]:
-        """Return (trigger, target) for an account whose slowest needed funds take `seconds`.
-
-        The owner's floor and target can raise both values and never lower them.
-        """
-        automatic = self.level(seconds)
-        trigger = max(settings.floor_ppm, automatic)
-        if settings.target_ppm == AUTO:
-            return trigger, trigger + self.step_ppm
-        lowest = max(automatic + self.step_ppm, trigger + self.step_ppm // 2)
-        return trigger, max(settings.target_ppm, lowest)
 
     def survives_s(self, health_ppm: int) -> int:
         """Return the longest time of `levels` whose worst fall does not liquidate an account."""

@@ -8,10 +8,15 @@ from dataclasses import dataclass
 
 from keeper.chain.gas_estimates import MARGIN_PPM, CallKind, GasEstimates
 from keeper.common.chains.facts import GWEI, crash_fee
-from keeper.common.formatting import chain_name, gas
-from keeper.common.units import ChainId, ppm_ceil
+from keeper.common.condition import Remedy
+from keeper.common.formatting import chain_name, gas, round_up
+from keeper.common.units import USD, ChainId, ppm_ceil
 from keeper.transactions.fees import URGENT_GAS_PPM
 
+SHOWN_WEI = 10**14
+"""Amounts of gas are shown rounded down to this."""
+OPEN_FEE_PPM, OPEN_FIXED_FEE = 3_000, 2 * USD
+"""The default fee of an order that others may execute. It pays a rollup's gas on a calm day."""
 ADVISED_RESCUES = 3
 """The advised balance pays for this many rescues of each loan in a crash. A balance below one
 rescue is reported."""
@@ -108,3 +113,9 @@ class GasNeed:
             f" at {when} of {fee / GWEI:.3g} gwei"
             + (", with the bridge's fee" if self.value_rise else "")
         )
+
+
+def gas_remedy(need: GasNeed, funding_address: str) -> Remedy:
+    """Return the step that brings an account's gas on one chain to the advised balance."""
+    missing = gas(round_up(need.advised_wei - need.balance + SHOWN_WEI - 1), need.chain)
+    return Remedy(f"Send {missing} as gas on {chain_name(need.chain)} to", funding_address)

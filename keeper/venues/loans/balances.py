@@ -22,10 +22,10 @@ from keeper.common.formatting import CHAINS
 from keeper.common.observed import Observed
 from keeper.common.timing.clock import CLOCK, NEVER, Clock, Instant
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
-from keeper.guard.loans.gas_reserve import GasNeed
-from keeper.guard.port import NOT_READ
 from keeper.transactions.reservations import Reservation, Reservations, TokenUse
+from keeper.venues.loans.gas_reserve import GasNeed
 
+NOT_READ = "it has not been read yet"
 IDLE_S, URGENT_S, RETRY_S = 27, 6, 10
 """The time between two reads of a chain: normally, while a rescue is near, and after an error.
 The first lets a status show withdrawn funds within 30 s."""

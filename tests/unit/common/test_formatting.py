@@ -1,8 +1,8 @@
-"""Durations in the guard's messages."""
+"""Durations in messages."""
 
 import pytest
 
-from keeper.guard.formatting import duration
+from keeper.common.formatting import duration
 
 
 @pytest.mark.parametrize(

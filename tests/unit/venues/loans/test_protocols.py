@@ -7,11 +7,11 @@ import pytest
 from keeper.bridges.port import BridgeCall
 from keeper.common.errors import ConfigError
 from keeper.common.sections import Section
-from keeper.guard.loans import protocols
-from keeper.guard.market import LendingProtocol, read_position
-from keeper.guard.position import Position, TokenPosition
 from keeper.venues import settings
 from keeper.venues.kinds import Kind
+from keeper.venues.loans import protocols
+from keeper.venues.loans.market import LendingProtocol, read_position
+from keeper.venues.loans.position import Position, TokenPosition
 from tests.support.stub_lenders import ALICE, BOB, POOL, StubChain
 
 DEBT = TokenPosition(BOB, "USDC", 6, 1, 10**8)

@@ -4,8 +4,8 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.guard.planner import covered_fall
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import move_text
+from keeper.venues.loans.position import Position, TokenPosition
 
 PRICES = {"USDC": 1, "sUSDe": 1.2, "WETH": 2_000, "wstETH": 2_400, "cbBTC": 80_000}
 

@@ -1,4 +1,4 @@
-"""Model a loan as an `AccountState`, the input of the guard's planner. No I/O.
+"""Model a loan: its health factor, and how prices and repayments change it. No I/O.
 
     health factor h = Σ collateral value · liquidation threshold / debt D
 
@@ -14,15 +14,14 @@ is an unwind. The `rule` holds the trigger levels: the health factors at which t
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import Protocol
 
 from keeper.bridges.known import chain_name
-from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
-from keeper.guard.formatting import NO_DEBT, ratio
-from keeper.guard.loans.liquidation_price import LiquidatingMove, liquidating_move, price_group
-from keeper.guard.loans.shock import Shock, shock_of
-from keeper.guard.loans.trigger import TriggerRule, weighted_rule
-from keeper.guard.port import DisplayedLeg, FundingSource
-from keeper.guard.rescue import RescueMethod
+from keeper.common.formatting import ratio
+from keeper.common.units import NO_DEBT, PPM, ChainId, ceil_div, ppm_ceil
+from keeper.venues.loans.liquidation_price import LiquidatingMove, liquidating_move, price_group
+from keeper.venues.loans.shock import Shock, shock_of
+from keeper.venues.loans.trigger import TriggerRule, weighted_rule
 
 REPAID_PPM = 1_000 * PPM
 """The health factor from which a loan counts as repaid. A repayment often leaves some interest."""
@@ -30,6 +29,35 @@ CORRELATED_THRESHOLD_PPM = 900_000
 """The liquidation threshold from which collateral can count as tracking its debt."""
 _VOLATILE_GROUPS = ("ETH", "BTC")
 """An unrelated token, such as gold, can have a price near theirs by chance."""
+
+
+class LoanFunds(Protocol):
+    """Funds that raise a loan's health factor."""
+
+    @property
+    def sells_collateral(self) -> bool:
+        """Whether they come from a sale of the loan's own collateral."""
+        ...
+
+    @property
+    def threshold_ppm(self) -> int:
+        """The liquidation threshold of the collateral that they sell or add."""
+        ...
+
+    @property
+    def taken_ppm(self) -> int:
+        """The collateral that a sale takes beyond its amount."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class DisplayedLeg:
+    """One holding of an account, for display. `value` is negative for a debt or a short."""
+
+    place: str
+    kind: str
+    amount: str
+    value: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,20 +250,20 @@ class Position:
         move = self.liquidating_move
         return move.text if move else ""
 
-    def needs(self, source: FundingSource, target_ppm: int) -> int:
+    def needs(self, source: LoanFunds, target_ppm: int) -> int:
         """Return the amount from a source that reaches a health factor, or repays all debt."""
         if adds_collateral(source):
             return ceil_div(self.debt * max(target_ppm - self.health_ppm, 0), source.threshold_ppm)
-        sold = source.threshold_ppm if source.method is RescueMethod.UNWIND else 0
+        sold = source.threshold_ppm if source.sells_collateral else 0
         return to_unwind(self.debt, self.health_ppm, target_ppm, sold, source.taken_ppm)
 
-    def after(self, source: FundingSource, amount: int) -> int:
+    def after(self, source: LoanFunds, amount: int) -> int:
         """Return the health factor after using an amount from a source, rounded down."""
         if adds_collateral(source) and self.debt:
             return min(self.health_ppm + amount * source.threshold_ppm // self.debt, NO_DEBT)
         if amount >= self.debt or self.health_ppm >= NO_DEBT:
             return NO_DEBT
-        sold = source.threshold_ppm if source.method is RescueMethod.UNWIND else 0
+        sold = source.threshold_ppm if source.sells_collateral else 0
         weighted = self.health_ppm * self.debt - amount * ppm_ceil(sold, PPM + source.taken_ppm)
         return max(weighted, 0) // (self.debt - amount)
 
@@ -269,7 +297,7 @@ class Position:
         return self.shocked(PPM - self._left_at(level_ppm))
 
     def shocked(self, fall_ppm: int) -> Position:
-        """Return the position at the prices after a fall; `loans/shock.py` says which move."""
+        """Return the position at the prices after a fall; `shock.py` says which move."""
         if self.health_ppm >= NO_DEBT or not (fall_ppm and self.debt):
             return self
         shock, left = self.shock, PPM - fall_ppm
@@ -303,9 +331,9 @@ def _move_together(one: TokenPosition, other: TokenPosition) -> bool:
     return max(one.price, other.price) < 2 * min(one.price, other.price)
 
 
-def adds_collateral(source: FundingSource) -> bool:
+def adds_collateral(source: LoanFunds) -> bool:
     """Return whether a source's funds become collateral instead of repaying debt."""
-    return source.method is not RescueMethod.UNWIND and source.threshold_ppm > 0
+    return not source.sells_collateral and source.threshold_ppm > 0
 
 
 def to_unwind(

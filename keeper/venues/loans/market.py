@@ -1,4 +1,4 @@
-"""Define the interface between the guard and one lending market on an EVM chain.
+"""Define the interface of one lending market on an EVM chain.
 
 An adapter does not read positions itself. It lists its reads and decodes their outputs, so that all
 markets of a chain, the keeper's balances and the bridge arrivals share one RPC call.
@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
 from keeper.chain.reads import read
-from keeper.guard.position import Position, TokenPosition
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.swaps.uniswap_v3 import Dex
 
 

@@ -19,12 +19,12 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.port import BlockRef, Call, Chain, Log
 from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
-from keeper.common.units import PPM, ceil_div
-from keeper.guard.adapters.morpho_pre_liquidations import PreLiquidations
-from keeper.guard.formatting import NO_DEBT, percent
-from keeper.guard.loans import repay_helper
-from keeper.guard.market import LendingProtocol, Survey, read_outputs
-from keeper.guard.position import Position, TokenPosition
+from keeper.common.formatting import percent
+from keeper.common.units import NO_DEBT, PPM, ceil_div
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.market import LendingProtocol, Survey, read_outputs
+from keeper.venues.loans.morpho_pre_liquidations import PreLiquidations
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.morpho_api import MORPHO_API, list_markets
 from keeper.venues.morpho_blue import calls
 from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC, REPAY_TOPIC, touched

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol
 
+from keeper.common.formatting import percent
 from keeper.common.units import PPM
-from keeper.guard.formatting import percent
 from keeper.venues.underlyings import underlying_of
 
 _STAKED_ASSETS = ("ETH", "BTC", "AVAX", "BNB")

@@ -26,15 +26,14 @@ from keeper.chain.port import BlockRef, Call, Chain, Log
 from keeper.common.abi import calldata, decode_output, word
 from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
-from keeper.common.units import PPM, symbol_text
-from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.loans import repay_helper
-from keeper.guard.market import LendingProtocol, Survey, read_outputs
-from keeper.guard.position import Position, TokenPosition
+from keeper.common.units import NO_DEBT, PPM, USD, symbol_text
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3 import events
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.section import AaveSpec
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.market import LendingProtocol, Survey, read_outputs
+from keeper.venues.loans.position import Position, TokenPosition
 from keeper.venues.swaps.uniswap_v3 import Dex
 from keeper.venues.tokens import balance_read, decode_symbol, price_read, symbol_read
 

@@ -7,9 +7,9 @@ import trio
 from keeper.chain.head_age import HeadAge
 from keeper.common.chains.facts import FACTS, crash_fee
 from keeper.common.formatting import CHAINS
-from keeper.guard.loans import balances as module
-from keeper.guard.loans.balances import Balances
-from keeper.guard.loans.gas_reserve import transfer_gas
+from keeper.venues.loans import balances as module
+from keeper.venues.loans.balances import Balances
+from keeper.venues.loans.gas_reserve import transfer_gas
 from tests.support.manual_clock import ManualClock
 from tests.support.stub_lenders import CHAIN, DOLLAR, KEEPER, USDC_TOKEN, WAD, StubChain
 

@@ -5,10 +5,10 @@ import pytest
 from keeper.chain.port import Simulation
 from keeper.common.abi import calldata
 from keeper.common.units import symbol
-from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.loans import repay_helper
-from keeper.guard.position import TokenPosition
 from keeper.venues.aave_v3 import calls
+from keeper.venues.loans import repay_helper
+from keeper.venues.loans.aave_v3 import AaveMarket
+from keeper.venues.loans.position import TokenPosition
 from tests.support.stub_lenders import (
     ALICE,
     BLUE,

@@ -5,8 +5,8 @@ import pytest
 from keeper.common.abi import decode_output
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.guard.adapters import morpho_blue
-from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.venues.loans import morpho_blue
+from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.support import stub_lenders as stub
 

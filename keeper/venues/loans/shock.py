@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from keeper.common.units import PPM, ceil_div
-from keeper.guard.loans.liquidation_price import LiquidatingMove, PricedToken, price_group
+from keeper.venues.loans.liquidation_price import LiquidatingMove, PricedToken, price_group
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,12 +14,12 @@ from typing import Any
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
 from keeper.common.errors import RemoteFault
-from keeper.guard.market import LendingProtocol
-from keeper.guard.position import Position, TokenPosition
 from keeper.venues.kinds import kind_of
+from keeper.venues.loans.market import LendingProtocol
+from keeper.venues.loans.position import Position, TokenPosition
 
 BUILT_IN = ("aave_v3", "morpho_blue")
-"""Each has a module of its name in `adapters`, which is imported when a venue uses it."""
+"""Each has a module of its name in this package, which is imported when a venue uses it."""
 
 
 def lending_protocol(kind: str) -> LendingProtocol | None:
@@ -29,7 +29,7 @@ def lending_protocol(kind: str) -> LendingProtocol | None:
         ValueError: no kind has that name, or its package is broken.
     """
     if kind in BUILT_IN:
-        built_in: LendingProtocol = import_module(f"keeper.guard.adapters.{kind}").PROTOCOL
+        built_in: LendingProtocol = import_module(f"keeper.venues.loans.{kind}").PROTOCOL
         return built_in
     plug_in = kind_of(kind).lending
     if not isinstance(plug_in, LendingProtocol):

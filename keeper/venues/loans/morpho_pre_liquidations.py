@@ -15,9 +15,9 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Chain
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
-from keeper.guard.discovery.search import all_logs_about, known_name
-from keeper.guard.market import read_outputs
 from keeper.venues import morpho_api
+from keeper.venues.loans.market import read_outputs
+from keeper.venues.loans.search import all_logs_about, known_name
 from keeper.venues.morpho_blue import events, pre_liquidation
 from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms
 from keeper.venues.morpho_blue.section import MorphoSpec
