@@ -46,8 +46,8 @@ from keeper.common.chains.facts import FACTS, ChainTraits
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
-from keeper.devnet.npm_registry import fetch_archive
 from keeper.devnet.port_claims import claim_port
+from keeper.devnet.protocols.npm_registry import fetch_archive
 from keeper.devnet.reaper import RegisterChild, stop_process
 
 ANVIL_VERSION = "1.7.1"

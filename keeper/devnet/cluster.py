@@ -23,7 +23,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.devnet.litecoind import Litecoind
+from keeper.devnet.nodes.litecoind import Litecoind
 from keeper.devnet.reaper import RegisterChild, stop_process
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -32,7 +32,7 @@ from keeper.settings.sections import LightClientConfig
 from keeper.web.client import get_json
 
 if TYPE_CHECKING:
-    from keeper.devnet.loans import Lending
+    from keeper.devnet.protocols.loans import Lending
 
 STOP_S = 10.0
 FINISH_S, QUIET_POLLS = 20.0, 6

@@ -17,7 +17,7 @@ from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.control import take_price_requests
-from keeper.devnet.litecoind import FIRST_PRICE
+from keeper.devnet.nodes.litecoind import FIRST_PRICE
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.settings.network import ChainSpec
 from policies.data.series import Candle, ReadOptions, read, without_advice

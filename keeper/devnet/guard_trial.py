@@ -15,9 +15,9 @@ from keeper.common.units import symbol
 from keeper.devnet import control
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.rehearsal import MARKET, VARIABLES
-from keeper.devnet.scenarios.guard import Announce, unwind_helper
-from keeper.devnet.scenarios.guard_events import GuardEvents
-from keeper.devnet.scenarios.lending_chains import (
+from keeper.devnet.scenarios.standalone.events import GuardEvents
+from keeper.devnet.scenarios.standalone.guard import Announce, unwind_helper
+from keeper.devnet.scenarios.standalone.lending_chains import (
     DEBT,
     E8,
     GUARDED,

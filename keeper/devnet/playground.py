@@ -24,12 +24,12 @@ from keeper.common.units import ChainId
 from keeper.contracts import artifact
 from keeper.contracts.records.positions import pool_account
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, DevBridge, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.faucet_amounts import FAUCET_WEI
 from keeper.devnet.gas_faucet import give_gas
+from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec

@@ -20,10 +20,10 @@ from keeper.chain.port import RECENT_STATES
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.devnet.clients import ChainClient
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD, TICK_MS
-from keeper.devnet.litecoind import CHAIN, LEDGER, Litecoind, run_litecoind
+from keeper.devnet.nodes.clients import ChainClient
+from keeper.devnet.nodes.litecoind import CHAIN, LEDGER, Litecoind, run_litecoind
 from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.devnet.sizing import DevnetSize
 from keeper.network.deploy import network_plan

@@ -30,9 +30,9 @@ from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.launch import run_cluster
-from keeper.devnet.scenarios import arena_market
-from keeper.devnet.scenarios.arena import Arena
-from keeper.devnet.scenarios.arena_money import (
+from keeper.devnet.scenarios.arena import market as arena_market
+from keeper.devnet.scenarios.arena.game import Arena
+from keeper.devnet.scenarios.arena.money import (
     MAX_ERROR_USD,
     NATIVE_USD,
     MoneyReading,

@@ -11,7 +11,7 @@ from statistics import median
 
 import trio
 
-from keeper.cli.devnet.app import CACHE
+from keeper.cli.devnet.lifetime import CACHE
 from keeper.common.storage.store import Store
 from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil

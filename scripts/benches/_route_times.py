@@ -17,10 +17,11 @@ from unittest.mock import patch
 import trio
 
 from keeper.common.hashing import keccak
-from keeper.devnet import cctp_attester, playground
+from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
+from keeper.devnet.services import cctp_attester
 from keeper.trader import Client
 from scripts.benches._figure import at_most, figure
 from scripts.benches._resource_usage import progress

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.cli.devnet.app import CACHE
+from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet import launch
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess

@@ -31,12 +31,12 @@ from keeper.contracts.records import perps
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.book_server import EXCHANGES_FILE
 from keeper.devnet.chains import Anvil, AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.multicall import install_multicall
+from keeper.devnet.protocols.multicall import install_multicall
 from keeper.devnet.results import EXECUTED_TOPIC
 from keeper.devnet.scenarios.liquidation import all_sealed, until
+from keeper.devnet.services.book_server import EXCHANGES_FILE
 from keeper.network.deploy.contract_calls import creation, transaction, view
 from keeper.settings import network
 from keeper.settings.parameters import Parameters

@@ -31,7 +31,7 @@ import trio
 from libp2p.io.trio import TrioTCPStream
 
 from keeper.chain.batching import AdaptiveBatcher
-from keeper.cli.devnet.app import CACHE
+from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet import launch
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, first_prices

@@ -27,8 +27,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from keeper.devnet.cluster import keeper_command
-from keeper.devnet.scenarios.arena import MAX_PROFIT_ERROR, REPORTING
-from keeper.devnet.scenarios.arena_money import MAX_ERROR_USD
+from keeper.devnet.scenarios.arena.game import MAX_PROFIT_ERROR, REPORTING
+from keeper.devnet.scenarios.arena.money import MAX_ERROR_USD
 from scripts.benches._bid_sweep import print_sweep
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._resource_usage import FLAT, private_mb, progress

@@ -26,7 +26,7 @@ from keeper.devnet.cluster import KeeperProcess, keeper_command
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.devnet.scenarios.lending_chains import command
+from keeper.devnet.scenarios.standalone.lending_chains import command
 from keeper.guard.orders.model import (
     BridgeKind,
     BridgeOrder,

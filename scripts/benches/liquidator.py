@@ -26,7 +26,7 @@ from keeper.chain.rpc import Request, Rpc
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.devnet.uniswap import TICK_SPACINGS
+from keeper.devnet.protocols.uniswap import TICK_SPACINGS
 from keeper.venues.aave_v3 import calls
 from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC
 from keeper.venues.port import outputs

@@ -20,7 +20,7 @@ from typing import Any
 
 import trio
 
-from keeper.cli.devnet.app import CACHE
+from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet import previous_release
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from keeper.cli.devnet.lifetime import CACHE
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.devnet.packages import package
+from keeper.devnet.protocols.packages import package
 
 WEB = Path(__file__).resolve().parents[2] / "keeper" / "web"
 PINNED = {

@@ -13,7 +13,7 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.sequence import in_sequence
 from keeper.common.abi import calldata, word
 from keeper.common.units import symbol
-from keeper.devnet.cctp_attester import CctpAttester
+from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.guard.loans.funding import UNLIMITED, approvals
 from keeper.guard.unwind.order import permit_call, unwind_call
 from keeper.settings.keys import address_of

@@ -12,7 +12,7 @@ import trio
 from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import vault_address
-from keeper.devnet.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
 from tests.support.bitcoin_vault import require_litecoind
 from tests.support.frost import deal
 from tests.support.shared_data import ROOT

@@ -6,7 +6,7 @@ from itertools import islice
 from keeper.chain.bitcoin.encoding import Reader, address, locking_script
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import read_transaction
-from keeper.devnet.litecoind import run_litecoind
+from keeper.devnet.nodes.litecoind import run_litecoind
 from tests.support.bitcoin_fee_rise import BUSY_RATE, calm_ledger, offers
 from tests.support.bitcoin_model import COIN
 from tests.support.bitcoin_vault import require_litecoind, signed

@@ -17,7 +17,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.storage.store import Store
 from keeper.contracts.records import vault
 from keeper.contracts.records.events import LEAF_USED_TOPIC
-from keeper.devnet.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
 from tests.support.bitcoin_vault import COINS, LTC, Hub, chain_of, require_litecoind, signed
 from tests.support.frost import deal
 

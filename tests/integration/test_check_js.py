@@ -30,7 +30,7 @@ def test_a_tool_that_cannot_be_fetched_fails_with_the_cause(tmp_path, monkeypatc
     def refuse(name, _):
         raise UnreachableError(f"{name} cannot be fetched")
 
-    monkeypatch.setattr("keeper.devnet.packages.fetch_archive", refuse)
+    monkeypatch.setattr("keeper.devnet.protocols.packages.fetch_archive", refuse)
     monkeypatch.setattr(check_js, "CACHE", tmp_path)
     monkeypatch.setattr(sys, "argv", ["check_js.py"])
     with pytest.raises(SystemExit, match=r"cannot be checked: @biomejs/\S+ cannot be fetched"):

@@ -58,7 +58,9 @@ def kept_devnet(folder: Path) -> Iterator[tuple[Control, dict[str, Any]]]:
     command += ["--report", str(report), "--dir"]
     with log.open("w") as out:
         process = subprocess.Popen(
-            [sys.executable, "-m", "keeper", *command, str(folder)], cwd=ROOT, stdout=out
+            [sys.executable, "-m", "tests.support.scenarios", *command, str(folder)],
+            cwd=ROOT,
+            stdout=out,
         )
     try:
         deadline = time.monotonic() + scaled_timeout(UP_S)

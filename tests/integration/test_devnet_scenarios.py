@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 LIMIT_S = 600
 MARK = "DEVNET_OF_TEST"
 """A variable that a devnet's processes inherit. Its value is the devnet's folder."""
-REAL, VIRTUAL = "keeper", "tests.support.virtual_devnet"
+REAL, VIRTUAL = "tests.support.scenarios", "tests.support.virtual_devnet"
 on_both_clocks = pytest.mark.parametrize(
     "program",
     [pytest.param(VIRTUAL, id="virtual"), pytest.param(REAL, id="real", marks=pytest.mark.long)],

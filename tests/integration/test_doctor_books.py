@@ -17,7 +17,7 @@ from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import launch
-from keeper.devnet.book_server import books_settings, serve_books
+from keeper.devnet.services.book_server import books_settings, serve_books
 from keeper.settings import config
 from keeper.settings.template import section_text
 from tests.support.anvil import anvil_binary, chain_of

@@ -12,7 +12,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.cli.devnet.app import CACHE
+from keeper.cli.devnet.lifetime import CACHE
 from keeper.cli.network.app import app
 from keeper.devnet.chains import ensure_anvil
 from keeper.devnet.feeds import publishing_prices

@@ -9,8 +9,8 @@ import trio
 
 from keeper.common.errors import LocalError
 from keeper.devnet.chains import AnvilSpec
-from keeper.devnet.geth import ensure_geth
-from keeper.devnet.geth_chain import run_geth
+from keeper.devnet.nodes.geth import ensure_geth
+from keeper.devnet.nodes.geth_chain import run_geth
 from tests.integration.test_devnet_scenarios import VIRTUAL, check_liquidations, left_behind, up
 from tests.support.anvil import CACHE
 from tests.support.geth import ON_GETH, require_geth

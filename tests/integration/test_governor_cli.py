@@ -13,11 +13,11 @@ from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.formatting import utc_time
 from keeper.common.hashing import keccak
 from keeper.contracts import encode_call, topic
-from keeper.devnet import packages
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.contract_harness import ZERO_ADDRESS, ContractHarness
-from keeper.devnet.litecoind import CHAIN as COINS
-from keeper.devnet.litecoind import ledger_spec
+from keeper.devnet.nodes.litecoind import CHAIN as COINS
+from keeper.devnet.nodes.litecoind import ledger_spec
+from keeper.devnet.protocols import packages
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, chain_scope
 from keeper.network.deploy.contracts import deploy_chain
 from keeper.settings import home

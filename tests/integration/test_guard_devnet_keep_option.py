@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.cli.devnet.app import CACHE
+from keeper.cli.devnet.lifetime import CACHE
 from keeper.devnet.chains import free_port
-from keeper.devnet.scenarios import guard
+from keeper.devnet.scenarios.standalone import guard
 from keeper.web.client import request
 from tests.support.browser import chromium
 from tests.support.shared_data import ROOT

@@ -14,7 +14,7 @@ import trio
 
 from keeper.bridges import known
 from keeper.devnet.cluster import keeper_command
-from keeper.devnet.uniswap import deploy_uniswap
+from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.settings.editing import change_settings
 from keeper.venues.deployments import section_of
 from tests.support.across_contracts import spoke

@@ -13,7 +13,7 @@ from keeper.cli.main import app
 from keeper.common.condition import State
 from keeper.common.schedule import Backoff
 from keeper.devnet.cluster import scaled_timeout
-from keeper.devnet.uniswap import deploy_uniswap
+from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.setup.search import read_facts
 from keeper.guard.setup.watch import IntentWatch

@@ -22,7 +22,6 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.schedule import Schedule
 from keeper.common.storage.store import Store
 from keeper.common.units import PPM, symbol
-from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, hook_data
 from keeper.guard.discovery.funds import find_funds
@@ -61,6 +60,7 @@ from keeper.venues.loans.balances import Balances
 from keeper.venues.loans.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.swaps.uniswap_v3 import Dex
+from tests.support.aave_vault import save
 from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import KEEPER, closed, guard_of, undone

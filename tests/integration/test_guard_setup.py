@@ -9,10 +9,9 @@ import pytest
 import trio
 
 from keeper.bridges.port import Crossing
-from keeper.devnet.aave_vault import save
 from keeper.devnet.chains import free_port
 from keeper.devnet.hyperliquid.server import serve
-from keeper.devnet.scenarios import guarded_basis_trade
+from keeper.devnet.scenarios.standalone import basis_trade
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.model import OrderAction, Source
 from keeper.guard.rescue import Rescue, RescueMethod
@@ -24,6 +23,7 @@ from keeper.venues import morpho_api
 from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.deployments import section_of
 from tests.support.aave_borrowers import compiled
+from tests.support.aave_vault import save
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.browser import chromium
 from tests.support.browser_wallet import BrowserWallet, page_request, signer
@@ -371,9 +371,9 @@ async def test_a_safe_with_two_owners_confirms_later(anvil_binary, tmp_path, mon
 async def test_a_hyperliquid_account_gets_a_bridge_order(tmp_path, monkeypatch):
     monkeypatch.setenv("COLUMNS", "400")
     async with AsyncExitStack() as stack:
-        stage, process = await guarded_basis_trade.start_venues(stack, tmp_path, CACHE.parent)
-        trader, key = stage.address(guarded_basis_trade.GUARDED), tmp_path / "key"
-        key.write_text(stage.lending.anvil.key(guarded_basis_trade.GUARDED).hex())
+        stage, process = await basis_trade.start_venues(stack, tmp_path, CACHE.parent)
+        trader, key = stage.address(basis_trade.GUARDED), tmp_path / "key"
+        key.write_text(stage.lending.anvil.key(basis_trade.GUARDED).hex())
         await stage.usdc.tx("mint", trader, 9_000 * USD)
         options = "--venue", "hyperliquid", "--key", key, "--home", process.home
         output = await keeper("guard", "add", trader, *options)

@@ -13,7 +13,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.devnet.scenarios import guarded_basis_trade
+from keeper.devnet.scenarios.standalone import basis_trade
 from keeper.web.client import request
 from tests.support.lending import CACHE
 from tests.support.timeouts import fail_after
@@ -26,10 +26,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
     blocks = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
     lines = [line for block in blocks for line in block.splitlines()]
     async with AsyncExitStack() as stack:
-        stage, keeper = await guarded_basis_trade.start_venues(stack, tmp_path, CACHE.parent)
+        stage, keeper = await basis_trade.start_venues(stack, tmp_path, CACHE.parent)
         monkeypatch.setenv("KEEPER_HOME", str(keeper.home))
         monkeypatch.setenv("COLUMNS", "400")
-        trader = stage.address(guarded_basis_trade.GUARDED)
+        trader = stage.address(basis_trade.GUARDED)
         values = {"TRADER": trader, "AAVE": "aave0"}
 
         async def run(*arguments):
@@ -53,7 +53,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         key = json.loads(await step("guard key"))
         values |= {
             "NONCE": key["nonce"],
-            "APPROVAL": guarded_basis_trade.signed(stage, key["approval"]),
+            "APPROVAL": basis_trade.signed(stage, key["approval"]),
         }
         await step("guard key")
         for arguments, message in (
@@ -70,8 +70,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         assert "applies at any health factor" in str(narrow.exception)
         typed = json.loads(await step("guard order"))
         values |= {
-            name.upper(): guarded_basis_trade.signed(stage, typed[name])
-            for name in ("order", "permit")
+            name.upper(): basis_trade.signed(stage, typed[name]) for name in ("order", "permit")
         }
         values["UNTIL"] = typed["until"]
         await step("guard order")
@@ -87,7 +86,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                         await trio.sleep(0.2)
                         done = (
                             max(await stage.sizes()) < size
-                            and await stage.delta() <= guarded_basis_trade.BAND
+                            and await stage.delta() <= basis_trade.BAND
                             and stage.deposits >= deposits
                         )
             except trio.TooSlowError:
@@ -103,7 +102,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
             return status and "open delta" not in str(status["guards"])
 
         cash = await stage.lending.usdc.call(
-            "balanceOf", stage.lending.harness.accounts[guarded_basis_trade.GUARDED]
+            "balanceOf", stage.lending.harness.accounts[basis_trade.GUARDED]
         )
         assert lines.pop(0) == "keeper run"
         await stage.lending.price(2_195)
@@ -122,10 +121,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     short = -stage.exchange.traders[trader].positions["ETH"].size
                     stage.exchange.deleverage(trader, "ETH", short - left)
                 await matched_below(left + 0.1)
-            owner = stage.lending.harness.accounts[guarded_basis_trade.GUARDED]
+            owner = stage.lending.harness.accounts[basis_trade.GUARDED]
             assert await stage.lending.aave.health(owner) == 2**256 - 1
             proceeds = await stage.lending.usdc.call("balanceOf", owner) - cash
-            assert proceeds / 10**6 == pytest.approx(9 * 2_195 - guarded_basis_trade.DEBT, abs=400)
+            assert proceeds / 10**6 == pytest.approx(9 * 2_195 - basis_trade.DEBT, abs=400)
             page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
             assert len(page.json()["portfolio"]["accounts"]) == 2
             with fail_after(60):  # until then, a withdrawal could be a part of the guard's sale
@@ -148,6 +147,6 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
 
 @pytest.mark.long
 async def test_the_guarded_pair_survives_a_rise_and_a_crash_and_its_twin_does_not(tmp_path):
-    report = await guarded_basis_trade.run(tmp_path, CACHE.parent, print)
+    report = await basis_trade.run(tmp_path, CACHE.parent, print)
     print(report)
     assert report["ok"], report

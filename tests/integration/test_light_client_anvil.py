@@ -21,9 +21,9 @@ from keeper.chain.light_client.trust import TrustStore
 from keeper.chain.port import FinalizedBlock, Header
 from keeper.common.reasons import Reason
 from keeper.common.storage.store import Store
-from keeper.devnet.beacon import SimulatedBeacon
-from keeper.devnet.beacon_node import BeaconNode, genesis_time
 from keeper.devnet.chains import Anvil, free_port
+from keeper.devnet.nodes.beacon import SimulatedBeacon
+from keeper.devnet.nodes.beacon_node import BeaconNode, genesis_time
 from keeper.web.client import get_json
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.chain_ports import CHAIN, ECHO, ECHO_CODE, Watcher
@@ -206,7 +206,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             [
                 sys.executable,
                 "-m",
-                "keeper.devnet.beacon_node",
+                "keeper.devnet.nodes.beacon_node",
                 "--rpc",
                 anvil.url,
                 f"--port={port}",

@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 import policies
 from keeper.cli.main import app
-from keeper.devnet.scenarios.arena_market import STRATEGIES
+from keeper.devnet.scenarios.arena.market import STRATEGIES
 from policies.api import Kind, LiquidationPolicy
 from policies.backtest.crash_worlds import ARENA_RIVALS, CrashWorlds
 from policies.backtest.trial import load

@@ -10,7 +10,6 @@ import policies
 from keeper.common.storage.store import Store
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
-from keeper.devnet.scenarios import hedging_policy
 from keeper.devnet.scenarios.liquidation import all_sealed
 from keeper.devnet.traders import TraderActions
 from keeper.transactions.request import Mode
@@ -20,6 +19,7 @@ from policies.records.format import Decided, decisions_bytes, entries_in, views_
 from policies.views import DEFINITIONS
 from tests.integration import test_policy_venues as venues
 from tests.support.anvil import CACHE, anvil_binary
+from tests.support.scenarios import hedging_policy
 from tests.support.timeouts import fail_after
 
 __all__ = ["anvil_binary"]

@@ -18,8 +18,9 @@ from typer.testing import CliRunner
 from keeper.chain.http import HttpRpc
 from keeper.cli.main import app
 from keeper.contracts import encode_call
-from keeper.devnet import control, geth
+from keeper.devnet import control
 from keeper.devnet.chains import free_port
+from keeper.devnet.nodes import geth
 from keeper.network.deploy import network_plan
 from tests.support.bitcoin_vault import require_litecoind
 from tests.support.geth import FINALITY_S, ON_GETH, check_tutorial_errors, require_geth

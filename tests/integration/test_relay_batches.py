@@ -25,7 +25,7 @@ from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import CREDIT_LEAF, TRANSFER_LEAF
 from keeper.devnet.batch_sender import BatchSender
 from keeper.devnet.chains import Anvil
-from keeper.devnet.multicall import install_multicall
+from keeper.devnet.protocols.multicall import install_multicall
 from keeper.devnet.results import LEAF_USED_TOPIC, read_chain
 from keeper.network.deploy.contract_calls import transaction
 from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee

@@ -1,6 +1,5 @@
 """The tutorial "Write a routing policy", command by command, and the scenario `orders`."""
 
-import json
 import re
 from pathlib import Path
 
@@ -8,11 +7,12 @@ import pytest
 import trio
 
 from keeper.devnet.cluster import scaled_timeout
-from keeper.devnet.geth import node_report
-from keeper.devnet.scenarios import rebate_policy
+from keeper.devnet.nodes.geth import node_report
 from keeper.settings import config
 from keeper.web.client import get_json
+from tests.integration.test_devnet_scenarios import up
 from tests.support.geth import FINALITY_S, ON_GETH, require_geth
+from tests.support.scenarios import rebate_policy
 from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
@@ -115,11 +115,9 @@ async def test_the_tutorials_policy_wins_unless_fees_are_low(tmp_path):
 
 
 @pytest.mark.long
-async def test_the_orders_scenario_passes(tmp_path):
-    await Reader(tmp_path).types(
-        "keeper devnet up --scenario orders --dir net --report report.json"
-    )
-    report = json.loads((tmp_path / "report.json").read_text())
+def test_the_orders_scenario_passes(tmp_path):
+    status, report = up(tmp_path / "net", "--scenario", "orders")
+    assert (status, report["failed"]) == (0, [])
     assert report["intents"] == ["deliver", "hold", "protect", "withdraw"]
     assert report["orders"] == report["delivered"] >= 3
     assert (report["slashed"], report["conserved"]) == (1, True)

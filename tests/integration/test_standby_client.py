@@ -19,15 +19,15 @@ from keeper.common.chains.facts import FACTS
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet import launch
-from keeper.devnet.aave_vault import deploy_stata, save
 from keeper.devnet.chains import free_port
-from keeper.devnet.lending import deploy_lending
+from keeper.devnet.protocols.lending import deploy_lending
 from keeper.node.api.status import StatusRoutes
 from keeper.snapshot.queries.objects import DutyLiability, KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader import Client, RefusedError
 from keeper.trader.connection.session import Connection
 from keeper.trader.standby.orders import Duties, with_state
 from keeper.web.server import Server
+from tests.support.aave_vault import deploy_stata, save
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.lending import CACHE
 from tests.support.shared_data import ROOT

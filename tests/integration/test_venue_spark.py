@@ -18,7 +18,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.storage.store import Store
 from keeper.devnet.contract_harness import Contract, ContractHarness
-from keeper.devnet.uniswap import deploy_uniswap
+from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.venues.deployments import known_deployments

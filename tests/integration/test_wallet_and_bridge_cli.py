@@ -16,9 +16,9 @@ from keeper.cli.bridge import transfer
 from keeper.cli.main import app
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
-from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.contract_harness import ContractHarness
+from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.guard.wiring import open_store
 from keeper.settings import config

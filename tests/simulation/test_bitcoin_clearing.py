@@ -29,7 +29,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import balance
-from keeper.devnet.litecoind import CHAIN, LEDGER, UNITS_PER_COIN, ledger_spec, with_litecoin
+from keeper.devnet.nodes.litecoind import CHAIN, LEDGER, UNITS_PER_COIN, ledger_spec, with_litecoin
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.network.epoch.member import rules
 from keeper.settings.network import Feed

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.bitcoin.ledger import BitcoinLedger
 from keeper.contracts.records.pool import REQUEST_SLOTS
-from keeper.devnet.litecoind import UNITS_PER_COIN
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
 from keeper.snapshot.queries.outcomes import RequestState
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_bonds import MAX_KEEPERS

@@ -8,7 +8,7 @@ from eth_abi.abi import decode
 
 from keeper.bridges.across.lane import DEPOSITED
 from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness
-from keeper.devnet.packages import package
+from keeper.devnet.protocols.packages import package
 from tests.support.lending import CACHE
 from tests.support.timeouts import fail_after
 

@@ -78,7 +78,7 @@ async def aged_cluster(folder: Path, events: int) -> AsyncIterator[Cluster]:
 
     with (
         patch.multiple(launch, deploy=deploy_long_ago, make_home=old_home),
-        patch("keeper.devnet.clients.run_anvil", old_anvil),
+        patch("keeper.devnet.nodes.clients.run_anvil", old_anvil),
     ):
         async with launch.run_cluster(
             folder, CACHE, keepers=4, chains=2, announce=lambda _: None, accounts=30

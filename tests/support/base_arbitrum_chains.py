@@ -14,10 +14,10 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges import known
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId
-from keeper.devnet.aave import Aave, deploy_aave
-from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.contract_harness import Contract, ContractHarness, automining
+from keeper.devnet.protocols.aave import Aave, deploy_aave
+from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.settings.home import write_settings
 from keeper.venues.deployments import section_of
 from tests.support.lending import CACHE, E8, ETHER, USD

@@ -18,7 +18,7 @@ from keeper.common.storage.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
-from keeper.devnet.litecoind import find_litecoind
+from keeper.devnet.nodes.litecoind import find_litecoind
 from keeper.settings.network import ChainSpec, Token
 from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.keys import GroupKey, KeyShare

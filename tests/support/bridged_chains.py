@@ -40,9 +40,9 @@ from keeper.common.abi import calldata, word
 from keeper.common.crypto.ecdsa import sign
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import artifact
-from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.contract_harness import Contract
+from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.devnet.sizing import DevnetSize
 from keeper.settings import network
 from keeper.settings.keys import address_of

@@ -20,7 +20,7 @@ from keeper.common.units import PPM
 from keeper.contracts.order import ORDER, OrderTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import queued_leaves
-from keeper.devnet.litecoind import UNITS_PER_COIN, with_litecoin
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, with_litecoin
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.settings.parameters import Parameters
 from tests.support.campaign_absence import Absence

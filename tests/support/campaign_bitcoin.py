@@ -22,7 +22,7 @@ from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.contracts.records.vault import balance
-from keeper.devnet.litecoind import UNITS_PER_COIN, ledger_spec
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, ledger_spec
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from tests.support.bitcoin_model import outsider

@@ -5,7 +5,7 @@ The invariant "status": an alert lasts while coins have not left the previous ke
 
 from typing import TYPE_CHECKING
 
-from keeper.devnet.litecoind import UNITS_PER_COIN
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
 from keeper.network.status.bitcoin_checks import MOVE_S, coin_conditions
 from keeper.node.monitoring.conditions import alerts_of
 from keeper.snapshot.committee.rotation import rotation_of

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain.port import RECENT_STATES
 from keeper.common.errors import UnreachableError
-from keeper.devnet.geth import ensure_geth, node_report
+from keeper.devnet.nodes.geth import ensure_geth, node_report
 from tests.support.anvil import CACHE
 
 FINALITY_S = RECENT_STATES + 2

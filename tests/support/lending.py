@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from keeper.common.errors import UnreachableError
-from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.contract_harness import Contract, ContractHarness
-from keeper.devnet.uniswap import Uniswap, deploy_uniswap
+from keeper.devnet.protocols.aave import Aave, deploy_aave
+from keeper.devnet.protocols.uniswap import Uniswap, deploy_uniswap
 from tests.support.anvil import CACHE as DEVNET_CACHE
 from tests.support.anvil import chain_of
 from tests.support.saved_chains import deployed_chain

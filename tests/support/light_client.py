@@ -25,7 +25,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.devnet.beacon import BeaconBlock, CommitteeKeys, SimulatedBeacon
+from keeper.devnet.nodes.beacon import BeaconBlock, CommitteeKeys, SimulatedBeacon
 
 CHAIN = ChainId(31501)
 SIZE = 32

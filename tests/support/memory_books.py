@@ -12,8 +12,8 @@ from unittest.mock import patch
 import trio
 
 from keeper.common.endpoint_url import EndpointUrl
-from keeper.devnet.book_server import books_settings
-from keeper.devnet.stand_in_books import EXCHANGES, Prices, serve_connection
+from keeper.devnet.services.book_server import books_settings
+from keeper.devnet.services.stand_in_books import EXCHANGES, Prices, serve_connection
 from keeper.settings.template import section_text
 
 SETTINGS = books_settings(1)

@@ -12,7 +12,7 @@ from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness
-from keeper.devnet.packages import compiled, package
+from keeper.devnet.protocols.packages import compiled, package
 from tests.support.lending import CACHE, fetched
 
 if TYPE_CHECKING:

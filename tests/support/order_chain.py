@@ -20,10 +20,9 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.port import BlockRef, Call, Log
 from keeper.common.abi import address, calldata, decode_output
 from keeper.common.units import BlockNumber, ChainId
-from keeper.devnet.aave import deploy_aave
-from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness
-from keeper.devnet.uniswap import deploy_uniswap
+from keeper.devnet.protocols.aave import deploy_aave
+from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER, HYPEREVM_DOMAIN, hook_data
 from keeper.guard.orders import calls, reads
 from keeper.guard.orders.errors import OrderProblem, problem_of
@@ -44,6 +43,7 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.orders.typed_data import digest
 from keeper.venues.routes.port import Swap
+from tests.support.aave_vault import save
 from tests.support.across_contracts import deploy_across, spoke
 from tests.support.anvil import chain_of
 from tests.support.contracts import Reverted

@@ -18,7 +18,6 @@ from vyper import compile_code
 from web3 import Web3
 
 from keeper.common.errors import UnreachableError
-from keeper.devnet import packages
 from keeper.devnet.contract_harness import (
     MAX_UINT,
     ZERO_ADDRESS,
@@ -26,6 +25,7 @@ from keeper.devnet.contract_harness import (
     ContractHarness,
     link_libraries,
 )
+from keeper.devnet.protocols import packages
 from tests.support.lending import CACHE
 
 __all__ = ["MAX_UINT", "ZERO_ADDRESS", "Contract"]

@@ -9,7 +9,7 @@ from eth_account.messages import encode_typed_data
 
 from keeper.common.hashing import keccak
 from keeper.devnet.contract_harness import ZERO_ADDRESS, Contract, ContractHarness
-from keeper.devnet.packages import package
+from keeper.devnet.protocols.packages import package
 from tests.support.lending import CACHE
 
 PACKAGE = "@safe-global/safe-contracts@1.4.1"

@@ -6,7 +6,7 @@ from math import isqrt, log
 from typing import Any
 
 from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness
-from keeper.devnet.packages import package
+from keeper.devnet.protocols.packages import package
 from keeper.venues.swaps.uniswap_v4 import NATIVE, TICK_SPACINGS, V4Deployment
 from tests.support.lending import CACHE, fetched
 

@@ -21,7 +21,7 @@ from eth_utils.abi import function_abi_to_4byte_selector
 from vyper import compile_code
 
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness
-from keeper.devnet.npm_registry import fetch_archive
+from keeper.devnet.protocols.npm_registry import fetch_archive
 
 PACKAGE = "@venusprotocol/venus-protocol@10.3.0"
 SHA256 = "b55b828f7448fbb001d1acd2d30debaa9ac4ba7bc4f0d9d65ac512286cc6d951"

@@ -7,7 +7,7 @@ import typer
 
 from keeper.cli.common.options import duration_option
 from keeper.common.errors import ConfigError
-from keeper.devnet.clients import ChainClient
+from keeper.devnet.nodes.clients import ChainClient
 from keeper.devnet.sizing import MAX_FINALITY_S
 
 Client = Annotated[

@@ -14,13 +14,13 @@ from keeper.cli.devnet.chain_options import Client, Finality, require_anvil
 from keeper.cli.devnet.lifetime import CACHE, devnet_folder, run_devnet, stop_on_signal
 from keeper.common.errors import ConfigError
 from keeper.devnet import control, guard_trial, rehearsal
-from keeper.devnet.clients import ChainClient
 from keeper.devnet.feeds import (
     PLAYGROUND_REPUBLISH_S,
     Feeds,
     first_prices,
 )
-from keeper.devnet.litecoind import mining
+from keeper.devnet.nodes.clients import ChainClient
+from keeper.devnet.nodes.litecoind import mining
 from keeper.devnet.progress import Progress
 
 REHEARSAL_WAIT_S = 30

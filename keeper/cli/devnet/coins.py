@@ -18,7 +18,7 @@ from keeper.cli.common.output import JsonFlag, print_value
 from keeper.cli.trade.bitcoin import coins_text, parse_address, parse_coins
 from keeper.common.errors import ConfigError
 from keeper.devnet import control
-from keeper.devnet.litecoind import LEDGER
+from keeper.devnet.nodes.litecoind import LEDGER
 
 app = typer.Typer(no_args_is_help=True, help="Use a running devnet's Litecoin wallet.")
 Folder = Annotated[Path, typer.Option("--dir", help="Directory of a running devnet.")]

@@ -22,11 +22,12 @@ from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.hex_input import parse_address_option
 from keeper.common.units import PPM
-from keeper.devnet import control, geth, playground
+from keeper.devnet import control, playground
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.faucet_amounts import FAUCET_TOKENS, FAUCET_WEI
 from keeper.devnet.feeds import published_prices
 from keeper.devnet.gas_faucet import is_anvil
+from keeper.devnet.nodes import geth
 from keeper.settings import keys
 
 Folder = Annotated[Path | None, typer.Argument(help="Directory of a running devnet.")]

@@ -17,7 +17,7 @@ from keeper.cli.common.output import (
 from keeper.cli.devnet import running
 from keeper.devnet import control
 from keeper.devnet.clock import RunningTime
-from keeper.devnet.geth import node_report
+from keeper.devnet.nodes.geth import node_report
 from keeper.devnet.progress import Progress
 from keeper.devnet.results import logged_failures
 

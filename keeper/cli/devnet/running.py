@@ -15,9 +15,9 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.devnet import control, playground, saved
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import PLAYGROUND_REPUBLISH_S, Feeds, published_prices
-from keeper.devnet.litecoind import mining
+from keeper.devnet.nodes.litecoind import mining
 from keeper.devnet.progress import Progress
-from keeper.devnet.scenarios.arena import Arena, Start
+from keeper.devnet.scenarios.arena.game import Arena, Start
 
 FIXED_OPTIONS = (
     *("scenario", "keepers", "chains", "traders", "seed", "tick", "shock"),
@@ -49,19 +49,25 @@ def not_empty(directory: Path) -> ConfigError:
     )
 
 
-def check_options(context: typer.Context, directory: Path, setup: saved.Setup) -> None:
+def check_options(
+    context: typer.Context,
+    directory: Path,
+    setup: saved.Setup,
+    *,
+    any_scenario: bool,
+    plays_on: bool,
+) -> None:
     """Raise a `ConfigError` unless the command line asks for the devnet that is in the directory.
 
-    Any devnet can continue as the scenario `idle`. Only `arena` plays on and takes new prices.
+    With `any_scenario`, the scenario may differ. Only a devnet that `plays_on` takes new prices.
     """
     given = {name: context.params[name] for name in FIXED_OPTIONS if was_given(context, name)}
-    scenario = given.get("scenario", setup.options["scenario"])
     different = [
         name
         for name, value in given.items()
-        if value != setup.options.get(name) and (name, value) != ("scenario", "idle")
+        if value != setup.options.get(name) and not (name == "scenario" and any_scenario)
     ]
-    if context.params["prices"] and scenario != "arena":
+    if context.params["prices"] and not plays_on:
         different.append("prices")
     if different:
         flags = ", ".join("--" + name.replace("_", "-") for name in different)

@@ -42,12 +42,12 @@ from keeper.common.crypto.encrypted_file import TEST_KDF_COST
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
-from keeper.devnet.book_server import books_section
 from keeper.devnet.chains import free_port
 from keeper.devnet.launch import LIGHT_CLIENTS, PASSWORD
-from keeper.devnet.lending import VENUES
-from keeper.devnet.litecoind import CHAIN
 from keeper.devnet.newcomer import fund_newcomer, usual_bond_wei
+from keeper.devnet.nodes.litecoind import CHAIN
+from keeper.devnet.protocols.lending import VENUES
+from keeper.devnet.services.book_server import books_section
 from keeper.node import supervisor
 from keeper.node.doctor import home as home_checks
 from keeper.node.doctor.finding import Grade

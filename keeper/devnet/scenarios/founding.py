@@ -24,11 +24,11 @@ import trio
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.chains import free_port
-from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.gas_faucet import give_gas
 from keeper.devnet.launch import TICK_MS
+from keeper.devnet.nodes.clients import ChainClient
 from keeper.devnet.operators import Machine, Operator
 from keeper.devnet.rehearsal import Rehearsal, run_chains
 from keeper.devnet.scenarios.liquidation import (

@@ -3,8 +3,7 @@
 The keys and values of `--json` and `--report` are released, and are not changed here. Several
 scenarios use one key for different things, so each scenario has its own table of lines.
 
-A maker is paid on one chain and pays on another. A guarded position's twin is the same position
-without a guard.
+A guarded position's twin is the same position without a guard.
 """
 
 import json
@@ -13,8 +12,6 @@ from typing import Any
 
 from keeper.common.formatting import count, native_amount, truncated_dollars
 from keeper.common.units import PPM
-from keeper.devnet.litecoind import UNITS_PER_COIN
-from keeper.snapshot.settlement.flow import ABORT, COMMIT
 
 Format = Callable[[Any], str]
 Lines = Mapping[str, tuple[str, Format]]
@@ -22,7 +19,6 @@ Lines = Mapping[str, tuple[str, Format]]
 
 VERDICT_KEYS = ("ok", "failed")
 """The keys that the last line of the output shows."""
-OUTCOMES = {COMMIT: "committed", ABORT: "aborted", -1: "settled more than once"}
 
 
 def _number(value: float | None) -> str:
@@ -64,37 +60,6 @@ def _percentiles(unit: str, decimals: int = 1) -> Format:
     return lambda values: named(values) if any(values.values()) else "not measured"
 
 
-def _coins(units: Mapping[str, int]) -> str:
-    named = _named(lambda value: f"{value / UNITS_PER_COIN:,.8f} LTC", paid_in="deposited")
-    return _one_per_line(named({name: value}) for name, value in units.items())
-
-
-def _routes(routes: Iterable[Mapping[str, Any]]) -> str:
-    return _one_per_line(
-        f"{route['why']}: {truncated_dollars(route['sent'])} sent and"
-        f" {truncated_dollars(route['delivered'])} delivered,"
-        f" chains {' → '.join(map(str, route['chains']))}, makers {_listed(route['makers'])}"
-        for route in routes
-    )
-
-
-def _outcomes(flows: Mapping[str, Mapping[str, int]]) -> str:
-    by_chain = _by_chain(OUTCOMES.__getitem__)
-    return _one_per_line(f"{flow}: {by_chain(chains)}" for flow, chains in flows.items())
-
-
-def _order(order: Mapping[str, Any]) -> str:
-    receiver = "the keeper that filled it" if order["to_a_keeper"] else "another account"
-    paid = truncated_dollars(order["paid"])
-    return f"delivered {count(order['delivered'], 'time')}; {paid} paid to {receiver}"
-
-
-def _reduction(pair: Mapping[str, Any]) -> str:
-    closed, left = (" and ".join(map(_number, pair[key])) for key in ("closed", "left"))
-    venues = count(pair["venues"], "venue")
-    return f"{venues}; in base units: closed {closed}, left {left}, net {pair['net']:,}"
-
-
 def _native(wei: int) -> str:
     return f"{native_amount(wei)} native tokens"
 
@@ -103,8 +68,13 @@ _SHARED: Lines = {
     "chains": ("Chains", _number),
     "keepers": ("Keepers", _number),
     "conserved": ("Funds add up on all chains", _yes_or_no),
+    "client": ("Chains' node", str),
+    "unexpected_rpc_errors": (
+        "Unexpected RPC errors",
+        lambda errors: "; ".join(f"{times} × {text}" for text, times in errors.items()) or "none",
+    ),
 }
-_LIQUIDATION: Lines = {
+LIQUIDATION: Lines = {
     "views_final": ("Views finalized", _number),
     "seals_verified": ("Seals verified by contracts", _by_chain(_number)),
     "liquidatable": ("Accounts below maintenance", _number),
@@ -123,7 +93,8 @@ _LIQUIDATION: Lines = {
     "extra_transactions": ("Extra transactions", _one_per_line),
     "withdrawn_uusd": ("Withdrawals", _named(truncated_dollars, asked="requested", got="paid")),
 }
-_UPGRADE: Lines = {
+UPGRADE: Lines = {
+    **LIQUIDATION,
     "rule_sets": ("Rule sets", lambda numbers: ", then ".join(map(str, numbers))),
     "keepers_upgraded": ("Keepers that ran the old program", _number),
     "split_views_per_s": ("Views skipped a second without a quorum", str),
@@ -137,35 +108,7 @@ _UPGRADE: Lines = {
     "views_while_moving": ("Views during the migration", _number),
     "equities_while_moving": ("Distinct total equities in them", _number),
 }
-_QUORUM: Lines = {
-    "stopped": ("Keepers stopped", _number),
-    "sealed_without_quorum": ("Keepers that sealed in the outage", _number),
-    "ready_without_quorum": ("Keepers ready in the outage", _number),
-    "reasons": ("Reason codes that they reported", _listed),
-    "tasks_executed": ("Liquidations in the outage", _number),
-    "liquidatable": ("Accounts below maintenance", _number),
-    "tasks_executed_after": ("Liquidations after the outage", _number),
-    "sealed_view_after": ("Sealed view after the outage", _number),
-}
-_FLOWS: Lines = {
-    "routes": ("Routes", _routes),
-    "outcomes": ("Outcomes", _outcomes),
-    "conflicting_outcomes": ("Conflicting outcomes", _number),
-    "delivered": ("Collateral delivered", _named(truncated_dollars)),
-    "deposit_paid_to_who_had_locked": ("Late payer's forfeited deposit", truncated_dollars),
-    "order": ("Cross-chain order", _order),
-    "reduced": ("Hedged pair reduced", _reduction),
-    "off_by": ("Balance differences", _named(lambda units: count(units, "base unit"))),
-    "left_in_escrows": ("Left in escrows", _by_chain(truncated_dollars)),
-    "liquidated": ("Accounts liquidated", _listed),
-    "open_to_committed_s": ("Opened to committed", _percentiles("s")),
-    "open_to_committed_ticks": ("Opened to committed", _percentiles("ticks")),
-    "locked_to_committed_s": ("Locked to committed", _percentiles("s")),
-    "locked_to_sealed_ticks": ("Locked to sealed", _percentiles("ticks")),
-    "final_to_sealed_ticks": ("Lock final to sealed", _percentiles("ticks")),
-    "gas": ("Mean gas used", _named(_number)),
-}
-_GUARD: Lines = {
+GUARD: Lines = {
     "guarded_saved": ("Guarded account saved", _yes_or_no),
     "lowest_health": ("Its lowest health factor", lambda value: f"{value:.3f}"),
     "guarded_liquidated": ("Guarded account liquidated", _yes_or_no),
@@ -177,43 +120,13 @@ _GUARD: Lines = {
     "unwound": ("Unwinds (collateral sold to repay)", _number),
     "withdrawn": ("Unused funds withdrawn", _dollars),
 }
-_CRASH_NIGHT: Lines = {
-    **_GUARD,
+CRASH_NIGHT: Lines = {
+    **GUARD,
     "unguarded_liquidated": ("Unguarded twin liquidated", _yes_or_no),
     "false_green_s": ("Longest wrong green status", lambda seconds: f"{seconds:,} s"),
     "gas_advised_wei": ("Gas advised and given", _native),
 }
-_PROTECT: Lines = {
-    **_CRASH_NIGHT,
-    "keeper_custody_usd": ("Owner's funds ever held by a keeper", _dollars),
-    "repaid_twice": ("Repaid twice", _yes_or_no),
-    "keepers_killed": ("Keepers killed", _number),
-    "keeper_fees_usd": ("Fees earned by the keepers", _dollars),
-}
-_BITCOIN: Lines = {
-    "daemons": ("Litecoin daemons", _number),
-    "committees": ("Committees that held the vault", _number),
-    "liquidated": ("Liquidations executed", _number),
-    "units": ("Coins in the vault", _coins),
-}
-_NEUTRAL: Lines = {
-    "views": ("Views finalized", _number),
-    "inside_ppm": ("Time with exposure in its band", lambda ppm: f"{ppm * 100 / PPM:.1f} %"),
-    "most_open_usd": ("Largest net exposure", _named(_dollars)),
-    "trades": ("Hedging trades", _one_per_line),
-    "liquidated": ("Accounts liquidated", _listed),
-}
-_ORDERS: Lines = {
-    "intents": ("Kinds of intent", _listed),
-    "orders": ("Orders opened", _number),
-    "delivered": ("Orders delivered", _number),
-    "rebates_uusd": ("Rebates paid to the user", truncated_dollars),
-    "slashed": ("Keepers slashed", _number),
-    "slashed_wei": ("Slashed from the killed winner", _native),
-    "lock_wei": ("Bond that it had locked", _native),
-    "views_to_award": ("Views from order to award", _named(_number)),
-}
-_FOUNDING: Lines = {
+FOUNDING: Lines = {
     "founding_commands": ("Commands to found the network", _number),
     "further_falls": ("Further falls until the keeper without a seat won", _number),
     "unseated_awards": ("Liquidations by the keeper without a seat", _number),
@@ -229,7 +142,7 @@ _FOUNDING: Lines = {
         lambda grades: _listed(f"keeper-{at} {grade}" for at, grade in grades.items()),
     ),
 }
-_BASIS: Lines = {
+BASIS: Lines = {
     "guarded_liquidated": ("Guarded pair liquidated", _yes_or_no),
     "unguarded_liquidated": ("Unguarded twin liquidated", _yes_or_no),
     "max_open_delta_usd": ("Largest open delta after a price move", _dollars),
@@ -240,7 +153,7 @@ _BASIS: Lines = {
     "deposits": ("Deposits to the exchange", _number),
     "orders": ("Orders on the exchange", _number),
 }
-_STANDBY: Lines = {
+STANDBY: Lines = {
     "orders": ("Standby orders", _number),
     "rebated": ("Duties whose premium a second bid lowered", _number),
     "rescued": ("Loans rescued", _number),
@@ -252,7 +165,7 @@ _STANDBY: Lines = {
     "returned_on_cancel_uusd": ("Returned to the owner who cancelled", truncated_dollars),
     "escaped": ("Locks taken back without the committee", _number),
 }
-_ARENA: Lines = {
+ARENA: Lines = {
     "auctions": ("Liquidations auctioned and executed", _number),
     "last_third_auctions": ("Of these, in the last third", _number),
     "winners": ("Keepers that won", _number),
@@ -271,7 +184,7 @@ _ARENA: Lines = {
         lambda ratios: ", ".join(f"{kind} {ratio:.3f}" for kind, ratio in ratios.items()),
     ),
 }
-_TRADER: Lines = {
+TRADER: Lines = {
     "traders": ("Traders", _number),
     "credit_s": ("Slowest credit on final collateral", lambda seconds: f"{seconds:,} s"),
     "answered": ("Traders that answered a margin call", _number),
@@ -283,41 +196,14 @@ _TRADER: Lines = {
     "lowest_equity_usd": ("Lowest equity left", _dollars),
     "bad_debt_usd": ("Bad debt", _dollars),
 }
-_NODES: Lines = {
-    "client": ("Chains' node", str),
-    "unexpected_rpc_errors": (
-        "Unexpected RPC errors",
-        lambda errors: "; ".join(f"{times} × {text}" for text, times in errors.items()) or "none",
-    ),
-}
-LINES: Mapping[str, Lines] = {
-    "arena": {**_SHARED, **_ARENA},
-    "cross-chain-liquidation": {**_SHARED, **_LIQUIDATION},
-    "calm": {**_SHARED, **_LIQUIDATION},
-    "quorum-lost": {**_SHARED, **_QUORUM},
-    "flows": {**_SHARED, **_FLOWS},
-    "guard": _GUARD,
-    "crash-night": _CRASH_NIGHT,
-    "protect": _PROTECT,
-    "upgrade": {**_SHARED, **_LIQUIDATION, **_UPGRADE},
-    "bitcoin": {**_SHARED, **_BITCOIN},
-    "neutral": _NEUTRAL,
-    "orders": {**_SHARED, **_ORDERS},
-    "standby": {**_SHARED, **_STANDBY},
-    "founding": _FOUNDING,
-    "basis": _BASIS,
-    "trader": {**_SHARED, **_TRADER},
-    "idle": _SHARED,
-}
-"""The lines of each scenario's report."""
 
 
-def report_rows(scenario: str, report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def report_rows(lines: Lines, report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the label and the text of each figure, in the report's order.
 
     A figure without a line is shown as JSON under its key, so that no result of a run is lost.
     """
     for key, value in report.items():
         if key not in VERDICT_KEYS:
-            label, format_value = {**_NODES, **LINES[scenario]}.get(key, (key, json.dumps))
+            label, format_value = {**_SHARED, **lines}.get(key, (key, json.dumps))
             yield label, format_value(value)

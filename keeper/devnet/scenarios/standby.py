@@ -33,9 +33,9 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.faucet_amounts import FAUCET_TOKENS
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.lending import MARKET
-from keeper.devnet.loans import Lending
 from keeper.devnet.operators import Operator
+from keeper.devnet.protocols.lending import MARKET
+from keeper.devnet.protocols.loans import Lending
 from keeper.devnet.results import ChainLog, read_events
 from keeper.devnet.scenarios.liquidation import Announce, all_sealed, until
 from keeper.settings.keys import address_of

@@ -3,8 +3,8 @@
 from urllib.parse import parse_qs
 
 from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
-from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
+from keeper.devnet.services.cctp_attester import CctpAttester
 from keeper.web.server import Response
 from tests.support.faults import clock
 from tests.support.faults.transport import HttpReply, HttpRequest

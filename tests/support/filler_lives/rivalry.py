@@ -12,10 +12,11 @@ import trio
 from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.order import OnchainOrder, OrderTerms
-from keeper.devnet import cctp_attester, playground
+from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
+from keeper.devnet.services import cctp_attester
 from keeper.network.deploy.contract_calls import transaction, view
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signing.key_derivation import role_address

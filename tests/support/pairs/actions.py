@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from keeper.common.units import PPM
-from keeper.devnet.litecoind import UNITS_PER_COIN
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN
 from tests.support.campaign_economy import HUB
 from tests.support.contracts import ETH_USD, USD
 from tests.support.pairs.invariant import (

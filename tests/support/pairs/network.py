@@ -7,7 +7,7 @@ from typing import Any
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.leaves import TRANSFER_LEAF
 from keeper.contracts.records.perps import FEED_RETIRED_S
-from keeper.devnet.litecoind import UNITS_PER_COIN, with_litecoin
+from keeper.devnet.nodes.litecoind import UNITS_PER_COIN, with_litecoin
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import LTC
 from keeper.network.deploy.margin_terms import with_margin_terms

@@ -19,7 +19,7 @@ from keeper.common.abi import calldata
 from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
-from keeper.devnet.geth import GAS_LIMIT
+from keeper.devnet.nodes.geth import GAS_LIMIT
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signing.signer import Signer, UnsignedTransaction, unsigned_of
 from tests.support.faults import clock

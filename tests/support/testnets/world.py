@@ -22,9 +22,10 @@ from keeper.cli.main import app
 from keeper.common.abi import calldata
 from keeper.common.chains.facts import GWEI
 from keeper.common.units import ChainId
-from keeper.devnet import geth, multicall
 from keeper.devnet.chains import AnvilSpec, free_port, mnemonic_key
 from keeper.devnet.cluster import KeeperProcess
+from keeper.devnet.nodes import geth
+from keeper.devnet.protocols import multicall
 from keeper.network.deploy.contract_calls import creation
 from keeper.network.deploy.known_feeds import KNOWN_FEEDS
 from keeper.settings.keys import address_of

@@ -27,10 +27,10 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.devnet import launch
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.book_server import EXCHANGES_FILE
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.multicall import install_multicall
+from keeper.devnet.protocols.multicall import install_multicall
+from keeper.devnet.services.book_server import EXCHANGES_FILE
 from keeper.network.deploy.contract_calls import creation
 from keeper.settings import network
 from keeper.settings.parameters import Parameters

@@ -21,14 +21,14 @@ from keeper.chain.rpc import RpcError
 from keeper.common.units import Wei
 from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import FILLED_TOPIC
-from keeper.devnet import geth
 from keeper.devnet.batch_sender import BatchSender
-from keeper.devnet.clients import ChainClient
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.gas_faucet import FAUCET_KEYS
-from keeper.devnet.geth_chain import GethChain
 from keeper.devnet.launch import run_cluster
+from keeper.devnet.nodes import geth
+from keeper.devnet.nodes.clients import ChainClient
+from keeper.devnet.nodes.geth_chain import GethChain
 from keeper.devnet.results import logged_failures
 from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, take_positions, until
 from keeper.devnet.sizing import SPARE_ACCOUNTS

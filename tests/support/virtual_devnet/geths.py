@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import trio
 
-from keeper.devnet.geth_chain import GethChain
+from keeper.devnet.nodes.geth_chain import GethChain
 from tests.support.virtual_devnet.anvils import LATENCY_S
 
 ANSWER_S = 60.0

@@ -26,8 +26,9 @@ from keeper.devnet import launch, playground
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.scenarios import arena_traders, liquidation
-from keeper.devnet.scenarios.arena_market import PriceReplay
+from keeper.devnet.scenarios import liquidation
+from keeper.devnet.scenarios.arena import traders as arena_traders
+from keeper.devnet.scenarios.arena.market import PriceReplay
 from keeper.devnet.sizing import SPARE_ACCOUNTS, DevnetSize
 from policies.records.auction import AuctionRecord
 from policies.records.format import entries_in

@@ -120,8 +120,8 @@ def test_the_documented_script_changes_the_password(
 
 def test_the_help_describes_every_scenario() -> None:
     text = " ".join(run("devnet", "up", "--help").stdout.split())
-    for name, description in devnet.SCENARIOS.items():
-        assert f"{name}: {description}" in text
+    for name, scenario in devnet.SCENARIOS.items():
+        assert f"{name}: {scenario.summary}" in text
     assert "did you mean guard?" in refused("devnet", "up", "--scenario", "gaurd")
 
 

@@ -12,7 +12,7 @@ import trio.testing
 
 from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.contracts.records.committee import committee_of
-from keeper.devnet.litecoind import CHAIN, ledger_spec, with_litecoin
+from keeper.devnet.nodes.litecoind import CHAIN, ledger_spec, with_litecoin
 from keeper.network.epoch.member import MemberWork
 from keeper.network.node import Node
 from keeper.settings import config, home, network

@@ -20,9 +20,9 @@ from keeper.common.errors import LocalError
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import artifact
-from keeper.devnet.cctp_attester import FEE_PPM, CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.drill.guard.fork import KeylessFork, code_change
+from keeper.devnet.services.cctp_attester import FEE_PPM, CctpAttester
 from keeper.settings.config import Config
 from keeper.settings.keys import address_of
 from keeper.web.server import Response, Route, Server

@@ -12,7 +12,7 @@ from math import isqrt
 from unittest.mock import patch
 
 from keeper.devnet.contract_harness import MAX_UINT
-from keeper.devnet.uniswap import NO_DEADLINE, deploy_uniswap
+from keeper.devnet.protocols.uniswap import NO_DEADLINE, deploy_uniswap
 from keeper.venues import morpho_api
 from keeper.venues.deployments import section_of
 from tests.support.anvil import pinned_anvil

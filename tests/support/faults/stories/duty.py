@@ -14,10 +14,10 @@ from keeper.common.units import symbol_text
 from keeper.contracts import artifact, standby
 from keeper.contracts.standby import FILL_GAS, StandbyProgress, StandbyTerms
 from keeper.devnet import launch
-from keeper.devnet.aave import deploy_aave
 from keeper.devnet.chains import AnvilSpec, run_anvil
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
 from keeper.devnet.feeds import first_prices
+from keeper.devnet.protocols.aave import deploy_aave
 from keeper.network.runners.standby.capacity import max_duties
 from tests.support.anvil import pinned_anvil
 from tests.support.faults import clock

@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 
 from keeper.common.abi import calldata
-from keeper.devnet.aave import RATES
+from keeper.devnet.protocols.aave import RATES
 from tests.support.faults.stories.liquidations import AaveLiquidation
 from tests.support.faults.stories.loans import raw
 from tests.support.faults.world import World

@@ -12,8 +12,8 @@ from typing import Any
 
 import trio
 
-from keeper.devnet.aave import RATES
 from keeper.devnet.contract_harness import automining
+from keeper.devnet.protocols.aave import RATES
 from keeper.guard.orders.model import Loan
 from tests.support.anvil import pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, Stage, staged

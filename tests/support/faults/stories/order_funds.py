@@ -11,8 +11,8 @@ from unittest.mock import patch
 from urllib.parse import parse_qsl
 
 from keeper.common.units import PPM
-from keeper.devnet.aave import deploy_aave
 from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness, automining
+from keeper.devnet.protocols.aave import deploy_aave
 from keeper.guard.orders.model import (
     ANY_HEALTH,
     PRICE_SCALE,

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
-from keeper.devnet.uniswap import deploy_uniswap
+from keeper.devnet.protocols.uniswap import deploy_uniswap
 from keeper.guard.setup.context import GuardContext
 from keeper.guard.unwind.order import SignedOrder
 from keeper.venues.deployments import section_of

@@ -17,7 +17,6 @@ from keeper.bridges import known
 from keeper.bridges.port import BridgeCall
 from keeper.common.storage.store import Store
 from keeper.common.units import PPM
-from keeper.devnet.aave_vault import save
 from keeper.devnet.contract_harness import automining
 from keeper.guard.known_loan import KnownLoan
 from keeper.guard.orders import calls
@@ -42,6 +41,7 @@ from keeper.guard.orders.model import (
 from keeper.guard.orders.typed_data import digest
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
+from tests.support.aave_vault import save
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
 from tests.support.faults import clock
 from tests.support.faults.alerted import AlertedFault

@@ -28,15 +28,15 @@ from keeper.common.errors import FlowkeeperError
 from keeper.contracts import encode_call, standby
 from keeper.contracts.leaves import STANDBY_WITHDRAWAL
 from keeper.contracts.standby import Lock, StandbyProgress, StandbyTerms
-from keeper.devnet.aave import deploy_aave
-from keeper.devnet.aave_vault import deploy_stata, save
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.contract_harness import automining
-from keeper.devnet.lending import deploy_lending
+from keeper.devnet.protocols.aave import deploy_aave
+from keeper.devnet.protocols.lending import deploy_lending
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.queries.objects import KeeperCapacity, SealedDuty, SealedStandby
 from keeper.trader.connection.session import hex_of
+from tests.support.aave_vault import deploy_stata, save
 from tests.support.anvil import chain_of, pinned_anvil
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE
 from tests.support.contracts import NETWORK, voted

@@ -10,10 +10,12 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.devnet import app as devnet
+from keeper.cli.devnet import scenarios
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.devnet import control
 from keeper.devnet.cluster import KeeperProcess
+from keeper.devnet.scenarios.standalone import basis_trade, guard
 from keeper.settings.network import ChainSpec
 
 
@@ -32,7 +34,7 @@ def guard_runs(monkeypatch, tmp_path):
             pass
         return report
 
-    monkeypatch.setattr(devnet.guard, "run", run)
+    monkeypatch.setattr(guard, "run", run)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     return report, runs
 
@@ -66,7 +68,7 @@ def test_an_option_that_the_scenario_would_ignore_is_refused(scenario, option, n
 
 
 def test_an_old_keeper_needs_the_scenario_upgrade_and_a_program(tmp_path):
-    assert "only the scenario upgrade" in str(up("--old-keeper", str(tmp_path)).exception)
+    assert "another --scenario: upgrade" in str(up("--old-keeper", str(tmp_path)).exception)
     refused = up("--scenario", "upgrade", "--old-keeper", str(tmp_path)).exception
     assert "is not a program" in str(refused)
 
@@ -78,11 +80,12 @@ def test_an_invalid_price_change_names_the_option_that_was_given(monkeypatch):
     assert result.exception.where == "--move"
 
 
-def test_a_replayed_series_is_short_and_ends_at_its_largest_move():
+def test_a_replayed_series_is_short_and_ends_at_its_largest_move(monkeypatch):
+    monkeypatch.setattr(scenarios, "read_series", list)
     for length in range(1, 400):
         for extreme in (1, 2_000):
-            sampled = devnet._downsample([*range(500, 500 + length), extreme, 490, 510])
-            assert len(sampled) <= devnet.MAX_SERIES
+            sampled = scenarios.fall_or_rise([*range(500, 500 + length), extreme, 490, 510])
+            assert len(sampled) <= scenarios.MAX_SERIES
             assert (sampled[0], sampled[-1]) == (500, extreme)
 
 
@@ -99,7 +102,7 @@ def test_a_failure_in_a_keepers_log_fails_the_scenario(monkeypatch, tmp_path):
         (folder / "keeper-1" / "keeper.log").write_text("\n".join(lines))
         return {"ok": True, "failed": []}
 
-    monkeypatch.setattr(devnet.guarded_basis_trade, "run", run)
+    monkeypatch.setattr(basis_trade, "run", run)
     file = tmp_path / "report.json"
     assert up("--scenario=basis", f"--dir={tmp_path / 'net'}", f"--report={file}").exit_code == 1
     assert json.loads(file.read_text())["failed"] == [
@@ -116,7 +119,7 @@ def test_a_kept_guard_devnet_prints_its_report_before_it_waits(monkeypatch, tmp_
             await arguments[-1](report)
         return report
 
-    monkeypatch.setattr(devnet.guard, "run", run)
+    monkeypatch.setattr(guard, "run", run)
     result = up("--scenario=guard", "--keep", f"--dir={tmp_path / 'net'}")
     title, figure, last = result.output.splitlines()
     assert (result.exit_code, title.strip()) == (0, "Report")
@@ -164,7 +167,7 @@ def test_a_guard_devnet_names_the_command_that_it_does_not_support(guard_devnet,
         (("--scenario=guard", "--bond=1"), "does not support --bond"),
         (("--bond=0.001",), "takes no bond of 0.001"),
         (("--bond=much",), "not a valid amount"),
-        (("--scenario=orders", "--finality=2m"), "does not support --finality"),
+        (("--scenario=standby", "--finality=2m"), "does not support --finality"),
         (("--scenario=trader", "--finality=2m"), "replays a real day"),
         (("--scenario=trader", "--traders=2"), "needs 3 to 100"),
         (("--finality=2m", "--rpc-profile=base"), "cannot be combined"),

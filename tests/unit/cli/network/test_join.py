@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from keeper.cli.network import join
 from keeper.devnet import launch
 from keeper.devnet.control import Control
-from keeper.devnet.litecoind import CHAIN
+from keeper.devnet.nodes.litecoind import CHAIN
 from keeper.settings import config
 from keeper.settings.sections import LightClientConfig, Root, Version
 from tests.unit.cli.trade.test_bitcoin import SPEC

@@ -18,7 +18,7 @@ from keeper.cli.trade import bitcoin as coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import KEY_REVOKED
-from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
+from keeper.devnet.nodes.litecoind import CHAIN, LEDGER, ledger_spec
 from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.rules import RULE_SET

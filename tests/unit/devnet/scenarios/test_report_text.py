@@ -6,31 +6,24 @@ from pathlib import Path
 
 import pytest
 
-from keeper.cli.devnet.app import SCENARIOS
+from keeper.cli.devnet.scenarios import SCENARIOS
 from keeper.devnet import scenarios
 from keeper.devnet.progress import status_line
-from keeper.devnet.scenarios.report_text import LINES, VERDICT_KEYS, report_rows
+from keeper.devnet.scenarios.report_text import VERDICT_KEYS, report_rows
 
 MODULES = {
-    "arena": "arena",
+    "arena": "arena/game",
     "cross-chain-liquidation": "report",
     "calm": "report",
-    "quorum-lost": "quorum",
-    "flows": "flows_report",
-    "guard": "guard",
-    "crash-night": "guard_crash_night",
-    "protect": "protect",
+    "guard": "standalone/guard",
+    "crash-night": "standalone/crash_night",
     "upgrade": "upgrade",
-    "bitcoin": "bitcoin",
-    "neutral": "hedging_policy",
-    "orders": "orders",
     "standby": "standby",
     "founding": "founding",
     "trader": "trader",
-    "basis": "guarded_basis_trade",
+    "basis": "standalone/basis_trade",
 }
 TIMES = {"p50": 83.0, "p99": 7822.0}
-ROUTE = {"why": "a", "makers": ["b", "c"], "chains": [1, 2], "sent": 2 * 10**6, "delivered": 10**6}
 EXAMPLES = [
     ("calm", "seals_verified", {"1": 83, "2": 1590}, "83 on chain 1, 1,590 on chain 2"),
     ("calm", "conserved", True, "yes"),
@@ -45,20 +38,6 @@ EXAMPLES = [
     ("guard", "latency", 14, "14 s"),
     ("guard", "profit_realised", 3654.28, "$3,654.28"),
     ("guard", "profit_predicted", 0.29, "$0.29"),
-    ("quorum-lost", "reasons", ["a", "b"], "a, b"),
-    ("flows", "routes", [ROUTE], "a: $2.00 sent and $1.00 delivered, chains 1 → 2, makers b, c"),
-    ("flows", "outcomes", {"a": {"1": 1, "2": 2}}, "a: committed on chain 1, aborted on chain 2"),
-    ("flows", "off_by", {}, "none"),
-    ("flows", "off_by", {"near on 1": -5}, "near on 1 -5 base units"),
-    ("flows", "order", {"delivered": 1, "paid": 10**6, "to_a_keeper": True},
-     "delivered 1 time; $1.00 paid to the keeper that filled it"),
-    ("flows", "reduced", {"venues": 2, "closed": [5, 5], "left": [3, -3], "net": 0},
-     "2 venues; in base units: closed 5 and 5, left 3 and -3, net 0"),
-    ("bitcoin", "units", {"paid_in": 2 * 10**8, "fees": 450},
-     "deposited 2.00000000 LTC\nfees 0.00000450 LTC"),
-    ("neutral", "inside_ppm", 995_000, "99.5 %"),
-    ("neutral", "most_open_usd", {"twin": 36_000}, "twin $36,000.00"),
-    ("orders", "slashed_wei", 25 * 10**16, "0.25 native tokens"),
     ("founding", "unseated_bids", None, "unknown"),
     ("founding", "dial_back", {"0": "ok"}, "keeper-0 ok"),
     ("basis", "size_kept", 0.4321, "43.2 %"),
@@ -67,13 +46,15 @@ EXAMPLES = [
 
 @pytest.mark.parametrize(("scenario", "key", "value", "text"), EXAMPLES)
 def test_a_value_is_printed_with_its_unit(scenario, key, value, text):
-    ((label, printed),) = report_rows(scenario, {"ok": True, "failed": [], key: value})
+    ((label, printed),) = report_rows(
+        SCENARIOS[scenario].lines, {"ok": True, "failed": [], key: value}
+    )
     assert printed == text
     assert "_" not in label
 
 
 def test_a_figure_without_a_line_is_still_printed():
-    assert list(report_rows("idle", {"new": [True]})) == [("new", "[true]")]
+    assert list(report_rows({}, {"new": [True]})) == [("new", "[true]")]
 
 
 def report_keys(module: str) -> set[str]:
@@ -90,10 +71,12 @@ def report_keys(module: str) -> set[str]:
 
 
 def test_every_figure_of_every_scenario_has_a_label():
-    assert LINES.keys() == SCENARIOS.keys() == MODULES.keys() | {"idle"}
+    assert SCENARIOS.keys() == MODULES.keys() | {"idle"}
     for scenario, module in MODULES.items():
         assert report_keys(module), scenario
-        assert report_keys(module) - LINES[scenario].keys() == set(), scenario
+        for key in report_keys(module) - SCENARIOS[scenario].lines.keys():
+            ((label, _),) = report_rows({}, {key: 0})  # every scenario shares some lines
+            assert label != key, scenario
 
 
 def test_the_status_line_names_what_it_counts_and_leaves_out_zeros():

@@ -7,7 +7,7 @@ import trio
 from keeper.common.condition import State
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import symbol
-from keeper.devnet import stand_in_books
+from keeper.devnet.services import stand_in_books
 from keeper.network.books.service import Books, medians
 from keeper.settings.sections import BOOK_EXCHANGES, Quotes
 from tests.support.manual_clock import TrioClock

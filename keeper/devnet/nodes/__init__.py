@@ -1,0 +1,1 @@
+"""The programs beside anvil that run local chains: geth, litecoind and a simulated beacon node."""

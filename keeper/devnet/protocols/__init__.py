@@ -1,0 +1,1 @@
+"""Fetch third-party contracts, and deploy them on local chains."""

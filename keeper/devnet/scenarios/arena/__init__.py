@@ -1,0 +1,1 @@
+"""The scenario `arena`, in which keepers with different policies compete."""

@@ -1,0 +1,1 @@
+"""The scenarios of a keeper without a network, and their lending chains."""

@@ -1,0 +1,1 @@
+"""Stand-ins for Circle's attestations and for the exchanges' books."""
