@@ -4,6 +4,7 @@ Every dropped message, observation or plan is counted under one code. Each code 
 tables and a long text that explains its meaning and remedy to an operator.
 """
 
+import re
 from enum import StrEnum
 
 
@@ -206,3 +207,13 @@ def short(reason: Reason) -> str:
 def long(reason: Reason) -> str:
     """Return the sentence for an operator."""
     return TEXTS[reason][1]
+
+
+_CODES = re.compile(rf"\b({'|'.join(code for code in Reason if '_' in code)})(?=:)")
+_QUORUM = re.compile(r"\b(?:endpoints: )?no_quorum: need (\d+): ")
+
+
+def in_words(text: str) -> str:
+    """Return an error's text with words in place of its reason codes."""
+    text = _QUORUM.sub(r"too few endpoints gave the same answer (\1 needed): ", text)
+    return _CODES.sub(lambda code: TEXTS[Reason(code[1])][0], text)

@@ -242,10 +242,10 @@ class Node(BaseNode):
         self.dashboard: NetworkDashboard = NetworkDashboard(
             self.parts, self.epochs, network_status, config, self._events, self.gas
         )
-        self.live_page = LivePage(self.parts, self.epochs)
         self._add_overview(
             self.dashboard.accounts, subject=history_subject, sources=[self._standby_report]
         )
+        self.live_page = LivePage(self.parts, self.epochs, self.overview)
 
     def _gas_monitor(self, evm_chains: Mapping[ChainId, Chain]) -> GasBalanceMonitor:
         """Return the monitor of each role's account. Bitcoin has neither gas nor exact times."""

@@ -33,6 +33,8 @@ from keeper.network.live.objects import (
 )
 from keeper.network.live.page import file_routes
 from keeper.node.api.status import json_response
+from keeper.node.dashboard.objects import AlertRow, VerdictSection
+from keeper.node.monitoring.alerts import Urgency
 from keeper.web.client import get_json
 from keeper.web.server import Send, Server, StreamingResponse
 from p2p.scoring import PeerStanding
@@ -146,7 +148,7 @@ class ScriptedNode:
     """Sends the sections of a committee of 31, whose every text is markup."""
 
     def __init__(self) -> None:
-        self.sends, self.final_ms, self.visitors = True, 0, 0
+        self.sends, self.is_ready, self.visitors = True, False, 0
         self.keepers = [bytes([seat + 1]) * 20 for seat in range(31)]
 
     def sections(self) -> dict[str, object]:
@@ -193,9 +195,10 @@ class ScriptedNode:
             ).json()
             for one in keepers
         ]
-        rows = [peer.json() for peer in peers]
+        rows, alert = [peer.json() for peer in peers], AlertRow(Urgency.ACT, MARKUP, MARKUP).json()
         return {
-            "node": LiveNode(60_000, keepers[0], 1, 21, 500, self.final_ms, rows).json(),
+            "node": LiveNode(60_000, keepers[0], 1, 21, 500, 59_900, rows).json(),
+            "verdict": VerdictSection(Urgency.ACT, "", "", [], self.is_ready, [alert]).json(),
             "views": [view.json()],
             "auctions": [auction.json() for auction in auctions],
             "ranking": LiveRanking(1, "ETH", scores, [0, 30_000]).json(),
@@ -212,7 +215,7 @@ class ScriptedNode:
             self.visitors -= 1
 
 
-async def test_the_page_keeps_text_as_text_and_is_live_only_with_fresh_views(tmp_path):
+async def test_the_page_keeps_text_as_text_and_is_live_only_while_its_keeper_is_ready(tmp_path):
     node, port = ScriptedNode(), free_port()
     routes = file_routes() | {
         "/network/events": lambda _: StreamingResponse(node.stream),
@@ -229,7 +232,7 @@ async def test_the_page_keeps_text_as_text_and_is_live_only_with_fresh_views(tmp
             browser.open(f"http://127.0.0.1:{port}/network")
             until_state(browser, "halted")
             assert browser.text("#final") == "–"
-            node.final_ms = 59_900
+            node.is_ready = True
             until_state(browser, "live")
             assert browser.text("#voting").startswith("30")
             assert MARKUP in browser.text("#auctions")

@@ -79,7 +79,7 @@ class Watched:
         self._at, self._errors = at, chain_errors
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
         self.behind = self.waiting = ""
-        self.is_fetching_table = False
+        self.is_fetching_table, self.head, self.time = False, None, 0
 
     @property
     def last_error(self) -> str:

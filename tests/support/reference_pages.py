@@ -288,7 +288,8 @@ the keeper's `http.port`; [Monitor a keeper](../how-to/monitor.md) says how to r
 | `/standby?orders=ID,ID` | `SealedStandby`, status 400 for a bad ID, or status 404 |
 | `/proof?id=`, `/proof?at=` | a list of proof files, each as a string, or status 404 |
 | `/overview` | the [dashboard's sections](#dashboard), by name |
-| `/events` | the same sections as server-sent events when they change, and `beat` every 3 s |
+| `/verdict` | `VerdictSection`, which the dashboard and the live page show |
+| `/events` | the dashboard's sections as server-sent events, `beat` every 3 s, and `alive` between |
 | `/positions?first=&count=&find=`, `?ids=` | `PositionPage`, with at most 50 rows |
 | `/history?before=&until=` | `HistorySection`, before an event's `id` or up to a time in ms |
 | `/network/state` | the [live page's sections](#live-page) by name, on a network keeper |

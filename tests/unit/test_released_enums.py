@@ -13,7 +13,7 @@ MODULES = (
     "node.api.objects",
     "node.dashboard.objects",
     "liquidator.objects",
-    "snapshot.objects",
+    "snapshot.queries.objects",
     "network.objects",
     "network.live.objects",
     "guard.status",
@@ -27,6 +27,7 @@ RELEASED = {
         " stale_price breaker bad_debt pool_uncovered no_shares no_liquidity"
         " blocked unknown"  # only the client sets these
     ),
+    "AlertRow.state": "fine info unknown soon act",
     "ChainStateRow.state": "fine info unknown soon act",
     "EventRow.state": "fine info unknown soon act",
     "HedgeRow.state": "fine info unknown soon act",

@@ -21,6 +21,7 @@ from keeper.network.live.policy_names import PolicyNames
 from keeper.network.live.scoreboard import LiveScoreboard
 from keeper.network.live.views import ViewTimeline
 from keeper.node.api.status import json_response
+from keeper.node.dashboard.overview import Overview
 from keeper.policy_runtime.control import control_of
 from keeper.snapshot.competition import state as award_state
 from keeper.snapshot.derive import Snapshot
@@ -53,8 +54,8 @@ def file_routes() -> dict[str, Route]:
 class LivePage:
     """The routes of the live page, on a member or a follower."""
 
-    def __init__(self, parts: NodeComponents, epochs: EpochManager) -> None:
-        self._parts, self._epochs = parts, epochs
+    def __init__(self, parts: NodeComponents, epochs: EpochManager, overview: Overview) -> None:
+        self._parts, self._epochs, self._overview = parts, epochs, overview
         self._scoreboard = LiveScoreboard(
             parts.network,
             parts.store,
@@ -110,6 +111,7 @@ class LivePage:
             competing = bonds_at(self._parts.network, parameters, snapshots.newest, self._bonds)
         return {
             "node": self._node(),
+            "verdict": self._overview.verdict_section(),
             "views": list(self._views.rows.values()),
             "auctions": [*opened, *self._results[1]],
             "ranking": scoreboard.ranking(self._bonds, self._policies.known(), competing),

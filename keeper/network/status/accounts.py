@@ -1,7 +1,7 @@
 """The dashboard's table of network accounts, with health history and price-fall scenarios.
 
     latest finalized snapshot ─ each poll ─▶ one array of all health factors ─▶ sparklines
-    marks of the latest risk report ───────▶ health after a price fall, for the requested rows
+    the marks of that snapshot ────────────▶ holdings, and health after a move, for requested rows
 
 Each poll copies one column of the book. Everything else is computed only when a visitor asks.
 
@@ -41,7 +41,7 @@ from keeper.node.dashboard.objects import LegRow, PositionRow, PriceFallRow
 from keeper.node.dashboard.overview import SPARKLINE_POINTS
 from keeper.node.monitoring.alerts import Urgency
 from keeper.settings.network import NetworkSpec
-from keeper.settings.parameters import Parameters, RiskGroup
+from keeper.settings.parameters import RiskGroup
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.derive import Snapshot
 
@@ -56,9 +56,7 @@ class NetworkAccounts:
 
     Args:
         network: identifies the system accounts, such as the insurance fund, which are left out.
-        parameters: provides the decimals of markets and assets while there are no marks.
         snapshots: returns the latest snapshots.
-        marks: returns the latest marks, or None before the first.
         event_log: provides each account's last event.
     """
 
@@ -67,17 +65,10 @@ class NetworkAccounts:
     def __init__(
         self,
         network: NetworkSpec,
-        parameters: Parameters,
         snapshots: Callable[[], SnapshotRoutes | None],
-        marks: Callable[[], Marks | None],
         event_log: EventLog,
     ) -> None:
-        self._parameters, self._snapshots, self._marks, self._event_log = (
-            parameters,
-            snapshots,
-            marks,
-            event_log,
-        )
+        self._snapshots, self._event_log = snapshots, event_log
         self._system_accounts = system_accounts(network)
         self._names = {
             (spec.id, address): name for spec in network.chains for name, address in spec.contracts
@@ -182,61 +173,75 @@ class NetworkAccounts:
             target_ppm=None,
             line=self._health_history(raw),
             span=f"last {minutes} min",
-            falls=self._after_price_falls(legs),
+            falls=_after_price_moves(newest.book.marks, legs),
             last=last["text"] if last else None,
             last_at=last["at"] if last else None,
             next="Liquidation if its health factor falls below 1.00"
             if margin.healthy
             else "Keepers are bidding to liquidate it",
-            legs=[self._leg(at, leg) for at, leg in enumerate(legs)],
+            legs=self.leg_rows(newest.book.marks, legs),
             proven=sealed is not None and raw in sealed.state.registry,  # /proof has it
         ).json()
 
-    def _after_price_falls(self, legs: Sequence[Leg]) -> list[Json[PriceFallRow]]:
-        marks = self._marks()
-        if marks is None or not legs:
-            return []
-        rows = []
-        for fall in PRICE_FALLS_PPM:
-            engine = Engine(marks_after_fall(marks, fall))
-            try:
-                margin = engine.margin(engine.rows(legs))
-            except Unpriced:
-                return []
-            rows.append(
-                PriceFallRow(
-                    fall_ppm=fall,
-                    health_ppm=max(0, min(MAX_HEALTH, margin.health_ppm)),
-                    state=Urgency.FINE if margin.healthy else Urgency.ACT,
-                    outcome="fine" if margin.healthy else "liquidated",
-                ).json()
-            )
-        return rows
+    def leg_rows(self, marks: Marks, legs: Sequence[Leg]) -> list[Json[LegRow]]:
+        """Return an account's holdings, at the marks that give its health."""
+        return [self._leg(marks, at, leg) for at, leg in enumerate(legs)]
 
-    def _leg(self, index: int, leg: Leg) -> Json[LegRow]:
-        marks = self._marks()
-        table = self._parameters.margin if marks is None else marks.parameters
-        perp = leg.kind is LegKind.PERP
+    def _leg(self, marks: Marks, index: int, leg: Leg) -> Json[LegRow]:
+        table, perp = marks.parameters, leg.kind is LegKind.PERP
         listing = table.market_of.get(leg.market) if perp else table.asset_of.get(leg.market)
         unit = symbol_text(leg.market).removesuffix("-USD")
         amount = leg.size / 10 ** (listing.decimals if listing else 0)
         kind = UNSETTLED_LABEL if perp and not leg.size else LEG_LABELS[leg.kind]
-        value = None
-        if marks is not None:
-            try:
-                rate = marks.rate(leg)
-                # `quote` is a position's cash flow so far in µUSD, which is negative for a long.
-                value = leg.size * rate.price // rate.divisor + leg.quote
-            except Unpriced:
-                value = None
         venue = self._names.get((leg.chain, leg.venue), short(leg.venue))
         return LegRow(
             id=index,
             chain=title(chain_name(leg.chain)),
             venue=f"{venue}, {kind}",
             amount=f"{amount:,.4f} {unit}" if leg.size else None,
-            uusd=-value if value is not None and leg.kind is LegKind.DEBT else value,
+            uusd=leg_value(marks, leg),
         ).json()
+
+
+def leg_value(marks: Marks, leg: Leg) -> int | None:
+    """Return what a leg adds to its account without a haircut, µUSD; None without its price."""
+    try:
+        rate = marks.rate(leg)
+    except Unpriced:
+        return None
+    # `quote` is a position's cash flow so far in µUSD, which is negative for a long.
+    value = leg.size * rate.price // rate.divisor + leg.quote
+    return -value if leg.kind is LegKind.DEBT else value
+
+
+def _after_price_moves(marks: Marks, legs: Sequence[Leg]) -> list[Json[PriceFallRow]]:
+    """Return an account's health after falls of the prices, or after rises if those are worse."""
+    try:
+        margins = {move: at.margin(at.rows(legs)) for move, at in _moved_engines(marks).items()}
+    except Unpriced:
+        return []
+    largest = PRICE_FALLS_PPM[-1]
+    rises = margins[-largest].health_ppm < margins[largest].health_ppm
+    rows = []
+    for size in PRICE_FALLS_PPM if legs else ():
+        margin = margins[-size if rises else size]
+        row = PriceFallRow(
+            fall_ppm=size,
+            health_ppm=max(0, min(MAX_HEALTH, margin.health_ppm)),
+            state=Urgency.FINE if margin.healthy else Urgency.ACT,
+            outcome="fine" if margin.healthy else "liquidated",
+        )
+        if rises:
+            row.move = f"Prices +{size // 10_000} %"
+        rows.append(row.json())
+    return rows
+
+
+@partial(memoize_by_identity, maxsize=1)
+def _moved_engines(marks: Marks) -> dict[int, Engine]:
+    """Return an engine for each fall, and for each rise as a negative fall."""
+    moves = (sign * size for size in PRICE_FALLS_PPM for sign in (1, -1))
+    return {move: Engine(marks_after_fall(marks, move)) for move in moves}
 
 
 @partial(memoize_by_identity, maxsize=1)

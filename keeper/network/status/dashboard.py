@@ -28,7 +28,6 @@ from keeper.common.units import ChainId
 from keeper.margin.audit.report import Report
 from keeper.margin.breaker import LEVELS_BY_RULE, TripRule
 from keeper.margin.cover import CoverLevel
-from keeper.margin.marks import Marks
 from keeper.network.components import NodeComponents
 from keeper.network.epoch.manager import EpochManager
 from keeper.network.epoch.member import MemberWork
@@ -109,9 +108,7 @@ class NetworkDashboard:
         self._earnings = Earnings(
             event_log.income, TransactionLedger(parts.store), gas, self._native_price
         )
-        self.accounts = NetworkAccounts(
-            parts.network, parts.parameters, lambda: epochs.snapshots, self._marks, event_log
-        )
+        self.accounts = NetworkAccounts(parts.network, lambda: epochs.snapshots, event_log)
         self._rpc_costs = RpcCosts(parts, config, event_log.income, clock)
         self._routing = RoutingHistory(ShipmentStore(parts.store), event_log)
         me = parts.keys.address
@@ -132,13 +129,6 @@ class NetworkDashboard:
             if work.auction.unfunded > self._unfunded:
                 self._gas.doubt()
             self._unfunded = work.auction.unfunded
-
-    def _marks(self) -> Marks | None:
-        """Return the prices and funding indices of the latest risk report."""
-        work = self._epochs.work
-        # `tick` holds the positions and market data from which that report was computed.
-        tick = work.risk.tick if isinstance(work, MemberWork) else None
-        return None if tick is None else tick.marks
 
     def _native_price(self, chain: ChainId) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0."""
@@ -254,18 +244,16 @@ class NetworkDashboard:
         return (after - before) / (new - old) if new > old else None
 
     def _chain(self, chain: ChainId) -> Json[ChainStateRow]:
-        newest, last_error = (
-            self._parts.watchers[chain].index.newest,
-            self._status.last_error(chain),
-        )
-        behind = self._parts.watchers[chain].behind
+        watcher, last_error = self._parts.watchers[chain], self._status.last_error(chain)
+        newest, behind = watcher.index.newest, watcher.behind
         return ChainStateRow(
             id=str(chain),
             name=title(chain_name(chain)),
             state=Urgency.ACT if last_error or behind else Urgency.FINE,
             label="silent" if last_error else "behind" if behind else "read",
             final=newest.number if newest else None,
-            age_s=max(0, CLOCK.unix_s() - newest.timestamp) if newest else None,
+            head=watcher.head.number if watcher.head else None,
+            age_s=max(0, CLOCK.unix_s() - watcher.time) if watcher.time else None,
         ).json()
 
     def _risk(self, report: Report | None) -> Json[RiskSection]:

@@ -17,13 +17,23 @@ class KeeperSection(ApiObject):
     address: str  # the operator's address
 
 
+class AlertRow(ApiObject):
+    """An active alert."""
+
+    state: Urgency  # its severity
+    title: str  # its headline
+    why: str  # its cause
+
+
 class VerdictSection(ApiObject):
-    """The section `verdict`: the keeper's overall status."""
+    """The section `verdict`, and the response of `/verdict`: the keeper's overall status."""
 
     state: Urgency  # that of the most urgent alert
     title: str  # the headline
     why: str  # the cause
     todo: list[dict[str, str]]  # the remedies, each with a `text` and a `command`
+    ready: bool  # the answer of `/readyz` at the last poll, up to 3 s ago
+    alerts: list[Json[AlertRow]]  # at most 20, the most urgent first
 
 
 class PositionsSection(ApiObject, rename=_KEYS):
@@ -60,7 +70,7 @@ class PriceFallRow(ApiObject, rename={"outcome": "then"}):
     health_ppm: int  # the health factor after it
     state: Urgency  # its severity
     outcome: str  # such as `fine` or `liquidated`
-    move: str | UnsetType = UNSET  # the equivalent rise, if a rising debt is the danger
+    move: str | UnsetType = UNSET  # the rise in its place, if rising prices are the danger
 
 
 class LegRow(ApiObject):
@@ -123,7 +133,8 @@ class ChainStateRow(ApiObject, rename=_KEYS):
     state: Urgency  # its severity
     label: str  # `read`, `behind` or `silent`
     final: int | None  # the newest final block's number
-    age_s: int | None  # the age of the newest known block
+    head: int | None  # the newest known block's number
+    age_s: int | None  # the age of that block
 
 
 class MemberRow(ApiObject, rename=_KEYS):

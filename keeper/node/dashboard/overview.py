@@ -31,6 +31,7 @@ from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.objects import (
+    AlertRow,
     HistorySection,
     KeeperSection,
     PositionPage,
@@ -47,14 +48,18 @@ from keeper.node.monitoring.alert_tracker import (
     overall_status,
 )
 from keeper.node.monitoring.alerts import Urgency
-from keeper.node.monitoring.conditions import Alert
+from keeper.node.monitoring.conditions import Alert, readiness
 from keeper.node.monitoring.notifier import Notifier
 from keeper.web.assets import static_file_route
 from keeper.web.server import Response, Route, Send, StreamingResponse
 
 log = structlog.get_logger(__name__)
 POLL_S = 3.0
-"""The poll interval, which is also the interval of the page's keep-alive events."""
+"""The poll interval, and so the longest delay until the pages show a change of the readiness."""
+ALIVE_S = 1.0
+"""The interval of the page's keep-alive events. It loses its green after three missed ones."""
+MAX_ALERTS = 20
+"""The alerts that a page lists. The verdict's sentence counts all."""
 MAX_POLL_AGE_S = 20.0
 """The age at which the last poll is no longer evidence that the keeper works."""
 PAGE_ROWS = 8
@@ -163,7 +168,7 @@ class Overview:
         self._tracker = AlertTracker(event_log.announced_alerts())
         self._setup, self._conditions = setup, conditions
         self._polled, self._polls = trio.Event(), Schedule(clock=clock)
-        self._clients = 0
+        self._clients, self._was_ready = 0, False
         self._sections: dict[str, bytes] = {}
 
     async def run(self) -> None:
@@ -183,7 +188,9 @@ class Overview:
         """Poll every source once."""
         for source in self.sources:
             source.poll(now)
-        changes = self._tracker.step(now, self._conditions())
+        conditions = self._conditions()
+        self._was_ready = readiness(conditions).ready
+        changes = self._tracker.step(now, conditions)
         for change in changes:
             self._add_to_history(change)
         if changes:
@@ -242,18 +249,30 @@ class Overview:
             active.insert(0, Alert("component", "dashboard", cause))
         return overall_status(active, self._status_sentence(), self._setup())
 
+    def verdict_section(self) -> Json[VerdictSection]:
+        """Return the state that every page shows."""
+        verdict = self.verdict(self._clock.now())
+        return VerdictSection(
+            state=verdict.state,
+            title=verdict.title,
+            why=verdict.why,
+            todo=list(map(asdict, verdict.todo)),
+            ready=self._was_ready and self._polls.age_s <= MAX_POLL_AGE_S,
+            alerts=[
+                AlertRow(one.definition.urgency, one.definition.title, sentence(one.cause)).json()
+                for one in verdict.alerts[:MAX_ALERTS]
+            ],
+        ).json()
+
     def sections(self, now: float) -> dict[str, Any]:
         """Return every section of the dashboard."""
-        verdict = self.verdict(now)
         by_name: dict[str, Any] = {
             "node": KeeperSection(
                 name=self._name(),
                 version=__version__,
                 address="0x" + self._address.hex(),
             ).json(),
-            "verdict": VerdictSection(
-                verdict.state, verdict.title, verdict.why, list(map(asdict, verdict.todo))
-            ).json(),
+            "verdict": self.verdict_section(),
             "positions": PositionsSection(
                 title=self._primary_accounts().title,
                 caption=self._primary_accounts().summary(),
@@ -280,6 +299,7 @@ class Overview:
         return {path: static_file_route(*file) for path, file in FILES.items()} | {
             "/events": lambda _: StreamingResponse(self._stream_events),
             "/overview": lambda _: Response(_json(self.sections(self._clock.now()))),
+            "/verdict": lambda _: Response(_json(self.verdict_section())),
             "/positions": self._positions,
             "/history": self._history_page,
         }
@@ -302,9 +322,18 @@ class Overview:
                 fresh = [raw for name, raw in sections.items() if sent.get(name) != raw]
                 sent = dict(sections)
                 await send(b"".join(fresh) + b"event: beat\ndata: {}\n\n")
-                await polled.wait()
+                await self._keep_alive(send, until=polled)
         finally:
             self._clients -= 1
+
+    async def _keep_alive(self, send: Send, until: trio.Event) -> None:
+        """Show that the last sections still hold, for as long as their poll is recent."""
+        while True:
+            with trio.move_on_after(ALIVE_S):
+                await until.wait()
+                return
+            if self._polls.age_s <= MAX_POLL_AGE_S:
+                await send(b"event: alive\ndata: {}\n\n")
 
     def _positions(self, query: str) -> Response:
         """Answer /positions?first=&count=&find= or ?ids=&find=: rows of accounts."""

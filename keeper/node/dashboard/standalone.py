@@ -116,7 +116,8 @@ class StandaloneDashboard:
                     name=title(chain_name(chain)),
                     state=Urgency.ACT if reported["trouble"] else Urgency.FINE,
                     label="silent" if reported["trouble"] else "read",
-                    final=reported["final"] or reported["head"],
+                    final=reported["final"],
+                    head=reported["head"],
                     age_s=reported.get("age_s"),
                 ).json()
             )

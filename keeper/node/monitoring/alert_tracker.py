@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from keeper.common.condition import Condition, Remedy, SeenSize, State
 from keeper.common.formatting import count, sentence
 from keeper.common.schedule import Backoff
-from keeper.node.monitoring.alerts import BY_URGENCY, NEVER_S, Urgency
+from keeper.node.monitoring.alerts import BY_URGENCY, NEVER_S, Readiness, Urgency
 from keeper.node.monitoring.conditions import Alert, alerts_of
 
 RESOLVE_AFTER_S = 15.0
@@ -37,6 +37,8 @@ DOUBLED_S = 10.0
 _AMOUNT = re.compile(r"\b\d[\d,]*(?:\.\d+)?\b")
 MAX_REMEDIES = 3
 """The maximum number of remedies shown; more would not fit on a phone."""
+_LESSER_KINDS = ("blocked_stop", "delta", "uneven", "expiry", "orders", "key_backup")
+"""These are no risk of a liquidation or of a halt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,10 +274,11 @@ def _states(alert: Alert, conditions: Sequence[Condition]) -> set[State]:
     } or {one.state for one in of_kind if not one.subject and one.state is not State.BAD}
 
 
-def _rank(alert: Alert) -> tuple[int, bool, str]:
-    """Order alerts by urgency. Those that are no risk of a liquidation follow their peers."""
-    follows = alert.kind in ("blocked_stop", "delta", "uneven", "expiry", "orders")
-    return BY_URGENCY.index(alert.definition.urgency), follows, alert.key
+def _rank(alert: Alert) -> tuple[int, bool, bool, str]:
+    """Order alerts by urgency. Among equals, mere notes and then the `_LESSER_KINDS` follow."""
+    kind = alert.definition
+    is_note = kind.readiness is Readiness.NOTE and alert.kind != "liquidated"
+    return BY_URGENCY.index(kind.urgency), alert.kind in _LESSER_KINDS, is_note, alert.key
 
 
 def _needing_attention(alerts: Iterable[Alert]) -> tuple[Alert, ...]:
@@ -295,12 +298,13 @@ def _without_symptoms(alerts: list[Alert]) -> list[Alert]:
 
 @dataclass(frozen=True, slots=True)
 class AlertVerdict:
-    """The overall status, its cause, and the recommended actions."""
+    """The overall status, its cause, the recommended actions, and all alerts that need them."""
 
     state: Urgency
     title: str
     why: str
     todo: tuple[Remedy, ...]
+    alerts: tuple[Alert, ...] = ()
 
 
 def overall_status(
@@ -329,4 +333,5 @@ def overall_status(
         cause += f" {count(len(serious) - 1, 'more alert is', 'more alerts are')} active."
     steps = dict.fromkeys((*worst.steps, *(step for alert in serious for step in alert.remedies)))
     remedies = tuple(steps)[:MAX_REMEDIES]
-    return AlertVerdict(worst.definition.urgency, worst.definition.title, cause, remedies)
+    kind = worst.definition
+    return AlertVerdict(kind.urgency, kind.title, cause, remedies, tuple(serious))

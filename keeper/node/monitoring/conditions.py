@@ -13,6 +13,7 @@ import structlog
 
 from keeper.common.condition import Condition, Remedy, Reporter, SeenSize, State, bad
 from keeper.common.errors import LocalError
+from keeper.common.reasons import in_words
 from keeper.common.schedule import Schedule
 from keeper.common.timing.clock import CLOCK, Clock
 from keeper.node.api.status import Health
@@ -77,7 +78,7 @@ def readiness(conditions: Iterable[Condition]) -> Health:
     for condition in _problems(conditions):
         kind = ALERT_KINDS[condition.kind]
         code = kind.code if condition.state is State.BAD else kind.starting_code or kind.code
-        entry = code.format(subject=condition.subject), condition.cause
+        entry = code.format(subject=condition.subject), in_words(condition.cause)
         (reasons if _blocks(condition) else notes)[entry] = None
     return Health(tuple(reasons), tuple(note for note in notes if note not in reasons))
 
@@ -89,7 +90,7 @@ def alerts_of(conditions: Iterable[Condition]) -> list[Alert]:
     """
     alerts: dict[str, Alert] = {}
     for condition in _problems(conditions):
-        cause = _shortened(condition.cause)
+        cause = _shortened(in_words(condition.cause))
         if condition.state is State.BAD and ALERT_KINDS[condition.kind].title:
             alert = Alert(
                 kind=condition.kind,

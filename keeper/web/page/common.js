@@ -50,8 +50,13 @@ export const health = known((ppm) => twoPlaces(Math.floor(ppm / 1e4) / 100));
 export const percent = known((ppm) => `${twoPlaces(ppm / 1e4)} %`);
 export const count = places(0);
 
-/** Format Unix milliseconds as a time of day with seconds. */
-export const clock = known(new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" }).format);
+const day = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" }).format;
+const time = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" }).format;
+
+/** Format Unix milliseconds as a date and a time of day with seconds. */
+export const dated = known((ms) => `${day(ms)}, ${time(ms)}`);
+/** Format Unix milliseconds as a time of day with seconds, and with its date unless it is today. */
+export const clock = known((ms) => (day(ms) === day(Date.now()) ? time(ms) : dated(ms)));
 /** Format Unix milliseconds as a time of day without seconds. */
 export const minute = known(new Intl.DateTimeFormat("en-GB", { timeStyle: "short" }).format);
 
@@ -193,4 +198,37 @@ export function keep(list, rows, keyOf, make, update) {
     if (list.children[at] !== node) list.insertBefore(node, list.children[at] ?? null);
     update(node, row);
   });
+}
+
+// ---- the keeper's state
+
+const SILENT_MS = 3_500; // servers answer once a second
+let silence = 0;
+
+/**
+ * Take a fresh answer of the page's server. The styles have green only while the root has
+ * `data-ready`. It lapses without a further answer, so a dead or hung server needs no timeout.
+ * @param {boolean} isReady
+ * @param {() => void} [onSilent] Is called when it lapses.
+ */
+export function vouch(isReady, onSilent) {
+  document.documentElement.toggleAttribute("data-ready", isReady);
+  clearTimeout(silence);
+  silence = setTimeout(() => {
+    document.documentElement.removeAttribute("data-ready");
+    onSilent?.();
+  }, SILENT_MS);
+}
+
+/**
+ * List the alerts of a keeper's verdict, which has the most urgent first.
+ * @param {Element} list
+ * @param {{ state: string, title: string, why: string }[]} alerts
+ */
+export function showAlerts(list, alerts) {
+  redraw(list, alerts, () =>
+    alerts.map(({ state, title, why }) =>
+      html("li", { "data-as": "state", "data-state": state }, html("b", {}, title), ` ${why}`),
+    ),
+  );
 }

@@ -2,7 +2,7 @@
 // The keeper sends no amount before the reveal, so an open auction has only its commitments.
 
 import { $, count, html, icon, keep, redraw, set } from "../common.js";
-import { avatar, colour, dollars, shortName, slide } from "./draw.js";
+import { avatar, colour, dollars, initials, price, shortName, slide } from "./draw.js";
 
 const ROWS = 6;
 const OPEN_ROWS = 2;
@@ -56,8 +56,9 @@ function bids(auction) {
         "--c": colour(bid.keeper),
         "--share": bid.uusd / most,
       },
+      html("small", "bidder", initials(bid.keeper)),
       html("span", "track", html("i")),
-      html("small", {}, dollars(bid.uusd)),
+      html("small", {}, price(bid.uusd)),
     ),
   );
   const more = auction.bids.length - MAX_BIDS;
@@ -70,7 +71,7 @@ function award(auction) {
   return [
     "done",
     avatar(auction.winner),
-    lines(shortName(auction.winner), `${verb} ${dollars(auction.price_uusd)}`),
+    lines(shortName(auction.winner), `${verb} ${price(auction.price_uusd)}`),
   ];
 }
 

@@ -1,6 +1,6 @@
 // The live page's animations, abbreviated numbers and keepers' colours.
 
-import { count, html, usdTruncated } from "../common.js";
+import { count, html, usd, usdTruncated } from "../common.js";
 
 const COLOURS = 10; // --keeper-0 to --keeper-9 in page.css
 
@@ -35,6 +35,9 @@ export function dollars(uusd) {
   const text = size < 1e6 ? count(size) : compact.format(size);
   return `${uusd < 0 ? "−" : ""}$${text}`;
 }
+
+/** Format a bid or a price, which commands round up, with cents below $1,000. */
+export const price = (uusd) => (uusd < 1e9 ? usd(uusd) : dollars(uusd + 999_999));
 
 /** Return a duration's number and unit. */
 export function duration(ms) {

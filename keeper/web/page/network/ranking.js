@@ -15,9 +15,9 @@ const plot = $("figure", panel);
 const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" }).format;
 
 /** Return a bond's free part, and when its next lock ends. */
-function bondText({ free_uusd: free, locks }, nowMs) {
+function bondText({ free_uusd: free, total_uusd: total, locks }, nowMs) {
   const text = `${dollars(free)} free`;
-  if (!locks.length) return text;
+  if (!locks.length || dollars(free) === dollars(total)) return text;
   const leftMs = locks[0].until_ms - nowMs;
   return `${text}, more ${leftMs < 1000 ? "soon" : `in ${duration(leftMs).join(" ")}`}`;
 }
@@ -140,9 +140,10 @@ export function showRanking(ranking, node) {
   const listed = ranking.keepers.filter(
     (score, index) => index < ROWS || score.keeper === node.address,
   );
+  const gaps = ranking.missed_views ? `, except ${count(ranking.missed_views)} views` : "";
   write(
     $(".note", panel),
-    ranking.since_view === null ? "" : `seen here since view ${count(ranking.since_view)}`,
+    ranking.since_view === null ? "" : `seen here since view ${count(ranking.since_view)}${gaps}`,
   );
   showPlot(listed, ranking.curve_ms, node);
   slide(body, () =>

@@ -17,9 +17,7 @@ class Table:
         self.env, self.routes = ClearingEnv(rules=()), SimpleNamespace(newest=None, sealed=None)
         self.accounts = NetworkAccounts(
             self.env.network,
-            self.env.parameters,
             lambda: self.routes,
-            lambda: self.env.snapshot.book.marks,
             Mock(**{"last_for.return_value": None}),
         )
 
@@ -72,3 +70,24 @@ def test_a_simulated_price_fall_keeps_its_released_outcome_codes():
     table.poll()
     falls = table.accounts.row("0x" + trader(1).hex())["falls"]
     assert [row["then"] for row in falls] == ["fine", "liquidated", "liquidated"]
+
+
+def test_a_short_is_shown_after_rises():
+    table = Table()
+    table.hold(trader(1), 400, coins=-1)
+    table.poll()
+    falls = table.accounts.row("0x" + trader(1).hex())["falls"]
+    assert [(row["move"], row["then"]) for row in falls[::2]] == [
+        ("Prices +10 %", "fine"),
+        ("Prices +30 %", "liquidated"),
+    ]
+
+
+def test_holdings_have_the_prices_of_their_health():
+    table = Table()
+    table.hold(trader(1), 200)
+    table.poll()
+    table.env.prices[ETH] = 1_790 * 10**8
+    table.poll()
+    row = table.accounts.row("0x" + trader(1).hex())
+    assert (row["health_ppm"], sum(leg["uusd"] for leg in row["legs"])) == (0, -10 * USD)
