@@ -150,7 +150,7 @@ class ConsensusService:
         """
         self._core, self._network, self._log = core, network, log
         self._on_effect, self._accept = on_effect, accept
-        self._handlers = dict(others or {})
+        self.handlers = dict(others or {})
         self._clock, self._in_thread = clock, in_thread
         # Without a buffer, callers block until they are served.
         self._calls, self._call_receiver = trio.open_memory_channel[CoreCall](0)
@@ -240,7 +240,7 @@ class ConsensusService:
         return ()
 
     def _dispatch(self, key: str | Channel, peer: bytes, frame: bytes) -> Verdict:
-        handler = self._handlers.get(key)
+        handler = self.handlers.get(key)
         return ACCEPT if handler is None else handler(peer, frame)
 
     def _on_consensus_frame(self, item: Inbound) -> Sequence[Effect]:

@@ -291,7 +291,7 @@ def _instrument(stack: ExitStack) -> None:
     _spy(stack, Socket, "write", METER.on_write)
     _spy(stack, AdaptiveBatcher, "_send", METER.on_calls)
     _spy(stack, Node, "run", lambda node: METER.nodes.update({tasks.running_home(): node}))
-    _spy(stack, ConsensusSession, "_offer", on_offer)
+    _spy(stack, ConsensusSession, "sign", on_offer)
     _spy(stack, ConsensusSession, "_on_sealed", on_seal)
     for target, replacement in (
         # Each node's monitor would see the tasks of all nodes.

@@ -133,10 +133,10 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
                 parts_of(copies, secret, fake_p2p, tmp_path, Mode.LIVE),
                 setting,
                 PolicySpec("liquidation", "policies.liquidation:Liquidation", budget_ms=5_000),
-                states.append,
                 dict.fromkeys(copies.by_chain, ETH),
                 mode,
             )
+            trader.on_state = states.append
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trader.run)
                 await make_liquidatable(committee)

@@ -103,7 +103,6 @@ class FollowerWork:
             parts,
             self.setting,
             control_of(parts.store).configured_spec(config, "liquidation"),
-            lambda state: self.award_runner.on_state(state),
             config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
@@ -125,7 +124,7 @@ class FollowerWork:
             parts.metrics,
             allowance=parts.standby.allowance,
         )
-        self.award_runner: AwardRunner = AwardRunner(
+        self.award_runner = AwardRunner(
             parts.network,
             authorizations,
             parts.executor,
@@ -135,6 +134,7 @@ class FollowerWork:
             self.auction.on_award_run,
             parts.recorder.on_award_mined,
         )
+        self.auction.on_state = self.award_runner.on_state
 
     async def _compete(self) -> None:
         """Bid and execute awards. Without a bond, no policy is started and no fees are read."""

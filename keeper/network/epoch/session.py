@@ -12,13 +12,12 @@ family of their decisions. The archive stores finalized views and their seals on
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 
 import structlog
 import trio
 
-from keeper.chain.index.observation import NextKey
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
 from keeper.common.reasons import Reason
@@ -26,13 +25,12 @@ from keeper.common.timing.aligned_sleep import aligned_sleep
 from keeper.common.timing.clock import CLOCK
 from keeper.common.units import ChainId
 from keeper.network.components import NodeComponents
-from keeper.network.duties.quotes.requests import QuoteInputs
 from keeper.network.epoch.derivation_thread import DerivationThread
 from keeper.network.epoch.final_state import FinalState, ViewGauges, epoch_start
 from keeper.network.epoch.member_clock import MemberClock
 from keeper.network.epoch.missing_votes import missing_vote_text
 from keeper.network.epoch.observation_share import ObservationShare
-from keeper.network.epoch.observer import BidSource, ChainObserver
+from keeper.network.epoch.observer import ChainObserver
 from keeper.network.epoch.rest import rest_ticks
 from keeper.node.earlier_home import restored_at
 from keeper.snapshot.application import SnapshotApplication
@@ -66,7 +64,7 @@ from p2p.frost.signlock import SqliteSignLock
 from p2p.participation import ABSTENTION_CHAIN, Abstention
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Ignore, Verdict
-from p2p.service import Channel, ConsensusService, FrameHandler, verdict_of
+from p2p.service import Channel, ConsensusService, verdict_of
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, SignedObservation
 from p2p.wire import MAX_HEADS
@@ -125,35 +123,8 @@ def setting_of(
     )
 
 
-@dataclass(frozen=True, slots=True)
-class Listeners:
-    """The callbacks of a session.
-
-    Args:
-        bids: returns the received bids, for observations.
-        on_final: receives the snapshot of every finalized view, in order.
-        on_seal: receives the view of every seal.
-        key_status: returns the status of the next committee's key, for observations.
-        handlers: the handlers of other topics and channels.
-        on_observations: receives the observations of every finalized view.
-        reports: returns the unfinalized events, for the observation of a tick.
-        approvals: returns the subjects that the operator approves, for observations.
-        quote_inputs: returns the exchange prices and due orders, for the observation of a tick.
-    """
-
-    bids: BidSource
-    on_final: Callable[[Snapshot], None]
-    on_seal: Callable[[int], None]
-    key_status: Callable[[], NextKey | None]
-    handlers: Mapping[str | Channel, FrameHandler] = field(default_factory=dict)
-    on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
-    reports: Callable[[int], bytes] = lambda _: b""
-    approvals: Callable[[], tuple[bytes, ...]] = tuple
-    quote_inputs: Callable[[int], QuoteInputs] = lambda _: QuoteInputs()
-
-
 class ConsensusSession:
-    """Runs one epoch as a member."""
+    """Runs one epoch as a member. `MemberWork.wire` connects its observer and its listeners."""
 
     def __init__(
         self,
@@ -161,7 +132,6 @@ class ConsensusSession:
         committee: Committee,
         share: KeyShare,
         rules: tuple[DecisionRule, ...],
-        listeners: Listeners,
     ) -> None:
         """Build the session without starting it.
 
@@ -170,7 +140,6 @@ class ConsensusSession:
             committee: the members.
             share: this member's key share.
             rules: decision rules in order.
-            listeners: the callbacks.
 
         Raises:
             ValueError: this keeper is not in the committee.
@@ -179,7 +148,14 @@ class ConsensusSession:
         if index is None:
             raise ValueError("this keeper is not in the committee")
         self.parts, self.committee, self.me = parts, committee, index
-        self._on_observations = listeners.on_observations
+        self.on_agreed: Callable[[int, int, bytes], None] = lambda view, tick, root: None
+        """Receives the root of every finalized view, before its snapshot is derived."""
+        self.on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
+        """Receives the observations of every finalized view."""
+        self.on_final: Sequence[Callable[[Snapshot], None]] = ()
+        """Each receives the snapshot of every finalized view, in order."""
+        self.on_seal: Sequence[Callable[[int], None]] = ()
+        """Each receives the view of every seal."""
         self.setting = setting_of(parts, committee, rules)
         self._derivation = DerivationThread()
         self.application = SnapshotApplication(
@@ -190,8 +166,8 @@ class ConsensusSession:
             parts.archive,
             parts.p2p,
             lambda: [m.peer_id for m in committee.members if m.address != parts.keys.address],
-            partial(self._on_final, listeners.on_final),
-            listeners.on_seal,
+            self._on_final,
+            self._on_seal,
             on_missing=parts.require_cut,
         )
         self._log = StoreLog(parts.store)
@@ -232,27 +208,11 @@ class ConsensusSession:
             self._log,
             self._on_effect,
             lambda signed: self.application.check_observation(signed) is None,
-            {
-                **listeners.handlers,
-                Channel.SEALING: self._on_seal_frame,
-                Channel.CALL: self._on_call,
-            },
+            {Channel.SEALING: self._on_seal_frame, Channel.CALL: self._on_call},
             self._clock,
         )
-        self._observer = ChainObserver(
-            parts.network,
-            committee,
-            signer,
-            parts.watchers,
-            listeners.bids,
-            listeners.key_status,
-            self._on_observation,
-            self._clock,
-        )
-        self._observer.call_members = partial(parts.p2p.broadcast, bytes((Channel.CALL,)))
-        self._observer.reports = listeners.reports
-        self._observer.quote_inputs = listeners.quote_inputs
-        self._observer.approvals = listeners.approvals
+        self.observer = ChainObserver(parts.network, committee, signer, parts.watchers, self._clock)
+        self.observer.call_members = partial(parts.p2p.broadcast, bytes((Channel.CALL,)))
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
             MAX_QUEUED_OBSERVATIONS
         )
@@ -355,14 +315,14 @@ class ConsensusSession:
         # A crash may have occurred after a view was applied and before it was sealed.
         for view in self.parts.archive.since(self.state.view - VIEW_WINDOW):
             if view.seal is None and view.decisions and view.header.epoch == self.committee.epoch:
-                self._offer(view.header.view, view.header.tick, view.root)
+                self.sign(view.header.view, view.header.tick, view.root)
         # A crash may have occurred after a finalized block was logged and before it was applied.
         for block in finalized_since(self._log, self.committee.epoch, self.state.view):
             self._on_effect(block)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._seals.run)
             await nursery.start(self.consensus.run)
-            nursery.start_soon(self._observer.run)
+            nursery.start_soon(self.observer.run)
             nursery.start_soon(self._publish_own)
             nursery.start_soon(self._flush_journal)
             nursery.start_soon(self._publish_heads)
@@ -478,21 +438,27 @@ class ConsensusSession:
 
     # observations
 
-    def _on_final(self, listener: Callable[[Snapshot], None], snapshot: Snapshot) -> None:
+    def _on_final(self, snapshot: Snapshot) -> None:
         auctions = decode_auctions(snapshot.state.rules["award"])
         has_work = bool(
             snapshot.decisions or auctions.tasks or auctions.revealing or auctions.awards
         ) or any(one.kind in KINDS_NEEDING_VOTES for one in snapshot.state.outstanding)
-        self._observer.rest.on_final(snapshot.header.tick, has_work=has_work)
-        listener(snapshot)
+        self.observer.rest.on_final(snapshot.header.tick, has_work=has_work)
+        for listener in self.on_final:
+            listener(snapshot)
+
+    def _on_seal(self, view: int) -> None:
+        for listener in self.on_seal:
+            listener(view)
 
     def _on_call(self, peer: bytes, frame: bytes) -> Verdict:
         if self.committee.index_of_peer(peer) is None:
             return verdict_of(Reason.OTHER_EPOCH)
-        self._observer.on_call()
+        self.observer.on_call()
         return ACCEPT
 
-    def _on_observation(self, signed: SignedObservation) -> None:
+    def send_observation(self, signed: SignedObservation) -> None:
+        """Queue this member's observation for the leaders, or drop it if consensus is busy."""
         try:
             self._own_sender.send_nowait(signed)
         except trio.WouldBlock:
@@ -507,10 +473,10 @@ class ConsensusSession:
     def _on_effect(self, effect: Effect) -> None:
         match effect:
             case Finalized(view=view, root=root):
-                self._offer(view, effect.tick, root)
+                self.on_agreed(view, effect.tick, root)
                 self.state.on_finalized(effect)
                 self._gauges.final.set(self.state.view)
-                self._on_observations(effect.observations)
+                self.on_observations(effect.observations)
                 self.observation_share.on_final(effect)
             case Jumped(_, view, _):  # consensus skipped ahead to a peer's finalized view
                 log.warning("jumped", view=view)
@@ -543,7 +509,8 @@ class ConsensusSession:
 
     # seals
 
-    def _offer(self, view: int, tick: int, root: bytes) -> None:
+    def sign(self, view: int, tick: int, root: bytes) -> None:
+        """Take part in sealing the root of a finalized view."""
         # A second seal would differ from the one in the restored transactions.
         if tick > self._restored_tick:
             self._seals.offer(FinalView(view, root))

@@ -347,11 +347,9 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
             committee_of(3),
             EcdsaSigner(seed_of(1)),
             {CHAIN: watcher},
-            lambda most: ((), ()),
-            lambda: None,
-            emit,
             clock=lambda: 1_700_000_000 + trio.current_time(),
         )
+        observer.emit = emit
         nursery.start_soon(observer.run)
         await trio.sleep(2.2)
         chain.held = trio.Event()
@@ -369,10 +367,13 @@ async def test_the_feed_of_a_halted_chain_does_not_dispute_a_crash(autojump_cloc
     live, frozen, seen = Chain(), Chain(specs[1].id), list[SignedObservation]()
     async with watched(live) as first, watched(frozen) as second, trio.open_nursery() as nursery:
         observer = ChainObserver(
-            network, committee_of(3), EcdsaSigner(seed_of(1)), {CHAIN: first, specs[1].id: second},
-            lambda most: ((), ()), lambda: None, seen.append,
+            network,
+            committee_of(3),
+            EcdsaSigner(seed_of(1)),
+            {CHAIN: first, specs[1].id: second},
             clock=lambda: 2 * 10**9 + trio.current_time(),
-        )  # fmt: skip
+        )
+        observer.emit = seen.append
         nursery.start_soon(observer.run)
         await trio.sleep(2)
         live.answer = 2_400 * 10**8, 1_700_000_060

@@ -15,7 +15,7 @@ from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trad
 
 async def test_a_failing_duty_is_restarted_and_consensus_continues(monkeypatch, autojump_clock):
     def component(*_, **__):
-        return Mock(run=trio.sleep_forever, cancel_when_left_behind=AsyncMock())
+        return MagicMock(run=trio.sleep_forever, cancel_when_left_behind=AsyncMock())
 
     for name, value in vars(member).copy().items():
         module = value.__module__ if callable(value) else ""
@@ -31,7 +31,8 @@ async def test_a_failing_duty_is_restarted_and_consensus_continues(monkeypatch, 
     failed_hedger = work.hedger
     failed_hedger.run = AsyncMock(side_effect=KeyError("bug"))
 
-    work._on_final(Mock())
+    for listener in work.session.on_final:
+        listener(Mock())
     assert work.auction.on_final.called
     assert await work.run()
     assert work.due_calls.run.call_count == 2
@@ -54,8 +55,8 @@ def test_a_fetched_state_does_not_hide_unhealthy_and_unsettled_accounts(monkeypa
     parts, share = Mock(network=env.network), Mock(**{"group.x_only": b""})
     work = member.MemberWork(parts, Mock(), Mock(members=()), share, Mock(), Mock())
     work.session.setting = env.setting
-    _, on_final, *_ = member.Listeners.call_args.args
     for snapshot in (env.view(), replace(env.view(), book=NO_BOOK, cache=None)):
-        on_final(snapshot)
+        for listener in work.session.on_final:
+            listener(snapshot)
         work.snapshots.newest = snapshot
         assert (work.status()["unhealthy"], work.status()["unsettled"]) == (1, 1)

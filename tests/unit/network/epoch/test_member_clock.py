@@ -66,9 +66,9 @@ async def test_after_a_downtime_the_clock_is_followed_from_the_first_new_block(
 
 def observer_of(network, ticks, monkeypatch):
     monkeypatch.setattr("keeper.network.epoch.observer.sign_observation", lambda *given: given[2])
-    return ChainObserver(
-        network, Mock(), Mock(), {}, lambda _: ((), ()), lambda: None, ticks.append, time.time
-    )
+    observer = ChainObserver(network, Mock(), Mock(), {}, time.time)
+    observer.emit = ticks.append
+    return observer
 
 
 async def test_observations_continue_after_the_clock_is_set_back(

@@ -160,10 +160,8 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
         committee_of(3),
         EcdsaSigner(seed_of(1)),
         watchers,
-        pool.report,
-        lambda: None,
-        lambda _: None,
     )
+    observer.bids = pool.report
     signed = observer.signed(observer.observe(2**32, prices))
     assert wire.decode(wire.encode(signed)) == signed
     body = decode(signed.body)

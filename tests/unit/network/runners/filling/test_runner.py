@@ -349,7 +349,7 @@ def auction_of(node, tmp_path, liquidation_mode):
         watchers={A: node, B: node}, executor=node, random_bytes=bytes,
     )  # fmt: skip
     policy = PolicySpec("liquidation", "policies.liquidation:Liquidation")
-    runner = AuctionRunner(parts, env.setting, policy, Mock(), {}, liquidation_mode)
+    runner = AuctionRunner(parts, env.setting, policy, {}, liquidation_mode)
     runner.policy.run = runner.costs.run = trio.sleep_forever
     filling = (node, parts.watchers, node, node.show, payee(me), None, 4, Metrics(), runner.bidder)
     runner.filler = Filler(env.network, env.parameters, *filling)
