@@ -3,7 +3,7 @@
 A pair has $1 million in each leg and 5 % of that in reserve for each. A crash day is also mirrored
 into a squeeze (price becomes 1 / price). An ordinary period is a week of March to August 2024
 without a crash day. Days and weeks alternate by date between the tuning half and the reported half.
-`--tuning` measures the tuning half. docs/explanation/pair-backtest.md gives each figure's source.
+`--tuning` measures the tuning half. docs/explanation/hedged-positions.md has the sources.
 """
 
 import json

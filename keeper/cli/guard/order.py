@@ -280,7 +280,7 @@ def _accept(
             where=account.venue,
             remedy=f"send {approval['data']} to {approval['to']} from the wallet, and repeat this"
             if inputs.is_contract and not inputs.allowance
-            else "see docs/how-to/unwind-orders.md",
+            else "see docs/how-to/sign-orders.md",
         )
     with guard.open_database() as store:
         store.permit(account.key)

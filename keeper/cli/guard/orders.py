@@ -118,7 +118,7 @@ async def revoke(
         console(err=True).print(
             "note: another home's unwind orders stay valid if they are for the first helper"
             " contract, or for a pool that this home does not know; see"
-            " docs/how-to/unwind-orders.md"
+            " docs/how-to/sign-orders.md"
         )
 
 

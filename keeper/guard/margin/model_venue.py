@@ -1,6 +1,6 @@
 """Model one venue of a backtest: its mark prices, its order book and its incidents. No I/O.
 
-A tick is one price sample. docs/explanation/pair-backtest.md gives the source of each figure.
+A tick is one price sample. docs/explanation/hedged-positions.md gives the source of each figure.
 """
 
 from collections.abc import Mapping, Sequence

@@ -5,7 +5,7 @@ margin (a top-up). Closer to liquidation, it reduces both sides of a hedged pair
 
 Fixed distances either lose pairs in a crash or close them in calm markets. The levels therefore
 follow the *swing*: the widest range of the mark price within a minute, which then halves every ten
-minutes. docs/explanation/pair-backtest.md gives the data.
+minutes. docs/explanation/hedged-positions.md gives the data.
 """
 
 import math

@@ -29,7 +29,7 @@ class BreakerParameters:
             price drop, relative to the insurance fund. Less than `bad_debt_begin` µUSD never trips.
         step_ppm, step_delay_s, step_expiry_s: the maximum size, minimum delay and expiry of a
             parameter change.
-        slow_window_ppm: unused, because breakers no longer slow liquidations.
+        slow_window_ppm: has no effect. It is a part of the stored encoding.
         slow_initial_ppm: the surcharge on a new credit, as a share of its limit, while position
             increases are throttled.
         hold_s: a price, block age, cascade or bridge exposure must be normal this long before its

@@ -223,7 +223,7 @@ SET_UPS = (
         Borrower,
         (INIT, gets_weth("guard"), f"{ADD} --keeper-funds WETH", *GO_LIVE, "run"),
     ),
-    # docs/how-to/unwind-orders.md
+    # docs/how-to/sign-orders.md
     SetUp("unwind", Borrower, (INIT, ADD, HomeUser.send_gas, f"{UNWIND} --browser", "run")),
     SetUp("unwind-printed", Borrower, (INIT, ADD, HomeUser.send_gas, UNWIND, "run")),
 )
